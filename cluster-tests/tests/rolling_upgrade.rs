@@ -122,9 +122,17 @@ fn a_cluster_is_updated_server_by_server_while_it_is_used() {
     eprintln!("{} operations, the longest took {:?} ({})", pauses.operations, pauses.longest, pauses.longest_was);
     assert!(pauses.longest < PAUSE, "{pauses:?}");
 
+    let two_copies = ["replicas", "set", "--wait", "/", "2"];
+    let refused = cluster.call(&program("cairnctl"), &two_copies);
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("update it"),
+        "the old mount could not read it: {refused:?}"
+    );
+
     // The mount last: what it has told of is there for the next one.
     let before = names(&first.join("together-new-level"));
     cluster.update("mount1");
+    cluster.now(&two_copies);
     assert_eq!(names(&first.join("together-new-level")), before);
     assert_eq!(fs::read(first.join("from-before")).expect("read"), vec![3; 5_000_000]);
     work_together("all-new", [&second, &first]);

@@ -16,6 +16,13 @@ impl BlockHash {
     pub fn of(bytes: &[u8]) -> Self {
         Self(*blake3::hash(bytes).as_bytes())
     }
+
+    /// Into which of so many equal parts it falls: its leading bits. `parts` is a power of two.
+    pub fn part(&self, parts: u32) -> u32 {
+        debug_assert!(parts.is_power_of_two());
+        let lead = u32::from_be_bytes([self.0[0], self.0[1], self.0[2], self.0[3]]);
+        lead.checked_shr(32 - parts.trailing_zeros()).unwrap_or(0)
+    }
 }
 
 impl fmt::Debug for BlockHash {
@@ -37,13 +44,10 @@ pub struct BlockId {
 }
 
 impl BlockId {
-    /// The partition that the block falls into: the leading bits of its hash.
-    /// `partitions` is a power of two between 1 and 2^32.
+    /// The partition of its pool that the block falls into, in a cluster whose default pool has so many.
     pub fn partition(&self, partitions: u32) -> PartitionId {
-        debug_assert!(partitions.is_power_of_two());
-        let lead = u32::from_be_bytes([self.hash.0[0], self.hash.0[1], self.hash.0[2], self.hash.0[3]]);
-        let bits = partitions.trailing_zeros();
-        PartitionId(if bits == 0 { 0 } else { lead >> (32 - bits) })
+        let of_pool = self.pool.partitions(partitions);
+        PartitionId(of_pool.start + self.hash.part(of_pool.end - of_pool.start))
     }
 }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::address;
-use crate::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS};
+use crate::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS, MAX_REPLICAS};
 use crate::partition_table::most_partitions;
 
 /// Everything that a configuration file may say. Flags override fields after [`load`].
@@ -130,8 +130,6 @@ fn default_replicas() -> u8 {
     DEFAULT_REPLICAS
 }
 
-/// Most replicas of a block.
-const MAX_REPLICAS: u8 = 8;
 /// Longest name of a failure domain: it is part of what a chunk server registers with.
 const MAX_DOMAIN_BYTES: usize = 255;
 

@@ -25,6 +25,7 @@ pub mod name_rules;
 pub mod page_cache;
 pub mod partition_table;
 pub mod persistent;
+pub mod pools;
 pub mod posix_acl;
 pub mod printable;
 pub mod protocol;

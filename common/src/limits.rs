@@ -45,6 +45,8 @@ pub const MAX_BLOCKS_PER_REQUEST: usize = 1024;
 pub const DEFAULT_PARTITIONS: u32 = 65_536;
 /// Replicas of the default pool.
 pub const DEFAULT_REPLICAS: u8 = 3;
+/// Most replicas of a block, in any pool.
+pub const MAX_REPLICAS: u8 = 8;
 
 /// A session that was silent for this long is ended: its locks, open files and share of the write
 /// reserve are released. Longer than [`EXCLUSIVE_LEASE`], or a mount could write after its end.

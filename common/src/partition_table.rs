@@ -66,12 +66,12 @@ pub struct DiskLocation {
     pub address: SocketAddr,
 }
 
-/// The table of one pool, whole.
+/// The table of the default pool, and of the [folder pools](crate::pools) that there are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionTable {
     /// Grows with every change of a row or of a location.
     pub epoch: TableEpoch,
-    /// The pool that the table is for.
+    /// The pool that `replicas` and `rows` are of: the default one.
     pub pool: PoolId,
     /// Replicas that the pool asks for.
     pub replicas: u8,
@@ -79,30 +79,98 @@ pub struct PartitionTable {
     pub rows: Vec<PartitionRow>,
     /// Every disk that a row names.
     pub disks: BTreeMap<DiskId, DiskLocation>,
+    /// The rows of folder pools. `cairn/1` does not know them: they travel in a [`WholeTable`].
+    #[serde(skip)]
+    pub folder_pools: BTreeMap<PoolId, Vec<PartitionRow>>,
+}
+
+/// A table with its folder pools, as a message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WholeTable(PartitionTable, BTreeMap<PoolId, Vec<PartitionRow>>);
+
+impl From<PartitionTable> for WholeTable {
+    fn from(mut table: PartitionTable) -> Self {
+        let folder_pools = std::mem::take(&mut table.folder_pools);
+        Self(table, folder_pools)
+    }
+}
+
+impl From<WholeTable> for PartitionTable {
+    fn from(WholeTable(table, folder_pools): WholeTable) -> Self {
+        Self { folder_pools, ..table }
+    }
+}
+
+impl Default for PartitionTable {
+    /// Before any disk has registered.
+    fn default() -> Self {
+        let (rows, disks, folder_pools) = Default::default();
+        Self { epoch: TableEpoch(0), pool: PoolId::DEFAULT, replicas: 0, rows, disks, folder_pools }
+    }
 }
 
 impl PartitionTable {
+    /// Its pools, in order.
+    pub fn pools(&self) -> impl Iterator<Item = PoolId> {
+        [self.pool].into_iter().chain(self.folder_pools.keys().copied())
+    }
+
+    /// Replicas that a pool asks for.
+    pub fn replicas_of(&self, pool: PoolId) -> u8 {
+        pool.replicas().unwrap_or(self.replicas)
+    }
+
+    /// The most that any of its pools asks for.
+    pub fn most_replicas(&self) -> u8 {
+        self.pools().filter_map(PoolId::replicas).fold(self.replicas, u8::max)
+    }
+
+    /// The rows of a pool; none if the table does not have it.
+    pub fn rows_of(&self, pool: PoolId) -> &[PartitionRow] {
+        if pool == self.pool { &self.rows } else { self.folder_pools.get(&pool).map_or(&[], Vec::as_slice) }
+    }
+
+    /// The partitions of all pools, in order.
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &PartitionRow)> {
+        self.pools().flat_map(|pool| pool.partitions(self.rows.len() as u32).map(PartitionId).zip(self.rows_of(pool)))
+    }
+
+    /// Their rows.
+    pub fn all_rows(&self) -> impl Iterator<Item = &PartitionRow> {
+        self.partitions().map(|(_, row)| row)
+    }
+
+    /// The row of a partition; without owners if the table does not have it.
+    pub fn row(&self, partition: PartitionId) -> &PartitionRow {
+        static NOBODY: PartitionRow = PartitionRow { current: Vec::new(), next: Vec::new() };
+        self.rows_of(partition.pool()).get(partition.index() as usize).unwrap_or(&NOBODY)
+    }
+
+    /// How much of [that room](Self::room_for_owners) the rows of a new pool take.
+    pub fn room_of_pool(&self, pool: PoolId) -> usize {
+        let rows = pool.partitions(self.rows.len() as u32).len();
+        rows * (ROW_BYTES / OWNER_BYTES + usize::from(self.replicas_of(pool)))
+    }
+
     /// How many further owners rows can name until the table is too large for a message, when it names
     /// `disks` disks.
     pub fn room_for_owners(&self, disks: usize) -> usize {
-        let owners: usize = self.rows.iter().map(|row| row.current.len() + row.next.len()).sum();
-        let used = self.rows.len() * ROW_BYTES + owners * OWNER_BYTES + (disks + 1) * LOCATION_BYTES;
+        let owners: usize = self.all_rows().map(|row| row.current.len() + row.next.len()).sum();
+        let used = (self.all_rows().count() + self.folder_pools.len()) * ROW_BYTES
+            + owners * OWNER_BYTES
+            + (disks + 1) * LOCATION_BYTES;
         MAX_HEADER_BYTES.saturating_sub(used) / OWNER_BYTES
     }
 
-    /// The partition of a block, or None while the table is empty.
-    pub fn partition_of(&self, block: &BlockId) -> Option<PartitionId> {
-        (!self.rows.is_empty()).then(|| block.partition(self.rows.len() as u32))
-    }
-
-    /// The row of a block, or None while the table is empty.
+    /// The row of a block, or None while the table has no rows of its pool.
     pub fn row_of(&self, block: &BlockId) -> Option<&PartitionRow> {
-        self.partition_of(block).map(|partition| &self.rows[partition.0 as usize])
+        let rows = self.rows_of(block.pool);
+        rows.len().is_power_of_two().then(|| &rows[block.hash.part(rows.len() as u32) as usize])
     }
 
     /// Whether the disk has the block, or will have it.
     pub fn owns(&self, disk: DiskId, block: &BlockId) -> bool {
-        self.pool == block.pool && self.row_of(block).is_some_and(|row| row.owns(disk))
+        self.row_of(block).is_some_and(|row| row.owns(disk))
     }
 }
 
@@ -119,7 +187,7 @@ mod tests {
         let name = "n".repeat(63);
         let location = DiskLocation { node: ChunkNodeId(u32::MAX), name, address: ([255; 16], u16::MAX).into() };
         let disks = (u32::MAX - 99..u32::MAX).map(|disk| (DiskId(disk), location.clone())).collect();
-        PartitionTable { epoch: TableEpoch(u64::MAX), pool: PoolId::DEFAULT, replicas, rows, disks }
+        PartitionTable { epoch: TableEpoch(u64::MAX), replicas, rows, disks, ..PartitionTable::default() }
     }
 
     fn travels(table: &PartitionTable) -> bool {

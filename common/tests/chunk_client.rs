@@ -61,6 +61,7 @@ fn table(epoch: u64, owners: [u32; 3]) -> PartitionTable {
     PartitionTable {
         epoch: TableEpoch(epoch),
         pool: PoolId::DEFAULT,
+        folder_pools: Default::default(),
         replicas: 3,
         rows: vec![PartitionRow { current: owners.map(DiskId).to_vec(), next: Vec::new() }],
         disks: (1..=4).map(|disk| (DiskId(disk), location(disk))).collect::<BTreeMap<_, _>>(),

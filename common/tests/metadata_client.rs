@@ -92,7 +92,7 @@ impl State {
                 exclusive_lease_ms: 10_000,
                 reserve: None,
             },
-            MetadataRequest::PartitionTable { .. } => MetadataReply::Table(None),
+            MetadataRequest::PartitionTable { .. } | MetadataRequest::WholeTable { .. } => MetadataReply::Table(None),
             MetadataRequest::PollEvents { .. } => MetadataReply::Events(Vec::new()),
             _ => MetadataReply::Done,
         })

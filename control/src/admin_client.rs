@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_common::block::BlockId;
 use cairn_common::cluster_report::Details;
@@ -23,6 +23,10 @@ use crate::error::ControlError;
 
 /// A leader answers within this time, or there is none.
 pub(crate) const STATUS_WAIT: Duration = Duration::from_secs(5);
+/// Between two looks at how far long work is.
+pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// So long nobody may lead while such work is waited for.
+const ELECTION_PATIENCE: Duration = Duration::from_secs(60);
 /// A change of the member list moves a snapshot: it may take this long.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -241,7 +245,18 @@ impl AdminClient {
         self.send_to_leader(what, message, timeout).await.map(|(_, reply)| reply)
     }
 
-    /// The same for what has no answer but that it was done.
+    /// The same for work that goes on under another leader: an election is waited for.
+    pub(crate) async fn follow(&self, what: &'static str, message: &AdminRequest) -> Result<AdminReply, ControlError> {
+        let begun = Instant::now();
+        loop {
+            match self.ask(what, message, STATUS_WAIT).await {
+                Err(_) if begun.elapsed() < ELECTION_PATIENCE => tokio::time::sleep(LOOK_INTERVAL).await,
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Asks whoever leads for what has no answer but that it was done.
     pub(crate) async fn tell(&self, what: &'static str, message: &AdminRequest) -> Result<(), ControlError> {
         match self.ask_leader(what, message).await? {
             AdminReply::Done => Ok(()),

@@ -9,17 +9,12 @@ use cairn_common::protocol::admin::{AdminReply, AdminRequest, ChunkStatus, Clust
 use cairn_common::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 use clap::{Args, Subcommand};
 
-use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::admin_client::{AdminClient, LOOK_INTERVAL, STATUS_WAIT};
 use crate::disk_add::{AddArguments, run_add};
 use crate::error::ControlError;
 use crate::output;
 use crate::progress::Progress;
 use crate::target::Target;
-
-/// Between two looks at the progress.
-const PAUSE: Duration = Duration::from_secs(1);
-/// A cluster that changes its leader is waited for so long.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// `cairnctl node drain`
 #[derive(Args)]
@@ -177,19 +172,11 @@ pub(crate) async fn remove(client: &AdminClient, name: &str) -> Result<(), Contr
 async fn wait(client: &AdminClient, of: &[Weighed]) -> Result<(), ControlError> {
     let mut progress = Progress::new();
     progress.step(format!("moving the data of {} to others", named(of)));
-    let (mut begun, mut heard, mut said): (Option<(Instant, u64)>, _, _) = (None, Instant::now(), None);
+    let (mut begun, mut said) = (None, None);
     loop {
-        let known = match client.ask("progress", &AdminRequest::Weights, STATUS_WAIT).await {
-            Ok(AdminReply::Weights(known)) => known,
-            Ok(_) => return Err(ControlError::UnexpectedAnswer { what: "say how far the data is" }),
-            // Another leader goes on with it.
-            Err(_) if heard.elapsed() < PATIENCE => {
-                tokio::time::sleep(PAUSE).await;
-                continue;
-            }
-            Err(error) => return Err(error),
+        let AdminReply::Weights(known) = client.follow("progress", &AdminRequest::Weights).await? else {
+            return Err(ControlError::UnexpectedAnswer { what: "say how far the data is" });
         };
-        heard = Instant::now();
         let drained: Vec<&WeightStatus> =
             known.iter().filter(|status| status.percent == 0 && of.contains(&status.of)).collect();
         if let Some(gone) = of.iter().find(|of| !drained.iter().any(|status| status.of == **of)) {
@@ -208,9 +195,9 @@ async fn wait(client: &AdminClient, of: &[Weighed]) -> Result<(), ControlError> 
             }
             said = waits_for;
         }
-        let (since, first) = *begun.get_or_insert((heard, left));
+        let (since, first) = *begun.get_or_insert((Instant::now(), left));
         progress.part(before.saturating_sub(left), before, time_left(first, left, since.elapsed()));
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(LOOK_INTERVAL).await;
     }
 }
 

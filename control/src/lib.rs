@@ -26,6 +26,7 @@ mod metadata_group;
 mod node;
 mod output;
 mod progress;
+mod replicas;
 mod revocations;
 mod status;
 mod target;
@@ -66,6 +67,9 @@ enum Command {
     /// Disks of chunk servers.
     #[command(subcommand)]
     Disk(drain::DiskCommand),
+    /// How many copies the files of a folder have.
+    #[command(subcommand)]
+    Replicas(replicas::ReplicasCommand),
     /// Show who may cache what.
     Leases(leases::LeasesArguments),
     /// Show who has locked what, and who waits for it.
@@ -116,6 +120,7 @@ async fn carry_out(command: Command) -> Result<ExitCode, ControlError> {
         Command::Status(arguments) => return status::run(&arguments).await,
         Command::Node(command) => return node::run(&command).await,
         Command::Disk(command) => drain::run(&command).await,
+        Command::Replicas(command) => replicas::run(&command).await,
         Command::Dev(command) => dev::run(command).await,
         Command::Cluster(command) => cluster::run(command).await,
         Command::Join(arguments) => join::run(&arguments).await,

@@ -49,8 +49,13 @@ impl Progress {
 
     /// How far the step is.
     pub(crate) fn percent(&self, percent: f64) {
+        self.detail(&format!("{percent:.0} %"));
+    }
+
+    /// The same in words, where it is not known how much there is.
+    pub(crate) fn detail(&self, text: &str) {
         if let (Some((what, _)), Some(bar)) = (&self.step, &self.bar) {
-            bar.set_message(format!("{what}: {percent:.0} %"));
+            bar.set_message(format!("{what}: {text}"));
         }
     }
 

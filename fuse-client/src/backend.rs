@@ -9,9 +9,9 @@ use bytes::Bytes;
 use cairn_common::block::BlockId;
 use cairn_common::client::{
     Answer, Changed, ChunkClient, ClientError, LeaseClock, MetadataClient, Placed, PutRoom, PutTerms, Reclaimed,
-    SenderMemory, VerifiedRange, WriteGrant,
+    SenderMemory, TableSource, VerifiedRange, WriteGrant,
 };
-use cairn_common::ids::{InodeId, LeaseGeneration, RequestId, SessionId};
+use cairn_common::ids::{Generation, InodeId, LeaseGeneration, PoolId, RequestId, SessionId};
 use cairn_common::protocol::locks::{LockRequest, LockWait};
 use cairn_common::protocol::metadata::{Mutation, Query};
 use cairn_common::transport::Transport;
@@ -54,6 +54,27 @@ pub trait Backend: Send + Sync + 'static {
         terms: PutTerms,
         room: PutRoom,
     ) -> Result<Placed, ClientError>;
+    /// Whether there are other pools than the default one.
+    fn has_folder_pools(&self) -> bool {
+        false
+    }
+
+    /// The pool for new blocks of a file; see [`MetadataClient::pool_of`].
+    async fn pool_of(&self, _request: RequestId, _inodes: Vec<InodeId>) -> PoolId {
+        PoolId::DEFAULT
+    }
+
+    /// Makes a block of a folder pool durable if that is soon done; see [`ChunkClient::try_put`].
+    async fn try_put(
+        &self,
+        _request: RequestId,
+        _block: BlockId,
+        _bytes: Bytes,
+        _at_least: Generation,
+    ) -> Option<Placed> {
+        None
+    }
+
     /// Blocks that were put and will never be committed.
     async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError>;
     /// Verified bytes that cover a range of a block.
@@ -167,6 +188,18 @@ impl Backend for Cluster {
         room: PutRoom,
     ) -> Result<Placed, ClientError> {
         self.chunks.put(request, block, bytes, terms, room).await
+    }
+
+    fn has_folder_pools(&self) -> bool {
+        !self.metadata.table().folder_pools.is_empty()
+    }
+
+    async fn pool_of(&self, request: RequestId, inodes: Vec<InodeId>) -> PoolId {
+        self.metadata.pool_of(request, inodes).await
+    }
+
+    async fn try_put(&self, request: RequestId, block: BlockId, bytes: Bytes, at_least: Generation) -> Option<Placed> {
+        self.chunks.try_put(request, block, bytes, at_least).await
     }
 
     async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError> {

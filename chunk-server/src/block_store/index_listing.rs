@@ -77,7 +77,7 @@ impl Index {
                     next_pool = Some(block.pool);
                     return ControlFlow::Break(());
                 }
-                match block.partition(partitions).cmp(&partition) {
+                match block.hash.part(partitions).cmp(&partition.0) {
                     std::cmp::Ordering::Less => return ControlFlow::Continue(()),
                     std::cmp::Ordering::Equal => {}
                     std::cmp::Ordering::Greater => {

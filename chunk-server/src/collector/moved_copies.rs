@@ -169,8 +169,7 @@ impl MovedCopies {
 
 /// Whether a block's partition is at rest on other disks.
 fn is_moved(table: &PartitionTable, block: &BlockId, disk: DiskId) -> bool {
-    table.pool == block.pool
-        && table.row_of(block).is_some_and(|row| row.next.is_empty() && !row.current.is_empty() && !row.owns(disk))
+    table.row_of(block).is_some_and(|row| row.next.is_empty() && !row.current.is_empty() && !row.owns(disk))
 }
 
 /// The moved blocks of one page of the disk, and the last name of it unless it was the last page. None: the disk

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation, RequestId};
+use cairn_common::ids::{DiskId, Generation, PoolId, RequestId};
 use cairn_common::protocol::Service;
 use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutOutcome};
 use cairn_common::protocol::chunk_control::RepairTask;
@@ -44,7 +44,7 @@ impl Replicator {
     pub(super) async fn pull(&self, task: &RepairTask) -> Result<bool, PullError> {
         // A copy that the disk does not own may be deleted at any time, so it must not count as repaired.
         let table = self.tables.current();
-        if table.pool == task.block.pool && table.row_of(&task.block).is_some_and(|row| !row.owns(task.disk)) {
+        if table.row_of(&task.block).is_some_and(|row| !row.owns(task.disk)) {
             return Err(PullError::NotOwner(task.disk));
         }
         let store = self.disks.store(task.disk).ok_or(PullError::NoDisk(task.disk))?;
@@ -57,7 +57,7 @@ impl Replicator {
         }
         let mut tried = Vec::new();
         for source in task.sources.iter().filter(|source| **source != task.disk) {
-            match self.fetch(task.block, *source).await {
+            match self.fetch(task.block, task.block.pool, *source).await {
                 Ok(prepared) => {
                     let prepared = prepared.stamped(self.generations.floor(), Generation(0));
                     // An answer has no encoding in it: there is only one.
@@ -76,11 +76,12 @@ impl Replicator {
         Err(PullError::NoSource(if tried.is_empty() { "none is named".to_owned() } else { tried.join("; ") }))
     }
 
-    /// The bytes of a block from another server's disk, checked against its name.
-    pub(crate) async fn fetch(&self, block: BlockId, disk: DiskId) -> Result<PreparedBlock, String> {
+    /// The bytes of a block from a disk that has them in this pool, checked against its name.
+    pub(crate) async fn fetch(&self, block: BlockId, pool: PoolId, disk: DiskId) -> Result<PreparedBlock, String> {
         let table = self.tables.current();
         let location = table.disks.get(&disk).ok_or("not in the partition table")?;
-        let message = ChunkRequest::Get { ranges: vec![GetRange { block, disk, offset: 0, length: u32::MAX }] };
+        let whole = GetRange { block: BlockId { pool, ..block }, disk, offset: 0, length: u32::MAX };
+        let message = ChunkRequest::Get { ranges: vec![whole] };
         let answer: (ChunkReply, Bytes) = request(
             &*self.transport,
             location.address,

@@ -9,10 +9,11 @@ use cairn_common::client::table_cache::TableCache;
 use cairn_common::ids::TableEpoch;
 use cairn_common::partition_table::PartitionTable;
 use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_common::transport::TransportError;
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 
-use super::leader::MetadataLeader;
+use super::leader::{LeaderError, MetadataLeader};
 
 /// A request that was placed by a newer table waits for it this long, then goes on without.
 const FETCH_BOUND: Duration = Duration::from_secs(1);
@@ -73,7 +74,14 @@ impl TableKeeper {
         if known >= epoch {
             return;
         }
-        match self.leader.call(&ChunkControlRequest::PartitionTable { known }, FETCH_BOUND).await {
+        let answer = match self.leader.call(&ChunkControlRequest::WholeTable { known }, FETCH_BOUND).await {
+            Ok(ChunkControlReply::WholeTable(table)) => Ok(ChunkControlReply::Table(Some((*table).into()))),
+            Err(LeaderError::Refused(TransportError::TooOld { .. })) => {
+                self.leader.call(&ChunkControlRequest::PartitionTable { known }, FETCH_BOUND).await
+            }
+            answer => answer,
+        };
+        match answer {
             Ok(ChunkControlReply::Table(Some(table))) if usable(&table) => {
                 tracing::info!(epoch = %table.epoch, rows = table.rows.len(), "new partition table");
                 let _waits_for_judgement = self.is_judging.read();
@@ -95,7 +103,7 @@ fn short(reply: &ChunkControlReply) -> &'static str {
     match reply {
         ChunkControlReply::Registered { .. } => "Registered",
         ChunkControlReply::Heard { .. } => "Heard",
-        ChunkControlReply::Table(_) => "Table that cannot be used",
+        ChunkControlReply::Table(_) | ChunkControlReply::WholeTable(_) => "Table that cannot be used",
         ChunkControlReply::HeardFrom { .. } => "HeardFrom",
         ChunkControlReply::Revocations { .. } => "Revocations",
     }

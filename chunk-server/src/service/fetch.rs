@@ -1,15 +1,26 @@
 //! Fetch: stores a block that another owner has. A mount behind a thin link sends the bytes to one owner only, and asks the
-//! others to take them from there. The outcome is worth as much as that of a put.
+//! others to take them from there. The metadata leader has blocks taken from another pool in the same way. The outcome is
+//! worth as much as that of a put.
 
 use std::sync::Arc;
 
-use cairn_common::ids::{DiskId, Generation, TableEpoch};
+use cairn_common::block::BlockId;
+use cairn_common::ids::{DiskId, Generation, PoolId, TableEpoch};
 use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::chunk::{PutBlock, PutOutcome};
+use cairn_common::protocol::chunk::PutOutcome;
 
 use super::ChunkService;
 use super::put::owns;
 use crate::re_replication::Replicator;
+
+/// Where the bytes of a block are.
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    /// On this disk. `reserve`: they were acknowledged to a program.
+    Owner { disk: DiskId, reserve: bool },
+    /// On the owners of the same bytes in this pool.
+    Pool(PoolId),
+}
 
 impl ChunkService {
     /// Takes blocks from other servers with this.
@@ -21,9 +32,9 @@ impl ChunkService {
     pub(super) async fn fetch(
         &self,
         epoch: TableEpoch,
-        block: PutBlock,
+        (block, disk): (BlockId, DiskId),
         at_least: Generation,
-        from: DiskId,
+        from: Source,
     ) -> Result<(PutOutcome, Generation), ServiceError> {
         let unavailable = |reason: String| ServiceError::Unavailable { reason };
         let replicator =
@@ -31,14 +42,29 @@ impl ChunkService {
         self.generations.learn_newest(at_least);
         let newest = self.generations.newest();
         let table = self.tables.at_least(epoch).await;
-        let Some(store) = self.disks.store(block.disk) else { return Ok((PutOutcome::NoDisk, Generation(0))) };
-        if table.epoch >= epoch && !owns(&table, &block) {
+        let Some(store) = self.disks.store(disk) else { return Ok((PutOutcome::NoDisk, Generation(0))) };
+        if table.epoch >= epoch && !owns(&table, disk, &block) {
             return Ok((PutOutcome::NotOwner, Generation(0)));
         }
-        let prepared = replicator.fetch(block.block, from).await;
-        let prepared =
-            prepared.map_err(|reason| unavailable(format!("disk {from} does not give the block: {reason}")))?;
-        let stored = store.put_stamped(vec![prepared.using_reserve(block.reserve).stamped(newest, at_least)]).await;
-        Ok(stored.first().copied().unwrap_or((PutOutcome::NoDisk, Generation(0))))
+        let (pool, mut sources, reserve) = match from {
+            Source::Owner { disk, reserve } => (block.pool, vec![disk], reserve),
+            Source::Pool(pool) => {
+                self.traffic.quiet().await;
+                (pool, table.row_of(&BlockId { pool, ..block }).map(|row| row.write_set()).unwrap_or_default(), false)
+            }
+        };
+        sources.sort_by_key(|source| self.disks.store(*source).is_none());
+        let mut tried = Vec::new();
+        for source in sources {
+            match replicator.fetch(block, pool, source).await {
+                Ok(prepared) => {
+                    let stored =
+                        store.put_stamped(vec![prepared.using_reserve(reserve).stamped(newest, at_least)]).await;
+                    return Ok(stored.first().copied().unwrap_or((PutOutcome::NoDisk, Generation(0))));
+                }
+                Err(reason) => tried.push(format!("disk {source}: {reason}")),
+            }
+        }
+        Err(unavailable(format!("nobody gives the block: {}", tried.join("; "))))
     }
 }

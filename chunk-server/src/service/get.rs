@@ -78,5 +78,5 @@ fn read(
 /// Whether the table says that the disk has the block (not only that it will).
 fn owns(table: &PartitionTable, range: &GetRange) -> bool {
     let has = |owners: &[DiskId]| owners.contains(&range.disk);
-    table.pool == range.block.pool && table.row_of(&range.block).is_some_and(|row| has(&row.current))
+    table.row_of(&range.block).is_some_and(|row| has(&row.current))
 }

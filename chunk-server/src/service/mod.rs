@@ -73,7 +73,13 @@ impl ChunkService {
                 Answer::message(&ChunkReply::PutNewer(self.put(table, blocks, at_least, incoming.payload).await?))
             }
             ChunkRequest::Fetch { table, block, at_least, from } => {
-                Answer::message(&ChunkReply::PutNewer(vec![self.fetch(table, block, at_least, from).await?]))
+                let from = fetch::Source::Owner { disk: from, reserve: block.reserve };
+                let stored = self.fetch(table, (block.block, block.disk), at_least, from).await?;
+                Answer::message(&ChunkReply::PutNewer(vec![stored]))
+            }
+            ChunkRequest::Convert { table, block, disk, at_least, from } => {
+                let stored = self.fetch(table, (block, disk), at_least, fetch::Source::Pool(from)).await?;
+                Answer::message(&ChunkReply::PutNewer(vec![stored]))
             }
             ChunkRequest::Held { table, disk, blocks } => {
                 check_count(blocks.len())?;
@@ -136,9 +142,10 @@ impl RequestHandler for ChunkService {
 fn check_role(peer: &PeerIdentity, message: &ChunkRequest) -> Result<(), ServiceError> {
     let is_allowed = match message {
         ChunkRequest::Identify | ChunkRequest::Held { .. } => true,
-        ChunkRequest::Collect { .. } | ChunkRequest::Inventory { .. } | ChunkRequest::Describe => {
-            peer.role == Role::Metadata
-        }
+        ChunkRequest::Collect { .. }
+        | ChunkRequest::Inventory { .. }
+        | ChunkRequest::Convert { .. }
+        | ChunkRequest::Describe => peer.role == Role::Metadata,
         ChunkRequest::Put { .. }
         | ChunkRequest::PutNewer { .. }
         | ChunkRequest::Fetch { .. }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cairn_common::block::BlockId;
 use cairn_common::ids::{DiskId, Generation, TableEpoch};
 use cairn_common::limits::MAX_BLOCK_BYTES;
 use cairn_common::partition_table::PartitionTable;
@@ -41,7 +42,7 @@ impl ChunkService {
             if self.disks.store(block.disk).is_none() {
                 continue;
             }
-            if table.epoch >= epoch && !owns(&table, &block) {
+            if table.epoch >= epoch && !owns(&table, block.disk, &block.block) {
                 outcomes[index].0 = PutOutcome::NotOwner;
             } else {
                 accepted.push((index, block, data));
@@ -104,11 +105,8 @@ fn cut(blocks: &[PutBlock], payload: &Bytes) -> Result<Vec<Bytes>, ServiceError>
 }
 
 /// Whether the disk should have the block by this table. A table that does not say has no objection.
-pub(super) fn owns(table: &PartitionTable, block: &PutBlock) -> bool {
-    if table.pool != block.block.pool {
-        return true;
-    }
-    table.row_of(&block.block).is_none_or(|row| row.current.contains(&block.disk) || row.next.contains(&block.disk))
+pub(super) fn owns(table: &PartitionTable, disk: DiskId, block: &BlockId) -> bool {
+    table.row_of(block).is_none_or(|row| row.owns(disk))
 }
 
 fn prepare(accepted: Vec<(usize, PutBlock, Bytes)>) -> Vec<(usize, DiskId, Option<PreparedBlock>)> {

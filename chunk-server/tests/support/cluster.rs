@@ -57,7 +57,14 @@ impl LeaderState {
             None => disks.keys().copied().collect(),
         };
         let rows = vec![PartitionRow { current, next: Vec::new() }; 4];
-        PartitionTable { epoch: TableEpoch(self.epoch), pool: PoolId::DEFAULT, replicas: 1, rows, disks }
+        PartitionTable {
+            epoch: TableEpoch(self.epoch),
+            pool: PoolId::DEFAULT,
+            folder_pools: Default::default(),
+            replicas: 1,
+            rows,
+            disks,
+        }
     }
 }
 
@@ -96,7 +103,7 @@ impl RequestHandler for Leader {
                 ChunkControlReply::Heard { table: TableEpoch(state.epoch), tasks, register: false }
             }
             ChunkControlRequest::Revocations => ChunkControlReply::Revocations { count: 0, revoked: Vec::new() },
-            ChunkControlRequest::PartitionTable { known } => {
+            ChunkControlRequest::PartitionTable { known } | ChunkControlRequest::WholeTable { known } => {
                 state.table_requests += 1;
                 ChunkControlReply::Table((known.0 < state.epoch).then(|| state.table()))
             }

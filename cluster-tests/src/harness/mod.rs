@@ -2,6 +2,7 @@
 //! by pid, asked by `dev status --json`, and gone when the test ends, however it ends. The harness
 //! knows files and programs of a local cluster, never the code of a server.
 
+mod administration;
 mod booted_machine;
 mod cases;
 mod cluster;

@@ -96,7 +96,10 @@ impl ChunkClient {
                 return Err(ClientError::TimedOut { what: "read a block", waited, tried });
             }
             tracing::warn!(%request, %block, tried, "no replica has answered yet");
-            tokio::time::sleep(back_off.min(left)).await;
+            // Owners that have all answered will say the same later: only another table can help.
+            if !all_bad {
+                tokio::time::sleep(back_off.min(left)).await;
+            }
             back_off = (back_off * 2).min(BACK_OFF.1);
             let left = patience.left();
             if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.tables.refresh(table.epoch)).await {

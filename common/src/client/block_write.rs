@@ -31,6 +31,8 @@ const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::fro
 /// program is not to wait for them when a full disk is as much in its way.
 const FULL_PATIENCE: Duration = Duration::from_secs(2);
 
+/// So long a put waits that has somewhere else to go.
+const BRIEF_PATIENCE: Duration = Duration::from_secs(1);
 /// A smaller block is sent to each owner: a second round trip would cost more.
 const PASSED_ON_BYTES: usize = 64 << 10;
 
@@ -118,20 +120,7 @@ impl ChunkClient {
         let waited = self.shared.settings.call_timeout;
         let begun = Instant::now();
         let patience = Patience::new(&*self.shared.transport, None, waited);
-        let ask_first = terms.at_least > Generation(0) || self.shared.duplicates.are_likely(bytes.len());
-        let mut put = Put {
-            shared: &self.shared,
-            request,
-            block,
-            bytes,
-            room,
-            at_least: terms.at_least,
-            row: PartitionRow::default(),
-            confirmed: BTreeMap::new(),
-            ask_first,
-            tried: Vec::new(),
-            full_disks: 0,
-        };
+        let mut put = Put::new(&self.shared, request, block, bytes, terms.at_least, room);
         let mut back_off = BACK_OFF.0;
         let mut pause = refused.is_none();
         loop {
@@ -147,10 +136,7 @@ impl ChunkClient {
                     Some(table.epoch)
                 }
                 Some(row) => match put.round(&table, row, &patience).await {
-                    Round::Quorum(missed) => {
-                        let generation = put.confirmed.values().min().copied().unwrap_or_default();
-                        return Ok(Placed { table: table.epoch, missed, generation });
-                    }
+                    Round::Quorum(missed) => return Ok(put.placed(&table, missed)),
                     Round::Failed { refresh } => {
                         let possible = row.write_set().len() - put.full_disks;
                         let impossible = possible <= row.current.len() / 2;
@@ -187,9 +173,50 @@ impl ChunkClient {
             }
         }
     }
+
+    /// The same for bytes that can go to another pool: one brief attempt, at owners that are well, outside of the reserve.
+    pub async fn try_put(
+        &self,
+        request: RequestId,
+        block: BlockId,
+        bytes: Bytes,
+        at_least: Generation,
+    ) -> Option<Placed> {
+        let (table, health) = (self.shared.tables.table(), &self.shared.health);
+        let address = |disk| table.disks.get(&disk).map(|at| at.address);
+        let is_well = |disk| address(disk).is_some_and(|address| !health.is_suspect(address));
+        let row = table.row_of(&block).filter(|row| row.is_quorum(is_well))?;
+        let mut put = Put::new(&self.shared, request, block, bytes, at_least, PutRoom::Free);
+        let patience = Patience::new(&*self.shared.transport, None, BRIEF_PATIENCE);
+        if let Round::Quorum(missed) = put.round(&table, row, &patience).await {
+            return Some(put.placed(&table, missed));
+        }
+        tracing::debug!(%request, %block, tried = ?put.tried, "no write quorum in the folder's pool");
+        let unsure = row.write_set().into_iter().filter(|disk| !put.confirmed.contains_key(disk));
+        unsure.filter_map(address).for_each(|address| health.lags(address));
+        None
+    }
 }
 
-impl Put<'_> {
+impl<'a> Put<'a> {
+    fn new(
+        shared: &'a Arc<Shared>,
+        request: RequestId,
+        block: BlockId,
+        bytes: Bytes,
+        at_least: Generation,
+        room: PutRoom,
+    ) -> Self {
+        let ask_first = at_least > Generation(0) || shared.duplicates.are_likely(bytes.len());
+        let (row, confirmed, tried) = Default::default();
+        Self { shared, request, block, bytes, room, at_least, row, confirmed, ask_first, tried, full_disks: 0 }
+    }
+
+    fn placed(&self, table: &PartitionTable, missed: Vec<DiskId>) -> Placed {
+        let generation = self.confirmed.values().min().copied().unwrap_or_default();
+        Placed { table: table.epoch, missed, generation }
+    }
+
     /// Other owners: who has lost the partition may delete what it confirmed, also if it gets the partition back.
     fn follow(&mut self, row: &PartitionRow) {
         if self.row != *row {

@@ -25,7 +25,7 @@ use super::table_cache::TableCache;
 use super::write_grant::WriteGrant;
 use crate::block::BlockId;
 use crate::clock::Clock;
-use crate::ids::{CommitSequence, DiskId, InodeId, LeaseGeneration, RequestId, SessionId, TableEpoch};
+use crate::ids::{CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, TableEpoch};
 use crate::partition_table::PartitionTable;
 use crate::protocol::FsError;
 use crate::protocol::locks::{LockRequest, LockWait};
@@ -143,6 +143,16 @@ impl MetadataClient {
             Ok(other) => Err(unexpected("rights", &other)),
             Err(ClientError::TooOld { .. }) => Ok(false),
             Err(error) => Err(error),
+        }
+    }
+
+    /// The pool for new blocks of a file; see [`MetadataRequest::PoolOf`]. The default one if no answer comes soon.
+    pub async fn pool_of(&self, request: RequestId, inodes: Vec<InodeId>) -> PoolId {
+        let message = MetadataRequest::PoolOf { session: self.session.id, inodes };
+        let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
+        match self.session.call("ask for a pool", request, &message, deadline).await {
+            Ok(MetadataReply::Pool(pool)) => pool,
+            Ok(_) | Err(_) => PoolId::DEFAULT,
         }
     }
 

@@ -140,8 +140,15 @@ impl Session {
         if have.epoch > known {
             return Ok(have);
         }
-        let message = MetadataRequest::PartitionTable { known: have.epoch };
-        match self.call("fetch the partition table", RequestId::random(), &message, self.channel.deadline()).await? {
+        let ask = async |message| {
+            self.call("fetch the partition table", RequestId::random(), &message, self.channel.deadline()).await
+        };
+        let reply = match ask(MetadataRequest::WholeTable { known: have.epoch }).await {
+            Err(ClientError::TooOld { .. }) => ask(MetadataRequest::PartitionTable { known: have.epoch }).await,
+            reply => reply,
+        };
+        match reply? {
+            MetadataReply::WholeTable(table) => Ok(self.tables.install((*table).into())),
             MetadataReply::Table(Some(table)) => Ok(self.tables.install(table)),
             MetadataReply::Table(None) => Ok(have),
             other => Err(unexpected("fetch the partition table", &other)),
@@ -162,6 +169,8 @@ pub(super) fn unexpected(what: &str, reply: &MetadataReply) -> ClientError {
         MetadataReply::Done => "Done",
         MetadataReply::LockWait(_) => "LockWait",
         MetadataReply::Rights { .. } => "Rights",
+        MetadataReply::WholeTable(_) => "WholeTable",
+        MetadataReply::Pool(_) => "Pool",
     };
     ClientError::Protocol { reason: format!("{what}: the server answered {kind}") }
 }

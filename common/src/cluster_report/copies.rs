@@ -17,6 +17,10 @@ pub struct CopiesView {
     pub counted: bool,
     /// Files that refer to blocks without any copy, by inode number; not all, if there are many.
     pub damaged_files: Vec<u64>,
+    /// Other numbers of copies than the cluster's that folders ask for.
+    pub folder_replicas: Vec<u8>,
+    /// Some files do not have the number that their folder asks for yet.
+    pub converting: bool,
     #[serde(skip)]
     pub replicas: u8,
 }
@@ -32,7 +36,18 @@ impl CopiesView {
             blocks_by_copies: redundancy.blocks_by_copies.clone(),
             counted: redundancy.is_complete,
             damaged_files,
+            folder_replicas: redundancy.folder_replicas.clone(),
+            converting: redundancy.is_converting,
             replicas: redundancy.replicas,
+        }
+    }
+
+    /// How many copies blocks should have, for people.
+    pub(super) fn wanted(&self) -> String {
+        let others: Vec<String> = self.folder_replicas.iter().map(u8::to_string).collect();
+        match others.is_empty() {
+            true => self.replicas.to_string(),
+            false => format!("{} (in some folders {})", self.replicas, others.join(" or ")),
         }
     }
 }
@@ -43,7 +58,7 @@ impl fmt::Display for CopiesView {
         let progress = if self.counted { "" } else { " (still being counted, there may be more)" };
         if few == 0 {
             return match self.counted {
-                true => writeln!(f, "copies    every block has {}", self.replicas),
+                true => writeln!(f, "copies    every block has {}", self.wanted()),
                 false => writeln!(f, "copies    being counted"),
             };
         }
@@ -52,7 +67,7 @@ impl fmt::Display for CopiesView {
             let comma = if numbers.is_empty() { "" } else { ", " };
             write!(numbers, "{comma}{blocks} blocks have {copies}")?;
         }
-        writeln!(f, "copies    {numbers} of {}{progress}", self.replicas)
+        writeln!(f, "copies    {numbers} of {}{progress}", self.wanted())
     }
 }
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::folder_replicas::ReplicasReport;
 use crate::block::BlockId;
 use crate::clock::Timestamp;
 use crate::identity::{JoinToken, Revocation};
@@ -198,6 +199,15 @@ pub enum AdminRequest {
         /// Its number.
         backup: BackupId,
     },
+    /// Says how many replicas the files in and below a folder have. Answer: `Done`; the data follows in the background.
+    SetReplicas {
+        /// Its path.
+        folder: Vec<u8>,
+        /// None: as many as the folder above.
+        replicas: Option<u8>,
+    },
+    /// Answer: `Replicas`.
+    Replicas,
 }
 
 impl Versioned for AdminRequest {
@@ -232,6 +242,8 @@ impl Versioned for AdminRequest {
             | Self::ReadBackup { .. }
             | Self::EndBackup { .. }
             | Self::Backups
+            | Self::SetReplicas { .. }
+            | Self::Replicas
             | Self::ForgetBackup { .. } => WireVersion::V2,
             _ => WireVersion::V1,
         }
@@ -554,4 +566,6 @@ pub enum AdminReply {
     BackupPage(Box<BackupPage>),
     /// Backups, oldest first, and how many blocks only they need.
     Backups(Vec<BackupStatus>, u64),
+    /// Folders with a number of replicas of their own.
+    Replicas(ReplicasReport),
 }

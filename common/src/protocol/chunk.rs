@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::block::BlockId;
-use crate::ids::{DiskId, Generation, Incarnation, PartitionId, TableEpoch};
+use crate::ids::{DiskId, Generation, Incarnation, PartitionId, PoolId, TableEpoch};
 use crate::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock};
 use crate::protocol::programs::Program;
 use crate::protocol::{Versioned, WireVersion};
@@ -112,6 +112,19 @@ pub enum ChunkRequest {
     },
     /// The program that the server runs. Of the metadata leader only. Answer: `Described`.
     Describe,
+    /// As `Fetch`, from the owners of the same bytes in another pool. Of the metadata leader. Answer: `PutNewer`.
+    Convert {
+        /// The table by which the disk owns the block.
+        table: TableEpoch,
+        /// The new block.
+        block: BlockId,
+        /// The disk to store it on.
+        disk: DiskId,
+        /// The replica must be as new.
+        at_least: Generation,
+        /// The pool that has the bytes.
+        from: PoolId,
+    },
 }
 
 /// A block to store.
@@ -240,6 +253,7 @@ impl Versioned for ChunkRequest {
             | Self::Collect { .. }
             | Self::Inventory { .. }
             | Self::Fetch { .. }
+            | Self::Convert { .. }
             | Self::Describe => WireVersion::V2,
         }
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::block::BlockId;
 use crate::identity::Revocation;
 use crate::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, TableEpoch};
-use crate::partition_table::PartitionTable;
+use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::{Versioned, WireVersion};
 
 /// A request of a chunk server. Answered by [`ChunkControlReply`] or a `ServiceError`.
@@ -34,6 +34,11 @@ pub enum ChunkControlRequest {
     },
     /// Certificates that are revoked. Answer: `Revocations`.
     Revocations,
+    /// As `PartitionTable`, with the rows of folder pools. Answer: `WholeTable`, or `Table(None)`.
+    WholeTable {
+        /// The epoch that the sender has.
+        known: TableEpoch,
+    },
 }
 
 /// A chunk server as it introduces itself.
@@ -152,13 +157,15 @@ pub enum ChunkControlReply {
         /// All of them.
         revoked: Vec<Revocation>,
     },
+    /// A newer partition table.
+    WholeTable(Box<WholeTable>),
 }
 
 impl Versioned for ChunkControlRequest {
     fn wire_version(&self) -> WireVersion {
         match self {
             Self::Register(_) | Self::Heartbeat(_) | Self::PartitionTable { .. } => WireVersion::V1,
-            Self::HeartbeatFrom { .. } | Self::Revocations => WireVersion::V2,
+            Self::HeartbeatFrom { .. } | Self::Revocations | Self::WholeTable { .. } => WireVersion::V2,
         }
     }
 }

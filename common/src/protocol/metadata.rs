@@ -17,10 +17,10 @@ use crate::block::BlockId;
 use crate::clock::Timestamp;
 use crate::extent::Extent;
 use crate::ids::{
-    CommitSequence, DataVersion, DiskId, InodeId, LeaseGeneration, SessionEpoch, SessionId, SlotId, TableEpoch,
+    CommitSequence, DataVersion, DiskId, InodeId, LeaseGeneration, PoolId, SessionEpoch, SessionId, SlotId, TableEpoch,
 };
 use crate::name::Name;
-use crate::partition_table::PartitionTable;
+use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::locks::{HeldLock, LockRequest, LockWait};
 use crate::protocol::programs::Program;
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
@@ -195,6 +195,18 @@ pub enum MetadataRequest {
         session: SessionId,
         /// Its program.
         program: Program,
+    },
+    /// As `PartitionTable`, with the rows of folder pools. Answer: `WholeTable`, or `Table(None)`.
+    WholeTable {
+        /// The epoch that the sender has.
+        known: TableEpoch,
+    },
+    /// To which pool new blocks of a file belong. It is advice: blocks of another pool are converted. Answer: `Pool`.
+    PoolOf {
+        /// Who asks.
+        session: SessionId,
+        /// The file, then directories above it: the first that the cluster knows the place of decides.
+        inodes: Vec<InodeId>,
     },
 }
 
@@ -471,6 +483,10 @@ pub enum MetadataReply {
         /// Nothing can be changed.
         read_only: bool,
     },
+    /// A newer partition table.
+    WholeTable(Box<WholeTable>),
+    /// The pool of a file.
+    Pool(PoolId),
 }
 
 impl MetadataRequest {
@@ -499,10 +515,14 @@ impl MetadataRequest {
             | Self::Discard { session, .. }
             | Self::Distances { session, .. }
             | Self::Rights { session }
+            | Self::PoolOf { session, .. }
             | Self::Describe { session, .. }
             | Self::StillSending { session } => Some(*session),
             Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } => Some(stamp.session),
-            Self::OpenSession { .. } | Self::PartitionTable { .. } | Self::ReportDamage { .. } => None,
+            Self::OpenSession { .. }
+            | Self::PartitionTable { .. }
+            | Self::WholeTable { .. }
+            | Self::ReportDamage { .. } => None,
         }
     }
 }
@@ -516,6 +536,8 @@ impl Versioned for MetadataRequest {
             | Self::Distances { .. }
             | Self::MutateFor { .. }
             | Self::Rights { .. }
+            | Self::WholeTable { .. }
+            | Self::PoolOf { .. }
             | Self::Describe { .. } => WireVersion::V2,
             _ => WireVersion::V1,
         }

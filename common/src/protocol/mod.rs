@@ -14,6 +14,7 @@ pub mod certificates;
 pub mod chunk;
 pub mod chunk_control;
 pub mod errors;
+pub mod folder_replicas;
 pub mod joining;
 mod lease_grant;
 pub mod locks;

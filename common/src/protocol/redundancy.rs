@@ -8,7 +8,7 @@ use crate::ids::InodeId;
 /// Copies of the blocks that files refer to, on disks that report and work.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redundancy {
-    /// Copies that every block should have.
+    /// Copies that a block should have, unless its folder asks for another number.
     pub replicas: u8,
     /// Copies of the block that has the fewest; `replicas` if all have all, or if there is no block.
     pub fewest_copies: u8,
@@ -18,6 +18,10 @@ pub struct Redundancy {
     pub is_complete: bool,
     /// Some of the blocks without any copy, at most [`MAX_LOST_BLOCKS`].
     pub lost: Vec<LostBlock>,
+    /// The other numbers that there are.
+    pub folder_replicas: Vec<u8>,
+    /// Some files do not have the number that their folder asks for yet.
+    pub is_converting: bool,
 }
 
 /// A block that no disk has that reports and works.

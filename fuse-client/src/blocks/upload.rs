@@ -82,7 +82,8 @@ impl Upload {
         self.inline || self.state.lock().stored.initialized()
     }
 
-    /// Makes the block durable on a write quorum, once; several callers share the work.
+    /// Makes the block durable on a write quorum, once; several callers share the work. What a folder's pool does not
+    /// take at once goes to the default one, which does without a server and has the write reserve; the leader converts it.
     ///
     /// # Errors
     /// `NoSpace` of bytes without a charge says that nothing was changed. With one it says that the write
@@ -93,6 +94,7 @@ impl Upload {
         slots: &UploadSlots,
         discards: &Arc<Discards>,
         request: RequestId,
+        pool: PoolId,
     ) -> Result<(), ClientError> {
         if self.inline {
             return Ok(());
@@ -105,8 +107,20 @@ impl Upload {
         let put = || async {
             let _slot = slots.take().await;
             let hash = hash(self.bytes.clone()).await?;
-            let (block, begun) = (BlockId { pool: PoolId::DEFAULT, hash }, Instant::now());
-            let placed = self.put(backend, request, block, terms).await?;
+            let (mut block, begun, mut placed) = (BlockId { pool, hash }, Instant::now(), None);
+            if pool != PoolId::DEFAULT && terms.newer_than.is_none() {
+                placed = backend.try_put(request, block, self.bytes.clone(), terms.at_least).await;
+                if placed.is_none() {
+                    discards.add(block);
+                }
+            }
+            let placed = match placed {
+                Some(placed) => placed,
+                None => {
+                    block.pool = PoolId::DEFAULT;
+                    self.put(backend, request, block, terms).await?
+                }
+            };
             slots.stored(self.bytes.len(), begun.elapsed());
             backend.write_grant().set_limit(slots.buffered_bytes_max());
             Ok(Stored { block, placed })

@@ -107,7 +107,7 @@ impl Filesystem {
     ) {
         let filesystem = self.clone();
         self.runtime.spawn(async move {
-            if let Err(error) = filesystem.store(request, &upload).await {
+            if let Err(error) = filesystem.store(request, &file, &upload).await {
                 // The flush of the file tries again, and reports.
                 tracing::debug!(%request, inode = %file.inode, %error, "early upload failed");
                 return;

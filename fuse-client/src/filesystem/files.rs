@@ -82,7 +82,8 @@ impl Filesystem {
             exclusive_lease: options.write,
         };
         loop {
-            let (attributes, is_new, reference) = self.make_and_open(request, mutation.clone(), options.mode()).await?;
+            let (attributes, is_new, reference) =
+                self.make_and_open(request, parent, mutation.clone(), options.mode()).await?;
             let shown = reference.file().observe(attributes);
             if is_new {
                 self.has_made_name(request, parent).await;
@@ -135,7 +136,7 @@ impl Filesystem {
             exclusive_lease: options.write,
             may_be_named: !options.exclusive,
         };
-        let (attributes, _, reference) = self.make_and_open(request, mutation, options.mode()).await?;
+        let (attributes, _, reference) = self.make_and_open(request, parent, mutation, options.mode()).await?;
         let shown = reference.file().observe(attributes);
         Ok((shown, self.add_handle(reference, options, None)?.0))
     }
@@ -144,6 +145,7 @@ impl Filesystem {
     async fn make_and_open(
         self: &Arc<Self>,
         request: RequestId,
+        parent: InodeId,
         mutation: Mutation,
         mode: OpenMode,
     ) -> Result<(Attributes, bool, OpenReference), ClientError> {
@@ -161,6 +163,7 @@ impl Filesystem {
             self.registered(reference.file(), mode, in_flight, Opened { attributes, exclusive, extents });
             let mut inner = reference.file().lock();
             inner.no_capability = true;
+            inner.made_in = Some(parent);
             inner.exclusive_lease.made();
         } else {
             self.leases.lock().exclusive_answered(in_flight, None);

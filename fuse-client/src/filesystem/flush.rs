@@ -76,7 +76,7 @@ impl Filesystem {
             let limit = if inline { MAX_INLINE_EXTENTS } else { MAX_EXTENTS_PER_MESSAGE };
             (inner.dirty.uploads(), inner.dirty.frozen(), limit)
         };
-        let stored = try_join_all(uploads.iter().map(|upload| self.store(request, upload))).await;
+        let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
         let result = match stored {
             Ok(_) => match self.commit_frozen(request, file, &owed, limit).await {
                 Ok(()) => self.send_pending(request, file).await,
@@ -158,7 +158,7 @@ impl Filesystem {
             match answer.as_ref().err().and_then(Refusal::of) {
                 Some(refusal) => {
                     parts.iter().for_each(|part| part.upload.put_again(refusal));
-                    try_join_all(parts.iter().map(|part| self.store(request, &part.upload))).await?;
+                    try_join_all(parts.iter().map(|part| self.store(request, file, &part.upload))).await?;
                 }
                 None => break answer?,
             }
@@ -242,8 +242,16 @@ impl Filesystem {
         Ok(())
     }
 
-    pub(crate) async fn store(&self, request: RequestId, upload: &Arc<Upload>) -> Result<(), ClientError> {
-        upload.store(&*self.backend, &self.uploads, &self.discards, request).await?;
+    pub(crate) async fn store(
+        &self,
+        request: RequestId,
+        file: &FileState,
+        upload: &Arc<Upload>,
+    ) -> Result<(), ClientError> {
+        if !upload.is_stored() {
+            let pool = self.pool_of(request, file).await;
+            upload.store(&*self.backend, &self.uploads, &self.discards, request, pool).await?;
+        }
         // Who reads what was just written needs no chunk server.
         if let Some((block, bytes)) = upload.block().filter(|(_, bytes)| bytes.len() <= REMEMBERED_BLOCK_BYTES) {
             self.blocks.remember(block, &bytes);

@@ -10,6 +10,7 @@ pub mod directories;
 mod discard;
 pub mod files;
 mod flush;
+mod folder_pools;
 pub mod from_memory;
 mod held_directories;
 mod kept_locks;

@@ -51,7 +51,10 @@ impl Filesystem {
             let remote_end = view.end.min(view.remote_size);
             if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
                 let target = &mut buffer[..(remote_end - offset) as usize];
-                match self.read_remote(request, file, view.version, offset, target, sequential).await {
+                let extents = self.extents(request, file, view.version, (offset, remote_end)).await?;
+                let reading = self.read_extents(request, &extents, offset, target, sequential);
+                let Some(read) = self.unless_converted(request, file, &extents, reading).await else { continue };
+                match read {
                     // Deleted: the file was changed while it was read, and needs the block no more.
                     Err(ClientError::NoReplica { .. }) if self.has_changed(request, file, view.version).await? => {
                         continue;
@@ -82,17 +85,15 @@ impl Filesystem {
         Ok(file.lock().version() != version)
     }
 
-    /// Fills `target` with the file's bytes in the cluster; holes stay as they are (zeros).
-    async fn read_remote(
+    /// Fills `target` with the bytes of extents; holes stay as they are (zeros).
+    async fn read_extents(
         self: &Arc<Self>,
         request: RequestId,
-        file: &Arc<FileState>,
-        version: Option<DataVersion>,
+        extents: &[Extent],
         offset: u64,
         target: &mut [u8],
         sequential: bool,
     ) -> Result<(), ClientError> {
-        let extents = self.extents(request, file, version, (offset, offset + target.len() as u64)).await?;
         let mut fetches = Vec::new();
         let (mut rest, mut at) = (target, offset);
         for extent in extents {
@@ -102,7 +103,7 @@ impl Filesystem {
             let (part, behind) = from.split_at_mut(extent.length as usize);
             (rest, at) = (behind, extent.end());
             match extent.content {
-                ExtentContent::Inline(bytes) => part.copy_from_slice(&bytes),
+                ExtentContent::Inline(ref bytes) => part.copy_from_slice(bytes),
                 ExtentContent::Unwritten => {}
                 ExtentContent::Block(reference) => {
                     let ahead = sequential && extent.length * 2 >= u64::from(reference.block_length).min(1 << 20);

@@ -168,7 +168,7 @@ impl Filesystem {
         let pieces = pieces(file, place, data);
         // What computes is done on the runtime.
         tokio::task::yield_now().await;
-        self.store_pieces(request, &pieces).await?;
+        self.store_pieces(request, file, &pieces).await?;
         let _ordering = self.log.hurry(&file.ordering).await;
         let _changing = file.changing.lock().await;
         self.flush_locked(request, file).await?;
@@ -177,8 +177,8 @@ impl Filesystem {
         Ok(length)
     }
 
-    async fn store_pieces(&self, request: RequestId, pieces: &[Piece]) -> Result<(), ClientError> {
-        try_join_all(pieces.iter().map(|(_, upload)| self.store(request, upload))).await.map(|_| ())
+    async fn store_pieces(&self, request: RequestId, file: &FileState, pieces: &[Piece]) -> Result<(), ClientError> {
+        try_join_all(pieces.iter().map(|(_, upload)| self.store(request, file, upload))).await.map(|_| ())
     }
 
     /// Commits a direct write, by a caller that holds the file's `changing` lock: an append at the end of the
@@ -215,7 +215,7 @@ impl Filesystem {
                     // A newer table each time, or newer replicas, so this ends.
                     let Some(refusal) = Refusal::of(&error) else { return Err(error) };
                     pieces.iter().for_each(|(_, upload)| upload.put_again(refusal));
-                    self.store_pieces(request, pieces).await?;
+                    self.store_pieces(request, file, pieces).await?;
                 }
                 Ok(_) => return Err(unexpected("a write")),
             }

@@ -235,6 +235,10 @@ impl CachedInode {
         self.inline_bytes() as isize - before as isize
     }
 
+    pub(super) fn forget_extents(&mut self) {
+        self.extents = None;
+    }
+
     /// Bytes of the file that are held here.
     pub(super) fn inline_bytes(&self) -> usize {
         let inline = |extent: &Extent| match &extent.content {

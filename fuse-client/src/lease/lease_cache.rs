@@ -443,6 +443,11 @@ impl LeaseCache {
         cached.pages_of.replace(version) == Some(version)
     }
 
+    /// A directory and those above it, as far as they were seen, valid or not.
+    pub fn ancestors(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
+        std::iter::successors(Some(directory), |at| self.inodes.get(at)?.parent.filter(|parent| parent != at))
+    }
+
     /// Attributes as last seen, valid or not: no answer for a program while the inode exists.
     pub fn remembered(&self, inode: InodeId) -> Option<Attributes> {
         self.inodes.get(&inode)?.attributes
@@ -460,6 +465,14 @@ impl LeaseCache {
             self.inline_bytes = self.inline_bytes.saturating_add_signed(more);
         }
         self.evict();
+    }
+
+    /// The bytes of a file are the same, and in other blocks.
+    pub fn forget_extents(&mut self, inode: InodeId) {
+        if let Some(cached) = self.inodes.get_mut(&inode) {
+            self.inline_bytes -= cached.inline_bytes();
+            cached.forget_extents();
+        }
     }
 
     /// What the kernel's pages show of a file was never committed and is lost.

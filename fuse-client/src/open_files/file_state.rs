@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use cairn_common::client::ClientError;
 use cairn_common::clock::Timestamp;
-use cairn_common::ids::{DataVersion, InodeId};
+use cairn_common::ids::{DataVersion, InodeId, PoolId};
 use cairn_common::mode;
 use cairn_common::protocol::metadata::{Attributes, OpenMode};
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ pub struct FileState {
     pub registering: Arc<tokio::sync::Mutex<()>>,
     /// Notified when the exclusive lease has ended: writes that waited for that go on.
     pub exclusive_ended: Notify,
+    /// The pool for new blocks, and when the leader said so. Held while it is asked.
+    pub pool: tokio::sync::Mutex<Option<(PoolId, Instant)>>,
     inner: Mutex<FileInner>,
 }
 
@@ -67,6 +69,8 @@ pub struct FileInner {
     pub local_mtime: Option<Timestamp>,
     /// Some of `dirty` was written by somebody who takes suid and sgid away. Means nothing without `dirty`.
     pub clear_suid_sgid: bool,
+    /// The directory in which this mount has made it.
+    pub made_in: Option<InodeId>,
     /// Extents as of one data version.
     pub extents: ExtentMap,
     /// Whether a background task of the write path is at work on this file.
@@ -114,6 +118,7 @@ impl FileState {
             changing: tokio::sync::Mutex::default(),
             registering: Arc::default(),
             exclusive_ended: Notify::new(),
+            pool: tokio::sync::Mutex::default(),
             inner: Mutex::new(FileInner {
                 known: None,
                 newer_bytes: None,
@@ -121,6 +126,7 @@ impl FileState {
                 stale_marks: 0,
                 dirty: DirtyMap::default(),
                 discarded: None,
+                made_in: None,
                 pending: None,
                 exclusive_lease: ExclusiveLease::default(),
                 accessed: None,

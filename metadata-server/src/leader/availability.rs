@@ -33,26 +33,29 @@ pub(crate) async fn report(
 fn assess(view: &dyn ReadView, sight: Sight, away: Option<&BTreeSet<DiskId>>) -> Result<Availability, StorageError> {
     let present = sight.present.iter().filter(|disk| !away.is_some_and(|away| away.contains(disk)));
     let sight = Sight { present: present.copied().collect(), ..sight };
-    let (table, quorum) = (&sight.table, usize::from(sight.replicas) / 2 + 1);
+    let table = &sight.table;
     let owners: BTreeSet<ChunkNodeId> = table.disks.values().map(|location| location.node).collect();
     let mut found =
         Availability { fewest_copies: sight.replicas, owners: owners.into_iter().collect(), ..Availability::default() };
-    let counts = |partition: usize| {
-        let row = &table.rows[partition];
+    let counts = |partition: PartitionId| {
+        let row = table.row(partition);
         away.is_none_or(|away| away.iter().any(|disk| row.owns(*disk)))
     };
-    for (partition, row) in table.rows.iter().enumerate().filter(|(partition, _)| counts(*partition)) {
-        let copies = sight.copies(PartitionId(partition as u32), &[]);
+    for (partition, row) in table.partitions().filter(|(partition, _)| counts(*partition)) {
+        let copies = sight.copies(partition, &[]);
         found.fewest_copies = found.fewest_copies.min(u8::try_from(copies).unwrap_or(u8::MAX));
         found.partitions += 1;
-        found.unwritable_partitions += u64::from(!row.is_quorum(|disk| sight.present.contains(&disk)));
+        // What a folder pool does not take goes to the default one.
+        let waits = partition.pool() == table.pool && !row.is_quorum(|disk| sight.present.contains(&disk));
+        found.unwritable_partitions += u64::from(waits);
         found.moving_partitions += u64::from(!row.next.is_empty());
     }
     let partitions = table.rows.len() as u32;
-    if partitions > 0 {
-        missing::in_partitions(view, 0..partitions, partitions, &mut |block, lacking| {
+    for pool in table.pools().filter(|_| partitions > 0) {
+        let quorum = usize::from(table.replicas_of(pool)) / 2 + 1;
+        missing::in_partitions(view, pool.partitions(partitions), partitions, &mut |block, lacking| {
             let partition = block.partition(partitions);
-            let is_short = counts(partition.0 as usize) && sight.copies(partition, lacking) < quorum;
+            let is_short = counts(partition) && sight.copies(partition, lacking) < quorum;
             found.short_blocks += u64::from(is_short);
             ControlFlow::Continue(())
         })?;
@@ -86,7 +89,14 @@ mod tests {
             PartitionRow { current: disks(&[2, 3, 4]), next: disks(&[1, 2, 4]) },
         ];
         let located: BTreeMap<_, _> = (1..=4).map(|number| (DiskId(number), at(number))).collect();
-        let table = PartitionTable { epoch: TableEpoch(1), pool: PoolId::DEFAULT, replicas: 3, rows, disks: located };
+        let table = PartitionTable {
+            epoch: TableEpoch(1),
+            pool: PoolId::DEFAULT,
+            folder_pools: Default::default(),
+            replicas: 3,
+            rows,
+            disks: located,
+        };
         let present = disks(present).into_iter().collect();
         Sight { table: Arc::new(table), replicas: 3, present, queued: BTreeSet::new() }
     }

@@ -69,7 +69,7 @@ impl Backfill {
         let done = self.finished(context, leader, &table, candidates).await?;
         if !done.is_empty() {
             let rows = done.iter().map(|partition| {
-                let current = table.rows[partition.0 as usize].next.clone();
+                let current = table.row(*partition).next.clone();
                 (*partition, PartitionRow { current, next: Vec::new() })
             });
             if let Some(epoch) = rebalance::install(context, table.epoch, rows.collect()).await? {
@@ -113,9 +113,8 @@ impl Backfill {
 
     /// Takes in the moves that the table shows.
     pub(crate) fn follow(&mut self, table: &PartitionTable, now: Duration) {
-        let moving = |partition: &PartitionId| table.rows.get(partition.0 as usize).map(|row| &row.next);
-        self.moves.retain(|partition, known| moving(partition) == Some(&known.next));
-        for (partition, row) in (0u32..).map(PartitionId).zip(&table.rows) {
+        self.moves.retain(|partition, known| table.row(*partition).next == known.next);
+        for (partition, row) in table.partitions() {
             if !row.next.is_empty() {
                 self.moves.entry(partition).or_insert_with(|| Move {
                     next: row.next.clone(),
@@ -169,7 +168,7 @@ impl Backfill {
         read_state(move || {
             let view = shared.group.view();
             let mut finished = partitions;
-            finished.retain(|partition| !owners.give_up_copies(&table.rows[partition.0 as usize]));
+            finished.retain(|partition| !owners.give_up_copies(table.row(*partition)));
             if cluster::repair_queue(&*view, None, 1)?.is_empty() {
                 return Ok(finished);
             }
@@ -206,7 +205,7 @@ pub(crate) fn entries_of(
             let count = table.rows.len() as u32;
             let page = partition_blocks::blocks_of_partition(view, *partition, count, after, PAGE)?;
             for block in &page {
-                entries.extend(new_owners(&table.rows[partition.0 as usize]).map(|disk| (*block, disk)));
+                entries.extend(new_owners(table.row(*partition)).map(|disk| (*block, disk)));
             }
             after = page.last().copied();
             if page.len() < PAGE {
@@ -258,7 +257,7 @@ impl Owners {
         table: &PartitionTable,
         partition: PartitionId,
     ) -> Result<bool, StorageError> {
-        let (count, row) = (table.rows.len() as u32, &table.rows[partition.0 as usize]);
+        let (count, row) = (table.rows.len() as u32, table.row(partition));
         let mut lacks = false;
         missing::in_partitions(view, partition.0..partition.0 + 1, count, &mut |_, lacking| {
             lacks = new_owners(row).any(|owner| lacking.contains(&owner))

@@ -11,7 +11,7 @@ use super::backfill::Backfill;
 use super::context::{Context, broken};
 use super::leadership::{CurrentLeader, Leader};
 use super::rebalance::Rebalance;
-use super::{backups, collector, enforcement, feature_level, gauges, inventory, repair, session_end};
+use super::{backups, collector, conversion, enforcement, feature_level, gauges, inventory, repair, session_end};
 use crate::lease::LeaseTable;
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
@@ -48,7 +48,7 @@ pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<Curren
                 }
             }
         };
-        let replicas = current.get().map_or(0, |leader| leader.cluster.replicas);
+        let replicas = current.get().and_then(|_| context.partition_table()).map_or(0, |table| table.most_replicas());
         current.set(None);
         gauges::clear(replicas);
         if changed.is_err() {
@@ -81,6 +81,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) {
         collector::condemn(context, &leader),
         collector::delete(context, &leader),
         inventory::run(context, &leader),
+        conversion::run(context, &leader),
         backups::forget_old(context, &leader.backups),
         gauges::run(context, &leader),
         feature_level::raise_while_empty(context),

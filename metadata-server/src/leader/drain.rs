@@ -35,11 +35,12 @@ pub(crate) async fn set_weight(
     }
     let servers = leader.chunk_servers.servers();
     let disks: Vec<BTreeSet<DiskId>> = of.iter().map(|of| disks_of(&servers, of)).collect::<Result<_, _>>()?;
+    let table = context.partition_table()?;
     if percent == 0 {
         let drained = disks.iter().flatten().copied().collect();
-        check_others(leader, &placement_disks(context, leader)?, &servers, &drained).map_err(invalid)?;
+        check_others(leader, table.most_replicas(), &placement_disks(context, leader)?, &servers, &drained)
+            .map_err(invalid)?;
     }
-    let table = context.partition_table()?;
     for (of, disks) in of.into_iter().zip(disks) {
         let partitions = partitions_of(&table, &disks);
         context.group.propose(request, Action::SetWeight { of, percent, partitions }).await?;
@@ -96,7 +97,7 @@ pub(crate) async fn remove(
     if partitions > 0 {
         let reason = format!(
             "{partitions} of {} partitions are still on it: wait until `cairnctl status` shows it as drained",
-            table.rows.len()
+            table.all_rows().count()
         );
         return Err(invalid(reason));
     }
@@ -142,10 +143,10 @@ fn disks_of(servers: &[Server], of: &Weighed) -> Result<BTreeSet<DiskId>, Servic
 
 /// Partitions that have an owner among the disks, or will have.
 fn partitions_of(table: &PartitionTable, disks: &BTreeSet<DiskId>) -> u32 {
-    table.rows.iter().filter(|row| disks.iter().any(|disk| row.owns(*disk))).count() as u32
+    table.all_rows().filter(|row| disks.iter().any(|disk| row.owns(*disk))).count() as u32
 }
 
-fn placement_disks(context: &Context, leader: &Leader) -> Result<Vec<PlacementDisk>, ServiceError> {
+pub(crate) fn placement_disks(context: &Context, leader: &Leader) -> Result<Vec<PlacementDisk>, ServiceError> {
     let (table, timings) = (context.partition_table()?, &context.options.timings);
     let (is_named, now) = (|disk| table.disks.contains_key(&disk), context.clock.monotonic());
     let replicas = leader.cluster.replicas;
@@ -155,11 +156,11 @@ fn placement_disks(context: &Context, leader: &Leader) -> Result<Vec<PlacementDi
 /// An error if other disks, as they are now, cannot take over what these have.
 fn check_others(
     leader: &Leader,
+    replicas: u8,
     disks: &[PlacementDisk],
     servers: &[Server],
     drained: &BTreeSet<DiskId>,
 ) -> Result<(), String> {
-    let replicas = leader.cluster.replicas;
     let is_drained = |disk: &PlacementDisk| disk.weight == 0 || drained.contains(&disk.disk);
     // A silent one may not come back.
     let there = disks.iter().filter(|disk| disk.gains || is_drained(disk));
@@ -169,9 +170,11 @@ fn check_others(
     let others: Vec<&PlacementDisk> = then.iter().filter(|disk| disk.weight > 0).collect();
     if !may_drain(&then, replicas) {
         let left = others.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
+        let folders =
+            if replicas > leader.cluster.replicas { ", or ask for fewer with `cairnctl replicas`" } else { "" };
         return Err(format!(
             "{left} other chunk servers would take data, and the {replicas} copies of a block need a server each: add a chunk \
-             server first, or start one that is down"
+             server first, or start one that is down{folders}"
         ));
     }
     let space = leader.collection.space();
@@ -199,7 +202,7 @@ fn check_others(
 
 /// Why no data leaves drained disks now.
 fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Result<Option<String>, ServiceError> {
-    if !may_drain(&placement_disks(context, leader)?, leader.cluster.replicas) {
+    if !may_drain(&placement_disks(context, leader)?, table.most_replicas()) {
         let reason = "too few other chunk servers are left for all copies: add one, or start one that is down";
         return Ok(Some(reason.to_owned()));
     }
@@ -208,7 +211,7 @@ fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Resu
     }
     let live = leader.chunk_servers.live_disks(context.options.timings.chunk_timeout, context.clock.monotonic());
     let drained = leader.chunk_servers.drained_disks();
-    let leaving = table.rows.iter().filter(|row| drained.iter().any(|disk| row.owns(*disk)));
+    let leaving = table.all_rows().filter(|row| drained.iter().any(|disk| row.owns(*disk)));
     let silent = leaving.flat_map(|row| &row.next).find(|disk| !live.contains(disk));
     let location = silent.and_then(|disk| table.disks.get(disk));
     Ok(location.map(|at| format!("{}, which takes data over, is down: start it, or wait until others do", at.name)))

@@ -76,11 +76,11 @@ fn set_servers(context: &Context, leader: &Leader, counted: &mut Partitions) {
     if counted.table == Some(table.epoch) && counted.present == present && counted.drained == drained {
         return;
     }
-    let moving = table.rows.iter().filter(|row| !row.next.is_empty()).count();
+    let moving = table.all_rows().filter(|row| !row.next.is_empty()).count();
     let unwritable = table.rows.iter().filter(|row| !row.is_quorum(|disk| present.contains(&disk))).count();
     metrics::gauge!(names::MOVING_PARTITIONS).set(moving as f64);
     metrics::gauge!(names::UNWRITABLE_PARTITIONS).set(unwritable as f64);
-    let draining = table.rows.iter().filter(|row| drained.iter().any(|disk| row.owns(*disk))).count();
+    let draining = table.all_rows().filter(|row| drained.iter().any(|disk| row.owns(*disk))).count();
     metrics::gauge!(names::DRAINING_PARTITIONS).set(draining as f64);
     *counted = Partitions { table: Some(table.epoch), present, drained };
 }

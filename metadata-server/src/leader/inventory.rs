@@ -300,11 +300,14 @@ fn owned_runs(table: &PartitionTable, disk: DiskId, (after, upto): (Option<Block
     if count == 0 {
         return Vec::new();
     }
-    let first = after.map_or(0, |block| block.partition(count).0);
-    let last = upto.map_or(count - 1, |block| block.partition(count).0);
-    let owned: Vec<u32> = (first..=last).filter(|number| table.rows[*number as usize].owns(disk)).collect();
+    let place = |block: BlockId| (block.pool, block.partition(count));
+    let (first, last) = (after.map(place), upto.map(place));
+    let is_within = |at| first.is_none_or(|first| first <= at) && last.is_none_or(|last| at <= last);
+    let owned =
+        table.partitions().filter(|(partition, row)| is_within((partition.pool(), *partition)) && row.owns(disk));
+    let owned: Vec<u32> = owned.map(|(partition, _)| partition.0).collect();
     let runs = owned.chunk_by(|a, b| a + 1 == *b);
-    runs.map(|run| (run[0]..run[run.len() - 1] + 1, after.filter(|_| run[0] == first))).collect()
+    runs.map(|run| (run[0]..run[run.len() - 1] + 1, after.filter(|after| after.partition(count).0 == run[0]))).collect()
 }
 
 #[cfg(test)]
@@ -353,8 +356,14 @@ mod tests {
         // Partitions begin at 0, 64, 128 and 192; the disk owns the first and the third.
         let row = |disk| PartitionRow { current: vec![DiskId(disk)], next: vec![] };
         let rows = vec![row(1), row(2), row(1), row(2)];
-        let table =
-            PartitionTable { epoch: TableEpoch(1), pool: PoolId::DEFAULT, replicas: 1, rows, disks: BTreeMap::new() };
+        let table = PartitionTable {
+            epoch: TableEpoch(1),
+            pool: PoolId::DEFAULT,
+            folder_pools: Default::default(),
+            replicas: 1,
+            rows,
+            disks: BTreeMap::new(),
+        };
         let held = |first: u8, is_damaged: bool| HeldBlock {
             block: block(first),
             generation: Generation(1),

@@ -13,6 +13,7 @@ use super::backups::Backups;
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::collection::Collection;
 use super::context::{Context, broken};
+use super::conversion_progress::ConversionProgress;
 use super::leases::Leases;
 use super::lock_waits::LockWaits;
 use super::mount_programs::MountPrograms;
@@ -50,6 +51,8 @@ pub(crate) struct Leader {
     pub(crate) collection: Collection,
     /// Backups of the metadata that are being read.
     pub(crate) backups: Backups,
+    /// How far blocks have come to the pools of their folders.
+    pub(crate) conversion: ConversionProgress,
     /// How many copies blocks have.
     pub(crate) copies: CopyCounter,
     /// Held by whoever changes rows of the partition table, or needs them to stay as they are.
@@ -74,6 +77,7 @@ impl Leader {
             repair: RepairTasks::default(),
             collection: Collection::default(),
             backups: Backups::default(),
+            conversion: ConversionProgress::default(),
             copies: CopyCounter::new(cluster.replicas),
             cluster,
             table_changes: Mutex::new(()),

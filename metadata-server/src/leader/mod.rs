@@ -12,6 +12,8 @@ pub(crate) mod collection;
 pub(crate) mod collector;
 pub(crate) mod condemned_batches;
 pub(crate) mod context;
+pub(crate) mod conversion;
+pub(crate) mod conversion_progress;
 pub(crate) mod data_folder;
 pub(crate) mod drain;
 pub(crate) mod enforcement;

@@ -4,15 +4,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_common::ids::{DiskId, PartitionId, TableEpoch};
+use cairn_common::ids::{DiskId, PartitionId, PoolId, TableEpoch};
 use cairn_common::partition_table::{PartitionRow, PartitionTable};
 use cairn_common::protocol::ServiceError;
 
 use super::chunk_server_registry::ChunkServerRegistry;
-use super::context::{Context, unexpected};
+use super::context::{Context, broken, unexpected};
 use super::leadership::Leader;
 use super::options::ServiceTimings;
 use crate::namespace::command::{Action, Outcome};
+use crate::namespace::folder_pools;
 use crate::placement::{PlacementDisk, Plan, plan};
 
 /// Rows in one proposal: well below `MAX_ENTRY_BYTES`.
@@ -32,14 +33,17 @@ impl Rebalance {
         leader.second_group.check()?;
         let table = context.partition_table()?;
         let now = context.clock.monotonic();
+        let pools = folder_pools::pools(&*context.group.view()).map_err(broken)?;
+        if pools.iter().any(|pool| table.rows_of(*pool).is_empty()) {
+            self.placed = None;
+        }
         let Some(disks) = self.disks_to_place(&leader.chunk_servers, &table, replicas, &context.options.timings, now)
         else {
             return Ok(());
         };
         let (input, before) = (disks.clone(), table.clone());
-        let room = table.room_for_owners(table.disks.len() + disks.len());
-        let compute = move || plan(&input, partitions, replicas, &before.rows, room);
-        let Plan { changes, is_part } = cairn_common::blocking::run(compute)
+        let compute = move || plan_pools(&input, partitions, &before, &pools);
+        let Plan { changes, is_part, .. } = cairn_common::blocking::run(compute)
             .await
             .map_err(|e| ServiceError::Internal { reason: format!("placement: {e}") })?;
         if !changes.is_empty() {
@@ -84,6 +88,24 @@ impl Rebalance {
     }
 }
 
+/// What must change in the default pool and these folder pools. They share the room that the table has.
+fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, folder_pools: &[PoolId]) -> Plan {
+    let mut room = table.room_for_owners(table.disks.len() + disks.len());
+    let mut all = Plan::default();
+    // The small ones first, or they would wait for all moves of the default pool.
+    for pool in folder_pools.iter().copied().chain([PoolId::DEFAULT]) {
+        let (numbers, rows) = (pool.partitions(partitions), table.rows_of(pool));
+        let Some(left) = room.checked_sub(if rows.is_empty() { table.room_of_pool(pool) } else { 0 }) else {
+            all.is_part = true;
+            continue;
+        };
+        let part = plan(disks, numbers.len() as u32, table.replicas_of(pool), rows, left);
+        (room, all.is_part) = (left - part.more_owners, all.is_part || part.is_part);
+        all.changes.extend(part.changes.into_iter().map(|(index, row)| (PartitionId(numbers.start + index.0), row)));
+    }
+    all
+}
+
 /// Whether partitions are still to be taken from disks that are gone. Some may keep them: those that too few others
 /// could have.
 pub(crate) async fn are_leaving(
@@ -104,11 +126,14 @@ pub(crate) async fn are_leaving(
 /// Whether a table for `disks` takes partitions from those that are gone.
 pub(crate) fn leave(table: &PartitionTable, disks: &[PlacementDisk], gone: &BTreeSet<DiskId>) -> bool {
     let owned = |row: &PartitionRow| gone.iter().filter(|disk| row.owns(**disk)).count();
-    if table.rows.iter().all(|row| owned(row) == 0) {
-        return false;
-    }
-    let Plan { changes, .. } = plan(disks, table.rows.len() as u32, table.replicas, &table.rows, usize::MAX);
-    changes.iter().any(|(partition, row)| owned(row) < owned(&table.rows[partition.0 as usize]))
+    table.pools().any(|pool| {
+        let rows = table.rows_of(pool);
+        if rows.iter().all(|row| owned(row) == 0) {
+            return false;
+        }
+        let Plan { changes, .. } = plan(disks, rows.len() as u32, table.replicas_of(pool), rows, usize::MAX);
+        changes.iter().any(|(index, row)| owned(row) < owned(&rows[index.0 as usize]))
+    })
 }
 
 /// Whether the first table may be made of these disks. Servers of a new cluster register one after
@@ -147,7 +172,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    use cairn_common::ids::{ChunkNodeId, PoolId};
+    use cairn_common::ids::ChunkNodeId;
 
     #[test]
     fn the_first_table_never_has_fewer_owners_than_a_write_quorum() {
@@ -179,6 +204,7 @@ mod tests {
         let table = |owners: &[u32]| PartitionTable {
             epoch: TableEpoch(1),
             pool: PoolId::DEFAULT,
+            folder_pools: Default::default(),
             replicas: 3,
             rows: vec![PartitionRow { current: owners.iter().copied().map(DiskId).collect(), next: vec![] }],
             disks: BTreeMap::new(),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, PartitionId, TableEpoch};
+use cairn_common::ids::{DiskId, PartitionId, PoolId, TableEpoch};
 use cairn_common::partition_table::PartitionTable;
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::redundancy::{LostBlock, MAX_LOST_BLOCK_FILES, MAX_LOST_BLOCKS, Redundancy};
@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::chunk_server_registry::ChunkServerRegistry;
-use super::context::{Context, read_state};
-use crate::namespace::{missing, partition_blocks};
+use super::context::{Context, broken, read_state};
+use crate::namespace::{folder_pools, missing, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
 /// A count waits so long for the next reports of all servers.
@@ -112,7 +112,7 @@ impl CopyCounter {
     async fn count(&self, context: &Arc<Context>, chunk_servers: &ChunkServerRegistry) -> Result<Count, ServiceError> {
         let Seen { begun, is_complete, sight } = self.see(context, chunk_servers, || *self.asked.lock()).await?;
         let sight = Arc::new(sight);
-        let mut tally = Tally::new(self.replicas);
+        let mut tally = Tally::new(&sight);
         for (range, all) in sight.runs() {
             let mut after = None;
             loop {
@@ -124,7 +124,8 @@ impl CopyCounter {
                 }
             }
         }
-        Ok(Count { begun, result: tally.result(is_complete) })
+        let is_converting = folder_pools::is_converting(&*context.group.view()).map_err(broken)?;
+        Ok(Count { begun, result: Redundancy { is_converting, ..tally.result(is_complete) } })
     }
 
     /// Looks which disks are there, after every server has reported `since` then, or has had time to.
@@ -203,7 +204,7 @@ pub(crate) struct Sight {
 impl Sight {
     /// Copies of a block of the partition that these disks lack.
     pub(super) fn copies(&self, partition: PartitionId, lacking: &[DiskId]) -> usize {
-        let row = &self.table.rows[partition.0 as usize];
+        let row = self.table.row(partition);
         let has = |disk: &&DiskId| self.present.contains(disk) && !lacking.contains(disk);
         let new = row.next.iter().filter(|disk| !row.current.contains(disk));
         let filled = if self.queued.contains(&partition) { new.filter(has).count() } else { 0 };
@@ -212,14 +213,18 @@ impl Sight {
 
     /// Runs of partitions; true: every block must be looked at, because too few owners are there.
     fn runs(&self) -> Vec<(Range<u32>, bool)> {
-        let count = self.table.rows.len() as u32;
-        let lacks = |partition: u32| self.copies(PartitionId(partition), &[]) < usize::from(self.replicas);
-        if (0..count).filter(|partition| lacks(*partition)).count() > self.table.rows.len() / 8 {
+        self.table.pools().flat_map(|pool| self.runs_of(pool)).collect()
+    }
+
+    fn runs_of(&self, pool: PoolId) -> Vec<(Range<u32>, bool)> {
+        let (partitions, replicas) = (pool.partitions(self.table.rows.len() as u32), self.table.replicas_of(pool));
+        let lacks = |partition: u32| self.copies(PartitionId(partition), &[]) < usize::from(replicas);
+        if partitions.clone().filter(|partition| lacks(*partition)).count() > partitions.len() / 8 {
             // One walk through everything is shorter than thousands of small ones.
-            return vec![(0..count, true)];
+            return vec![(partitions, true)];
         }
         let mut runs: Vec<(Range<u32>, bool)> = Vec::new();
-        for partition in 0..count {
+        for partition in partitions {
             match runs.last_mut() {
                 Some((range, all)) if *all == lacks(partition) => range.end = partition + 1,
                 _ => runs.push((partition..partition + 1, lacks(partition))),
@@ -232,7 +237,7 @@ impl Sight {
 /// The count of a whole view at once, for tests.
 #[cfg(test)]
 pub(crate) fn count_all(view: &dyn ReadView, sight: &Sight) -> Redundancy {
-    let mut tally = Tally::new(sight.replicas);
+    let mut tally = Tally::new(sight);
     for (range, all) in sight.runs() {
         let mut after = None;
         loop {
@@ -247,7 +252,7 @@ pub(crate) fn count_all(view: &dyn ReadView, sight: &Sight) -> Redundancy {
 
 /// Numbers while they grow.
 struct Tally {
-    replicas: u8,
+    table: Arc<PartitionTable>,
     blocks: Vec<u64>,
     lost: Vec<LostBlock>,
 }
@@ -256,14 +261,16 @@ struct Tally {
 type Counted = Result<(Tally, Option<BlockId>), StorageError>;
 
 impl Tally {
-    fn new(replicas: u8) -> Self {
-        Self { replicas, blocks: vec![0; usize::from(replicas)], lost: Vec::new() }
+    fn new(Sight { table, .. }: &Sight) -> Self {
+        Self { table: table.clone(), blocks: vec![0; usize::from(table.most_replicas())], lost: Vec::new() }
     }
 
     fn result(self, is_complete: bool) -> Redundancy {
-        let fewest = self.blocks.iter().position(|blocks| *blocks > 0).unwrap_or(self.blocks.len());
+        let fewest = self.blocks.iter().position(|blocks| *blocks > 0).unwrap_or(self.table.replicas.into());
         Redundancy {
-            replicas: self.replicas,
+            replicas: self.table.replicas,
+            folder_replicas: self.table.pools().filter_map(PoolId::replicas).collect(),
+            is_converting: false,
             fewest_copies: fewest as u8,
             blocks_by_copies: self.blocks,
             is_complete,
@@ -299,7 +306,7 @@ impl Tally {
         let mut few = Vec::new();
         missing::in_partitions(view, range, partitions, &mut |block, lacking| {
             let copies = sight.copies(block.partition(partitions), lacking);
-            if copies < usize::from(sight.replicas) {
+            if copies < usize::from(sight.table.replicas_of(block.pool)) {
                 few.push((block, copies));
             }
             ControlFlow::Continue(())
@@ -314,8 +321,8 @@ impl Tally {
     }
 
     fn add(&mut self, view: &dyn ReadView, block: &BlockId, copies: usize) -> Result<(), StorageError> {
-        if let Some(blocks) = self.blocks.get_mut(copies) {
-            *blocks += 1;
+        if copies < usize::from(self.table.replicas_of(block.pool)) {
+            self.blocks[copies] += 1;
         }
         if copies == 0 && self.lost.len() < MAX_LOST_BLOCKS {
             let files = partition_blocks::users_of(view, block, MAX_LOST_BLOCK_FILES)?;

@@ -216,6 +216,7 @@ mod tests {
         let table = PartitionTable {
             epoch: TableEpoch(1),
             pool: PoolId::DEFAULT,
+            folder_pools: Default::default(),
             replicas: 3,
             rows: vec![PartitionRow { current, next: vec![] }],
             disks: BTreeMap::new(),
@@ -244,6 +245,7 @@ mod tests {
         let table = PartitionTable {
             epoch: TableEpoch(1),
             pool: PoolId::DEFAULT,
+            folder_pools: Default::default(),
             replicas: 2,
             rows: vec![row],
             disks: BTreeMap::new(),

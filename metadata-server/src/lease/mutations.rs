@@ -26,6 +26,21 @@ impl LeaseTable {
         id
     }
 
+    /// The same for what no session has asked for.
+    pub fn begin_without_session(&mut self) -> MutationId {
+        // No session has this number.
+        self.begin(SessionId(u64::MAX))
+    }
+
+    /// Has mounts forget what they know of inodes. Nobody waits for it.
+    pub fn recall_shared(&mut self, inodes: &BTreeSet<InodeId>, now: Duration) {
+        let need =
+            |inode| Need { inode, change: true, last_name: false, open: false, suspended: false, exclusive: None };
+        let id = self.begin_without_session();
+        self.need(id, &inodes.iter().copied().map(need).collect::<Vec<_>>(), now);
+        self.abandon(id);
+    }
+
     /// Whether another mutation has a fence on the inode, too: that one may take the exclusive lease.
     pub fn shares_fence(&self, id: MutationId, inode: InodeId) -> bool {
         let own = self.pending.get(&id).is_some_and(|change| change.fenced.contains(&inode));

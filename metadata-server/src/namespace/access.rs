@@ -15,7 +15,7 @@ use super::records::{self, Entry, Granted, Indexed, Inode, Opaque, Open, Ordered
 use crate::storage::{ReadView, StorageError};
 
 /// Directories above one another that are climbed; what lies deeper lies in no granted folder.
-const MAX_DEPTH: usize = 65_536;
+pub(super) const MAX_DEPTH: usize = 65_536;
 
 /// Read, write, and search or execute.
 pub const READ: u8 = 4;
@@ -95,7 +95,7 @@ pub fn lies_within(
         None => Ok(false),
         Some(directory) if directory.is_directory() => climbs_to(view, directory.parent, folder, is_known),
         Some(_) => {
-            for (parent, _) in names_of(view, inode)? {
+            for (parent, _) in names_of(view, inode, usize::MAX)? {
                 if climbs_to(view, parent, folder, is_known)? {
                     return Ok(true);
                 }
@@ -124,15 +124,15 @@ fn climbs_to(
     Ok(false)
 }
 
-/// The names of an inode: directory and place in it.
-fn names_of(view: &dyn ReadView, inode: InodeId) -> Result<Vec<(InodeId, u64)>, StorageError> {
+/// The first names of an inode: directory and place in it.
+pub(super) fn names_of(view: &dyn ReadView, inode: InodeId, most: usize) -> Result<Vec<(InodeId, u64)>, StorageError> {
     let mut names = Vec::new();
     read::scan(view, keys::names_of(inode), Direction::Forward, &mut |key, _| {
         let mut fields = KeyFields::of(key);
         fields.u64()?;
         names.push((InodeId(fields.u64()?), fields.u64()?));
         fields.end()?;
-        Ok(ControlFlow::Continue(()))
+        Ok(if names.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     Ok(names)
 }
@@ -142,7 +142,7 @@ fn names_of(view: &dyn ReadView, inode: InodeId) -> Result<Vec<(InodeId, u64)>, 
 pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, StorageError> {
     let (mut names, mut at) = (Vec::new(), inode);
     while at != InodeId::ROOT {
-        let Some((parent, cookie)) = names_of(view, at)?.into_iter().next() else { return Ok(None) };
+        let Some((parent, cookie)) = names_of(view, at, 1)?.into_iter().next() else { return Ok(None) };
         let entry = read::latest::<OrderedEntry>(view, &keys::entry_order(parent, cookie))?;
         let (_, entry) = entry.ok_or_else(|| corrupt(format!("inode {at} has a name that is gone")))?;
         names.push(entry.name);

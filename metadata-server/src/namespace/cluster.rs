@@ -19,7 +19,7 @@ use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, ROWS_PER_CHUNK, Table,
 use super::ops::partition_chunk;
 use super::read::{self, Direction};
 use super::records::{self, ChunkNode, Cluster, Disk, ReservedInodes, Session};
-use super::weights;
+use super::{folder_pools, weights};
 use crate::storage::{ReadView, StorageError};
 
 /// What a cluster is for its whole life, and the feature level.
@@ -96,22 +96,19 @@ pub fn has_only_the_root(view: &dyn ReadView) -> Result<bool, StorageError> {
     Ok(inodes(view)? <= 1)
 }
 
-/// The whole partition table of the default pool. Its rows are empty until every row was installed
+/// The whole partition table. A pool has no rows until every one was installed
 /// once. Decodes all rows: keep the result until [`table_epoch`] changes.
 pub fn partition_table(view: &dyn ReadView) -> Result<PartitionTable, StorageError> {
     let cluster = read::plain::<Cluster>(view, &keys::cluster())?;
     let partitions = cluster.as_ref().map_or(0, |cluster| cluster.partitions);
-    let mut rows = Vec::new();
-    for number in 0..partitions.div_ceil(ROWS_PER_CHUNK) {
-        rows.extend(partition_chunk(view, number, partitions)?.0.into_iter().map(|owned| owned.row));
-        if rows.last().is_some_and(|row: &PartitionRow| row.current.is_empty()) {
-            break;
-        }
+    let rows = rows_of(view, PoolId::DEFAULT, partitions)?;
+    let mut folder_pools = BTreeMap::new();
+    for pool in folder_pools::pools(view)? {
+        folder_pools.insert(pool, rows_of(view, pool, partitions)?);
     }
-    if rows.iter().any(|row| row.current.is_empty()) {
-        rows.clear();
-    }
-    let named: BTreeSet<DiskId> = rows.iter().flat_map(|row| row.current.iter().chain(&row.next)).copied().collect();
+    folder_pools.retain(|_, rows| !rows.is_empty());
+    let all = rows.iter().chain(folder_pools.values().flatten());
+    let named: BTreeSet<DiskId> = all.flat_map(|row| row.current.iter().chain(&row.next)).copied().collect();
     let disks = named
         .into_iter()
         .map(|disk| Ok((disk, location(view, disk)?)))
@@ -122,7 +119,20 @@ pub fn partition_table(view: &dyn ReadView) -> Result<PartitionTable, StorageErr
         replicas: cluster.map_or(0, |cluster| cluster.replicas),
         rows,
         disks,
+        folder_pools,
     })
+}
+
+fn rows_of(view: &dyn ReadView, pool: PoolId, partitions: u32) -> Result<Vec<PartitionRow>, StorageError> {
+    let mut rows = Vec::new();
+    for number in 0..(pool.partitions(partitions).len() as u32).div_ceil(ROWS_PER_CHUNK) {
+        let chunk = partition_chunk(view, pool, number, partitions)?.0;
+        if chunk.iter().any(|owned| owned.row.current.is_empty()) {
+            return Ok(Vec::new());
+        }
+        rows.extend(chunk.into_iter().map(|owned| owned.row));
+    }
+    Ok(rows)
 }
 
 fn location(view: &dyn ReadView, disk: DiskId) -> Result<DiskLocation, StorageError> {

@@ -4,11 +4,13 @@
 //! Entries stay in logs and are applied by servers of the next version: variants and fields are
 //! only appended, and what `apply` does with an old one changes only behind a feature level.
 
+use std::collections::BTreeSet;
+
 use cairn_common::block::BlockId;
 use cairn_common::clock::Timestamp;
 use cairn_common::identity::Revocation;
 use cairn_common::ids::{
-    BackupId, ChunkNodeId, ClusterId, DiskId, Generation, InodeId, MetadataNodeId, PartitionId, RequestId,
+    BackupId, ChunkNodeId, ClusterId, DiskId, Generation, InodeId, MetadataNodeId, PartitionId, PoolId, RequestId,
     SessionEpoch, SessionId, TableEpoch, TokenId,
 };
 use cairn_common::partition_table::PartitionRow;
@@ -200,6 +202,38 @@ pub enum Action {
         /// The blocks.
         blocks: Vec<BlockId>,
     },
+    /// Says how many replicas the files in and below a folder have. Outcome: `Done`.
+    SetReplicas {
+        /// The folder.
+        folder: InodeId,
+        /// None: as many as the folder above.
+        replicas: Option<u8>,
+    },
+    /// Queues the next entries of directories that wait for their conversion. Outcome: `Done`.
+    WalkFolders,
+    /// Takes the conversion of files further. Outcome: `Done`.
+    ConvertFiles {
+        /// The files.
+        files: Vec<InodeId>,
+        /// Bytes of theirs that are in their own pools now.
+        stored: ConvertedBlocks,
+    },
+    /// Takes a folder pool out of the partition table, unless it is in use. Outcome: `Done`.
+    RemovePool {
+        /// The pool.
+        pool: PoolId,
+    },
+}
+
+/// Blocks that all of their owners have on stable storage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConvertedBlocks {
+    /// The blocks.
+    pub blocks: BTreeSet<BlockId>,
+    /// The table that names these owners.
+    pub table: TableEpoch,
+    /// No replica is older.
+    pub generation: Generation,
 }
 
 impl Action {

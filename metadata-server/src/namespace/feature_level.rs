@@ -7,7 +7,7 @@
 //! | 2 | room for what is stored from `cairn/2` on; stamps of commands may go back ([`RETURNING_TIME_LEVEL`]) |
 //! | 3 | blocks that no file refers to are condemned and deleted ([`BLOCK_GC_LEVEL`]) |
 //! | 4 | sessions belong to certificates, which can be revoked and granted less than everything ([`ACCESS_LEVEL`]) |
-//! | 5 | mounts hold directories exclusively, and tell of changes in batches ([`OPERATION_LOG_LEVEL`]); chunk servers are drained and removed ([`WEIGHTS_LEVEL`]); machines join with tokens ([`TOKENS_LEVEL`]); blocks are kept for backups ([`BACKUPS_LEVEL`]) |
+//! | 5 | mounts hold directories exclusively, and tell of changes in batches ([`OPERATION_LOG_LEVEL`]); chunk servers are drained and removed ([`WEIGHTS_LEVEL`]); machines join with tokens ([`TOKENS_LEVEL`]); blocks are kept for backups ([`BACKUPS_LEVEL`]); folders have numbers of replicas ([`FOLDER_POOLS_LEVEL`]) |
 
 use super::cluster;
 use crate::storage::{ReadView, StorageError};
@@ -31,6 +31,8 @@ pub const WEIGHTS_LEVEL: u32 = 5;
 pub const TOKENS_LEVEL: u32 = 5;
 /// From this level on the state has backups, and the blocks that are kept for them.
 pub const BACKUPS_LEVEL: u32 = 5;
+/// From this level on folders may have their own numbers of replicas, and blocks belong to their pools.
+pub const FOLDER_POOLS_LEVEL: u32 = 5;
 /// The newest level that this program applies.
 pub const NEWEST_FEATURE_LEVEL: u32 = 5;
 /// The newest level that a leader raises a cluster to.

@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::extent::{Extent, ExtentContent};
+use cairn_common::extent::{BlockReference, Extent, ExtentContent};
 use cairn_common::ids::{CommitSequence, InodeId};
 use cairn_common::protocol::FsError;
 
@@ -130,18 +130,34 @@ pub(crate) fn forget(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) ->
 /// Stores an extent where the file has none. The caller stores the inode. `NoSpace` if more would be counted than
 /// there are numbers for: extents that a truncate has cut count until they are collected.
 fn insert(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, extent: &Extent) -> Result<(), Fault> {
-    let key = keys::extent(id, extent.offset);
     // A hidden extent may still be stored under the key: its back-reference must go with it.
     if inode.trim.is_some()
-        && let Some((_, hidden)) = read::latest::<StoredExtent>(state.view(), &key)?
+        && let Some((_, hidden)) = read::latest::<StoredExtent>(state.view(), &keys::extent(id, extent.offset))?
     {
         remove(state, id, inode, &hidden.at(extent.offset))?;
     }
-    state.put_versioned(key, &StoredExtent { length: extent.length, content: extent.content.clone() });
+    store(state, id, extent);
+    inode.allocated = inode.allocated.checked_add(extent.length).ok_or(FsError::NoSpace)?;
+    Ok(())
+}
+
+fn store(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) {
+    let stored = StoredExtent { length: extent.length, content: extent.content.clone() };
+    state.put_versioned(keys::extent(id, extent.offset), &stored);
     if let ExtentContent::Block(reference) = &extent.content {
         state.put(keys::backref(&reference.block, id, extent.offset), &Marker);
     }
-    inode.allocated = inode.allocated.checked_add(extent.length).ok_or(FsError::NoSpace)?;
+}
+
+/// Lets an extent of the file find its bytes elsewhere. The inode stays as it is.
+pub(crate) fn refer_to(
+    state: &mut State<'_, '_>,
+    id: InodeId,
+    extent: &Extent,
+    reference: BlockReference,
+) -> Result<(), StorageError> {
+    forget(state, id, extent)?;
+    store(state, id, &Extent { content: ExtentContent::Block(reference), ..*extent });
     Ok(())
 }
 

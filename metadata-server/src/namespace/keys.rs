@@ -65,6 +65,8 @@ pub(crate) enum Table {
     Name = 0x1d,
     /// How far `Name` has come where it is filled later.
     Indexed = 0x1e,
+    /// `{inode}` → replicas of the files in and below a directory.
+    FolderReplicas = 0x1f,
     /// Cluster-wide: `{pool u16}{hash}{volume}{inode}{offset}`: which extents use a block.
     Backref = 0x20,
     /// Cluster-wide: `{pool u16}{hash}{disk u32}`: replicas that repair must make.
@@ -79,6 +81,8 @@ pub(crate) enum Table {
     Backup = 0x25,
     /// Cluster-wide: `{pool u16}{hash}` → since when and until when files have referred to a block that backups need.
     KeptBlock = 0x26,
+    /// `{is directory u8}{inode}` → from which offset or cookie on it may have blocks of another pool than it should.
+    Conversion = 0x27,
     /// Cluster-wide: `{session}` → session.
     Session = 0x30,
     /// Cluster-wide: `{session}{slot u16}` → last sequence and outcome.
@@ -113,7 +117,7 @@ pub(crate) enum Table {
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 39] = [
+    pub(crate) const ALL: [Self; 41] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -131,6 +135,7 @@ impl Table {
         Self::SessionLock,
         Self::Name,
         Self::Indexed,
+        Self::FolderReplicas,
         Self::Backref,
         Self::Repair,
         Self::Unreferenced,
@@ -138,6 +143,7 @@ impl Table {
         Self::CondemnedBatch,
         Self::Backup,
         Self::KeptBlock,
+        Self::Conversion,
         Self::Session,
         Self::Slot,
         Self::LockCount,
@@ -192,6 +198,8 @@ pub(crate) enum Counter {
     NewestBackup = 15,
     /// Blocks in `KeptBlock`.
     KeptBlocks = 16,
+    /// The folder pools that there are: bit N for the one with N replicas.
+    FolderPools = 17,
 }
 
 fn key(table: Table, volume: VolumeId, fields: &[&[u8]]) -> Vec<u8> {
@@ -247,6 +255,7 @@ pub(crate) fn counter(counter: Counter) -> Vec<u8> {
         | Counter::Revocations
         | Counter::LastBackup
         | Counter::NewestBackup
+        | Counter::FolderPools
         | Counter::KeptBlocks => CLUSTER_WIDE,
     };
     key(Table::Counter, volume, &[&[counter as u8]])
@@ -485,6 +494,23 @@ pub(crate) fn disk_by_uuid(uuid: DiskUuid) -> Vec<u8> {
 
 pub(crate) fn partition_rows(pool: PoolId, chunk: u32) -> Vec<u8> {
     key(Table::PartitionRows, CLUSTER_WIDE, &[&pool.0.to_be_bytes(), &chunk.to_be_bytes()])
+}
+
+/// The keys of a pool, in a table whose keys begin with one.
+pub(crate) fn of_pool(table: Table, pool: PoolId) -> (Vec<u8>, Vec<u8>) {
+    prefix_range(key(table, CLUSTER_WIDE, &[&pool.0.to_be_bytes()]))
+}
+
+pub(crate) fn folder_replicas(folder: InodeId) -> Vec<u8> {
+    key(Table::FolderReplicas, VOLUME, &[&folder.0.to_be_bytes()])
+}
+
+pub(crate) fn conversion(is_directory: bool, inode: InodeId) -> Vec<u8> {
+    key(Table::Conversion, VOLUME, &[&[u8::from(is_directory)], &inode.0.to_be_bytes()])
+}
+
+pub(crate) fn conversions(of_directories: bool) -> (Vec<u8>, Vec<u8>) {
+    prefix_range(key(Table::Conversion, VOLUME, &[&[u8::from(of_directories)]]))
 }
 
 pub(crate) fn weight(of: &Weighed) -> Vec<u8> {

@@ -2,8 +2,8 @@
 
 use std::ops::{ControlFlow, Range};
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::ids::{DiskId, PartitionId, PoolId};
+use cairn_common::block::BlockId;
+use cairn_common::ids::{DiskId, PartitionId};
 
 use super::keys::{self, KeyFields};
 use super::partition_blocks::first_block;
@@ -13,18 +13,15 @@ use crate::storage::{ReadView, StorageError};
 /// Gets a block and all disks that lack it.
 pub type Visit<'v> = &'v mut dyn FnMut(BlockId, &[DiskId]) -> ControlFlow<()>;
 
-/// Visits the queued blocks of partitions of the default pool, in order, until it breaks.
+/// Visits the queued blocks of partitions of one pool, in order, until it breaks.
 pub fn in_partitions(
     view: &dyn ReadView,
     range: Range<u32>,
     partitions: u32,
     visit: Visit<'_>,
 ) -> Result<(), StorageError> {
-    let to = match range.end < partitions {
-        true => keys::repair(&first_block(PartitionId(range.end), partitions), DiskId(0)),
-        false => behind(&BlockId { pool: PoolId::DEFAULT, hash: BlockHash([u8::MAX; 32]) }),
-    };
-    by_block(view, (keys::repair(&first_block(PartitionId(range.start), partitions), DiskId(0)), to), visit)
+    let first = |partition| keys::repair(&first_block(PartitionId(partition), partitions), DiskId(0));
+    by_block(view, (first(range.start), first(range.end)), visit)
 }
 
 /// Visits the queued blocks from `first` to `last`.

@@ -13,6 +13,7 @@ pub mod condemned;
 mod fault;
 pub mod feature_level;
 mod file_map;
+pub mod folder_pools;
 pub mod invariants;
 mod kept_blocks;
 mod keys;
@@ -90,6 +91,12 @@ fn apply_within(tx: &mut Transaction<'_>, command: &Command, max_removals: usize
         Action::EndBackup { backup } => ops::end_backup(state, *backup),
         Action::ForgetBackup { backup } => ops::forget_backup(state, *backup).map(|()| Outcome::Done),
         Action::ReleaseBlocks { blocks } => kept_blocks::release(state, blocks).map(|()| Outcome::Done),
+        Action::SetReplicas { folder, replicas } => {
+            ops::set_replicas(state, *folder, *replicas).map(|()| Outcome::Done)
+        }
+        Action::WalkFolders => ops::walk_folders(state).map(|()| Outcome::Done),
+        Action::ConvertFiles { files, stored } => ops::convert_files(state, files, stored).map(|()| Outcome::Done),
+        Action::RemovePool { pool } => ops::remove_pool(state, *pool).map(|()| Outcome::Done),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),
         Action::RaiseFeatureLevel { level } => ops::raise_feature_level(state, *level).map(|()| Outcome::Done),
         Action::CollectGarbage { limit } => removal::collect(state, *limit as usize).map(|()| Outcome::Done),

@@ -12,7 +12,7 @@ use crate::storage::{ReadView, StorageError};
 /// References of one block that are passed over one by one; behind so many the scan jumps.
 const PASSED_OVER: usize = 16;
 
-/// Blocks of the default pool that files refer to and that fall into the partition, in order, behind
+/// Blocks that files refer to and that fall into the partition, in order, behind
 /// `after`; at most `limit`. `partitions` is the number that the cluster has.
 pub fn blocks_of_partition(
     view: &dyn ReadView,
@@ -24,7 +24,7 @@ pub fn blocks_of_partition(
     blocks_of_partitions(view, partition.0..partition.0 + 1, partitions, after, limit)
 }
 
-/// The same for several partitions that follow each other.
+/// The same for several partitions of a pool that follow each other.
 pub fn blocks_of_partitions(
     view: &dyn ReadView,
     range: Range<u32>,
@@ -32,10 +32,7 @@ pub fn blocks_of_partitions(
     after: Option<BlockId>,
     limit: usize,
 ) -> Result<Vec<BlockId>, StorageError> {
-    let to = match range.end < partitions {
-        true => before(&first_block(PartitionId(range.end), partitions)),
-        false => behind(&BlockId { pool: PoolId::DEFAULT, hash: BlockHash([u8::MAX; 32]) }),
-    };
+    let to = before(&first_block(PartitionId(range.end), partitions));
     let mut from = match after {
         Some(block) => behind(&block),
         None => before(&first_block(PartitionId(range.start), partitions)),
@@ -86,14 +83,16 @@ pub fn users_of(view: &dyn ReadView, block: &BlockId, limit: usize) -> Result<Ve
     Ok(users)
 }
 
-/// The smallest name that falls into a partition of the default pool.
+/// The smallest name that falls into a partition; behind the last one of a pool, the smallest that is not of the pool.
 pub fn first_block(partition: PartitionId, partitions: u32) -> BlockId {
-    let mut hash = [0; 32];
-    let bits = partitions.trailing_zeros();
-    if bits > 0 {
-        hash[..4].copy_from_slice(&(partition.0 << (32 - bits)).to_be_bytes());
+    let (pool, mut hash) = (partition.pool(), [0; 32]);
+    let count = pool.partitions(partitions).len() as u32;
+    if partition.index() >= count {
+        return BlockId { pool: PoolId(pool.0 + 1), hash: BlockHash(hash) };
     }
-    BlockId { pool: PoolId::DEFAULT, hash: BlockHash(hash) }
+    let lead = partition.index().checked_shl(32 - count.trailing_zeros()).unwrap_or(0);
+    hash[..4].copy_from_slice(&lead.to_be_bytes());
+    BlockId { pool, hash: BlockHash(hash) }
 }
 
 /// A key not behind any reference of the block, and behind all of smaller blocks.

@@ -17,13 +17,15 @@ pub struct Plan {
     pub changes: Vec<(PartitionId, PartitionRow)>,
     /// More must change when some of these moves have ended.
     pub is_part: bool,
+    /// How much of the room they take.
+    pub more_owners: usize,
 }
 
 /// Rows that must change so that the table fits the disks; `rows` is the table until now, or empty. Rows get
 /// at most `room` further owners together: a table has a largest size. A row gets no fewer owners than a
 /// write quorum of the `replicas`: with too few disks it stays as it is and takes in nothing, because one
 /// more failure would lose what it took in. Pure, like [`assign`].
-pub fn plan(disks: &[PlacementDisk], partitions: u32, replicas: u8, rows: &[PartitionRow], mut room: usize) -> Plan {
+pub fn plan(disks: &[PlacementDisk], partitions: u32, replicas: u8, rows: &[PartitionRow], room: usize) -> Plan {
     let there: BTreeSet<DiskId> = disks.iter().map(|disk| disk.disk).collect();
     let old: Vec<Vec<DiskId>> = rows.iter().map(|row| goal(row, &there)).collect();
     let owners = assign(&takers(disks, replicas), partitions, replicas, &old);
@@ -40,11 +42,11 @@ pub fn plan(disks: &[PlacementDisk], partitions: u32, replicas: u8, rows: &[Part
         }
         let owners = |row: &PartitionRow| row.current.len() + row.next.len();
         let more = row.map_or(0, |row| owners(&wanted).saturating_sub(owners(row)));
-        if more > room {
+        if more > room - plan.more_owners {
             plan.is_part = true;
             continue;
         }
-        room -= more;
+        plan.more_owners += more;
         plan.changes.push((partition, wanted));
     }
     plan

@@ -65,6 +65,10 @@ fn operation(action: &Action) -> &'static str {
         Action::EndBackup { .. } => "end_backup",
         Action::ForgetBackup { .. } => "forget_backup",
         Action::ReleaseBlocks { .. } => "release_blocks",
+        Action::SetReplicas { .. } => "set_replicas",
+        Action::WalkFolders => "walk_folders",
+        Action::ConvertFiles { .. } => "convert_files",
+        Action::RemovePool { .. } => "remove_pool",
     }
 }
 

@@ -1,5 +1,7 @@
 //! What administrators say and see of certificates: what they open, which are refused, whose sessions are.
 
+use std::sync::Arc;
+
 use cairn_common::config::check_name;
 use cairn_common::identity::Revocation;
 use cairn_common::ids::{InodeId, RequestId};
@@ -58,7 +60,7 @@ pub(super) async fn revoke(
 /// Says what a certificate opens.
 pub(super) async fn grant(
     context: &Context,
-    leader: &Leader,
+    leader: &Arc<Leader>,
     request: RequestId,
     by: &PeerIdentity,
     wanted: Wanted,
@@ -68,9 +70,11 @@ pub(super) async fn grant(
     check_users(wanted.users)?;
     let grant = match &wanted.folder {
         None => None,
-        Some(path) => {
-            Some(Grant { folder: folder(context, path).await?, read_only: wanted.read_only, users: wanted.users })
-        }
+        Some(path) => Some(Grant {
+            folder: folder(context, leader, path).await?,
+            read_only: wanted.read_only,
+            users: wanted.users,
+        }),
     };
     let certificate = wanted.certificate;
     tracing::warn!(request = request.0, by = by.name, certificate, ?grant, "changes what a certificate opens");
@@ -79,18 +83,18 @@ pub(super) async fn grant(
     Ok(())
 }
 
-/// A folder that can be granted.
-pub(super) async fn folder(context: &Context, path: &[u8]) -> Result<InodeId, ServiceError> {
+/// A folder of which something is to be said that holds for all below it.
+pub(super) async fn folder(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
     let view = context.fresh_view().await?;
     if !access::names_are_indexed(&*view).map_err(broken)? {
         let reason = "the names of older files are still being recorded: try again in a while".to_owned();
         return Err(ServiceError::Unavailable { reason });
     }
-    let folder = lease_report::resolve(&*view, path)?;
-    let attributes = mutations::attributes(&*view, folder).map_err(broken)?;
+    let folder = lease_report::resolve(context, leader, path).await?;
+    let attributes = mutations::attributes(&*context.group.view(), folder).map_err(broken)?;
     match attributes.is_some_and(|attributes| attributes.kind == NodeKind::Directory) {
         true => Ok(folder),
-        false => Err(ServiceError::Invalid { reason: "only a folder can be granted".to_owned() }),
+        false => Err(ServiceError::Invalid { reason: format!("{:?} is no folder", String::from_utf8_lossy(path)) }),
     }
 }
 

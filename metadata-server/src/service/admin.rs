@@ -8,7 +8,7 @@ use cairn_common::protocol::admin::{AdminReply, AdminRequest};
 use cairn_common::protocol::{Role, ServiceError};
 use cairn_common::transport::{Incoming, PeerIdentity};
 
-use super::{access_report, block_report, joining, lease_report, lock_report, status};
+use super::{access_report, block_report, folder_replicas, joining, lease_report, lock_report, status};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::{availability, backups, drain, feature_level, members, session_end};
@@ -147,9 +147,9 @@ pub(super) async fn handle(
             Ok(AdminReply::Done)
         }
         AdminRequest::CreateToken { roles, uses, valid_s, folder, read_only, users } => {
-            current.get()?;
+            let leader = current.get()?;
             let wanted = joining::Wanted { roles, uses, valid_s, folder, read_only, users };
-            Ok(AdminReply::Token(Box::new(joining::create(context, incoming, wanted).await?)))
+            Ok(AdminReply::Token(Box::new(joining::create(context, &leader, incoming, wanted).await?)))
         }
         AdminRequest::Tokens => {
             current.get()?;
@@ -186,6 +186,14 @@ pub(super) async fn handle(
             context.group.propose(incoming.request, Action::ForgetBackup { backup }).await?;
             Ok(AdminReply::Done)
         }
+        AdminRequest::SetReplicas { folder, replicas } => {
+            let leader = current.get()?;
+            let folder = access_report::folder(context, &leader, &folder).await?;
+            tracing::warn!(request = incoming.request.0, by = peer.name, %folder, ?replicas, "sets a folder's replicas");
+            folder_replicas::set(context, &leader, incoming.request, folder, replicas).await?;
+            Ok(AdminReply::Done)
+        }
+        AdminRequest::Replicas => Ok(AdminReply::Replicas(folder_replicas::report(context, &*current.get()?).await?)),
         AdminRequest::FeatureLevel { raise } => {
             current.get()?;
             let status = match raise {

@@ -4,6 +4,7 @@
 use cairn_common::limits::{MAX_LEASES_PER_MESSAGE, MAX_OPERATIONS_PER_BATCH};
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::block_gc::MAX_DELETES;
+use cairn_common::protocol::folder_replicas::MAX_POOL_OF_INODES;
 use cairn_common::protocol::locks::LockRequest;
 use cairn_common::protocol::metadata::{MetadataRequest, Mutation};
 use cairn_common::protocol::programs::MAX_PROGRAM_TEXT;
@@ -27,6 +28,7 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
             at_most("names taken for directories", taken_for.len(), TAKEN_FOR_MAX)?;
             check_mutation(mutation)
         }
+        MetadataRequest::PoolOf { inodes, .. } => at_most("inodes", inodes.len(), MAX_POOL_OF_INODES),
         MetadataRequest::AwaitLock { lock, .. } => check_lock(lock),
         MetadataRequest::Distances { others_us, .. } => at_most("servers", others_us.len(), SERVERS_MAX),
         MetadataRequest::Describe { program, .. } => {

@@ -1,7 +1,8 @@
 //! `Service::ChunkControl`: what chunk servers report, and the work that they get. Only the leader
 //! answers.
 
-use cairn_common::ids::RequestId;
+use cairn_common::ids::{RequestId, TableEpoch};
+use cairn_common::partition_table::PartitionTable;
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Heartbeat, Registration};
 use cairn_common::transport::{Incoming, PeerIdentity};
@@ -51,20 +52,24 @@ pub(super) async fn handle(
             let revoked = revoked.into_iter().map(|(revocation, _)| revocation).collect();
             Ok(ChunkControlReply::Revocations { count, revoked })
         }
-        ChunkControlRequest::PartitionTable { known } => {
-            let mut table = newer_table(context, known)?;
-            // Repair asks disks that own nothing, too. They come last: a table has a largest size.
-            if let Some(table) = &mut table {
-                let locations = leader.chunk_servers.locations();
-                if table.room_for_owners(table.disks.len() + locations.len()) > 0 {
-                    for (disk, at) in locations {
-                        table.disks.entry(disk).or_insert(at);
-                    }
-                }
-            }
-            Ok(ChunkControlReply::Table(table))
+        ChunkControlRequest::PartitionTable { known } => Ok(ChunkControlReply::Table(table(context, &leader, known)?)),
+        ChunkControlRequest::WholeTable { known } => Ok(match table(context, &leader, known)? {
+            Some(table) => ChunkControlReply::WholeTable(Box::new(table.into())),
+            None => ChunkControlReply::Table(None),
+        }),
+    }
+}
+
+fn table(context: &Context, leader: &Leader, known: TableEpoch) -> Result<Option<PartitionTable>, ServiceError> {
+    let Some(mut table) = newer_table(context, known)? else { return Ok(None) };
+    // Repair asks disks that own nothing, too. They come last: a table has a largest size.
+    let locations = leader.chunk_servers.locations();
+    if table.room_for_owners(table.disks.len() + locations.len()) > 0 {
+        for (disk, at) in locations {
+            table.disks.entry(disk).or_insert(at);
         }
     }
+    Ok(Some(table))
 }
 
 async fn register(

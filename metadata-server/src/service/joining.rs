@@ -1,6 +1,8 @@
 //! `Service::Joining`: machines that have a token get certificates, signed by an authority that the metadata servers have
 //! for this alone. And what administrators do with tokens.
 
+use std::sync::Arc;
+
 use cairn_common::config::check_name;
 use cairn_common::identity::{JoinToken, TokenSecret};
 use cairn_common::ids::TokenId;
@@ -12,7 +14,7 @@ use cairn_common::transport::{Incoming, PeerIdentity};
 use super::access_report::{check_users, demand_level, folder};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::joining_authority::JoiningAuthority;
-use crate::leader::leadership::CurrentLeader;
+use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::TOKENS_LEVEL;
 use crate::namespace::{access, cluster, tokens};
@@ -32,7 +34,12 @@ pub(super) struct Wanted {
 }
 
 /// Makes a token.
-pub(super) async fn create(context: &Context, incoming: &Incoming, wanted: Wanted) -> Result<JoinToken, ServiceError> {
+pub(super) async fn create(
+    context: &Context,
+    leader: &Arc<Leader>,
+    incoming: &Incoming,
+    wanted: Wanted,
+) -> Result<JoinToken, ServiceError> {
     demand_level(context, TOKENS_LEVEL)?;
     let own = own_authority(context)?;
     check_users(wanted.users)?;
@@ -42,7 +49,7 @@ pub(super) async fn create(context: &Context, incoming: &Incoming, wanted: Wante
     if roles.is_empty() || roles.contains(&Role::Guest) || uses == 0 {
         return Err(invalid("a token is for one program at least, and for one machine".to_owned()));
     }
-    let grant = Grant { folder: folder(context, &wanted.folder).await?, read_only, users };
+    let grant = Grant { folder: folder(context, leader, &wanted.folder).await?, read_only, users };
     let mut until = context.group.clock().now();
     until.seconds += i64::from(valid_s);
     let secret = TokenSecret::random();

@@ -1,20 +1,32 @@
 //! Leases for people: `cairnctl leases`, `cairnctl session list`.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use cairn_common::ids::{InodeId, SessionId};
 use cairn_common::limits::MAX_LEASES_PER_MESSAGE;
 use cairn_common::name::Name;
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::admin::{HeldLease, InodeLeaseStatus, LeaseReport, LeasesOf, SessionLeaseStatus};
 use cairn_common::protocol::metadata::{Query, QueryResult};
+use tokio::time::Instant;
 
+use super::queries::recall_exclusive;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::cluster::SessionRecord;
 use crate::namespace::{self, cluster};
 use crate::storage::ReadView;
 
+/// Longest wait for a mount that keeps names or locks to itself.
+pub(super) const TOLD_WITHIN: Duration = Duration::from_secs(5);
+
 /// What the leader knows now.
-pub(super) async fn report(context: &Context, leader: &Leader, of: &LeasesOf) -> Result<LeaseReport, ServiceError> {
+pub(super) async fn report(
+    context: &Context,
+    leader: &Arc<Leader>,
+    of: &LeasesOf,
+) -> Result<LeaseReport, ServiceError> {
     let view = context.fresh_view().await?;
     let totals = leader.leases.with(|table| table.totals());
     let mut report = LeaseReport {
@@ -34,7 +46,10 @@ pub(super) async fn report(context: &Context, leader: &Leader, of: &LeasesOf) ->
             report.held = held(leader, &*view, *id)?;
             report.sessions.push(session(context, leader, &*view, record)?);
         }
-        LeasesOf::Path(path) => report.inode = Some(inode(context, leader, &*view, resolve(&*view, path)?)?),
+        LeasesOf::Path(path) => {
+            let found = resolve(context, leader, path).await?;
+            report.inode = Some(inode(context, leader, &*context.group.view(), found)?);
+        }
     }
     Ok(report)
 }
@@ -90,13 +105,17 @@ fn inode(
     }))
 }
 
-/// The inode of a path below the root.
-pub(super) fn resolve(view: &dyn ReadView, path: &[u8]) -> Result<InodeId, ServiceError> {
+/// The inode of a path below the root. Mounts that hold directories on the way tell of their changes first.
+pub(super) async fn resolve(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
     let unknown = || ServiceError::Invalid { reason: format!("there is no {:?}", String::from_utf8_lossy(path)) };
-    let mut parent = InodeId::ROOT;
+    let (mut parent, mut view) = (InodeId::ROOT, context.fresh_view().await?);
     for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
         let name = Name::new(name.to_vec()).map_err(|_| unknown())?;
-        match namespace::answer(view, &Query::Lookup { parent, name }).map_err(broken)? {
+        if let Some(holder) = cluster::exclusive_holder(&*view, parent).map_err(broken)? {
+            recall_exclusive(context, leader, Instant::now() + TOLD_WITHIN, None, parent, holder).await?;
+            view = context.fresh_view().await?;
+        }
+        match namespace::answer(&*view, &Query::Lookup { parent, name }).map_err(broken)? {
             Ok(QueryResult::Attributes(found)) => parent = found.inode,
             _ => return Err(unknown()),
         }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_common::limits::MAX_LOCKS_PER_REPORT;
 use cairn_common::protocol::ServiceError;
@@ -10,14 +9,11 @@ use cairn_common::protocol::admin::LockReport;
 
 use tokio::time::Instant;
 
-use super::lease_report::resolve;
+use super::lease_report::{TOLD_WITHIN, resolve};
 use super::queries::recall_exclusive;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::{cluster, locks};
-
-/// Longest wait for a mount that keeps locks to itself.
-const TOLD_WITHIN: Duration = Duration::from_secs(5);
 
 /// Locks of a path, or all that the cluster knows.
 pub(super) async fn report(
@@ -25,8 +21,11 @@ pub(super) async fn report(
     leader: &Arc<Leader>,
     path: Option<&[u8]>,
 ) -> Result<LockReport, ServiceError> {
+    let inode = match path {
+        Some(path) => Some(resolve(context, leader, path).await?),
+        None => None,
+    };
     let mut view = context.fresh_view().await?;
-    let inode = path.map(|path| resolve(&*view, path)).transpose()?;
     if let Some(inode) = inode
         && let Some(holder) = cluster::exclusive_holder(&*view, inode).map_err(broken)?
     {

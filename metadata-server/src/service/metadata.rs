@@ -11,7 +11,6 @@ use cairn_common::rooted_ids::with_root;
 use cairn_common::transport::{Answer, Incoming, PeerIdentity};
 use tokio::time::Instant;
 
-use super::audit;
 use super::checks;
 use super::lock_wait;
 use super::mutations::{self, MutationRequest};
@@ -21,8 +20,9 @@ use super::queries::{self, QueryRequest};
 use super::scope;
 use super::sessions::{self, KeepAlive};
 use super::unsent_inodes;
+use super::{audit, folder_replicas};
 use crate::leader::collector;
-use crate::leader::context::Context;
+use crate::leader::context::{Context, broken};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::repair;
 use crate::raft::callers::CallerReport;
@@ -51,6 +51,9 @@ pub(super) async fn handle(
     let message = scope::admit(context, &leader, &grant, message)?;
     let reply = match message {
         MetadataRequest::Rights { .. } => MetadataReply::Rights { read_only: grant.read_only },
+        MetadataRequest::PoolOf { inodes, .. } => MetadataReply::Pool(
+            folder_replicas::pool_of(&*context.group.view(), grant.folder, &inodes).map_err(broken)?,
+        ),
         MetadataRequest::Mutate { ref mutation, .. } => {
             let audited = audit::begin(context, peer, incoming, user, mutation);
             let reply = answer(context, leader, peer, incoming, message).await?;
@@ -137,7 +140,17 @@ async fn answer(
             leader.locks.leave(context, (session, ticket));
             Ok(MetadataReply::Done)
         }
-        MetadataRequest::PartitionTable { known } => Ok(MetadataReply::Table(newer_table(context, known)?)),
+        MetadataRequest::PartitionTable { known } => match newer_table(context, known)? {
+            Some(table) if !table.folder_pools.is_empty() => {
+                let reason = "folders have their own numbers of replicas, which this mount cannot read: update it";
+                Err(ServiceError::Forbidden { reason: reason.to_owned() })
+            }
+            table => Ok(MetadataReply::Table(table)),
+        },
+        MetadataRequest::WholeTable { known } => Ok(match newer_table(context, known)? {
+            Some(table) => MetadataReply::WholeTable(Box::new(table.into())),
+            None => MetadataReply::Table(None),
+        }),
         MetadataRequest::ReportDamage { damaged } => {
             repair::record_damage(context, request, damaged).await?;
             Ok(MetadataReply::Done)
@@ -159,7 +172,7 @@ async fn answer(
             leader.mount_programs.learn(session, program);
             Ok(MetadataReply::Done)
         }
-        MetadataRequest::Rights { .. } | MetadataRequest::MutateFor { .. } => {
+        MetadataRequest::Rights { .. } | MetadataRequest::MutateFor { .. } | MetadataRequest::PoolOf { .. } => {
             Err(ServiceError::Invalid { reason: "this is answered before it comes here".to_owned() })
         }
         MetadataRequest::Discard { session, blocks } => {

@@ -9,6 +9,7 @@ mod audit;
 mod block_report;
 mod checks;
 mod chunk_control;
+mod folder_replicas;
 mod joining;
 mod lease_report;
 mod lock_report;

@@ -12,13 +12,10 @@ use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::lease::{LeaseTable, MutationId, Readiness};
 
-/// No session has this number.
-const NOBODY: SessionId = SessionId(u64::MAX);
-
 /// The fence of one request.
 pub(super) struct MutationFence {
     leader: Arc<Leader>,
-    sender: SessionId,
+    sender: Option<SessionId>,
     id: MutationId,
     readiness: Readiness,
     finished: bool,
@@ -32,7 +29,9 @@ impl MutationFence {
         work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness,
     ) -> Result<Self, ServiceError> {
         match leader.leases.begin(sender, work) {
-            Some((id, readiness)) => Ok(Self { leader: leader.clone(), sender, id, readiness, finished: false }),
+            Some((id, readiness)) => {
+                Ok(Self { leader: leader.clone(), sender: Some(sender), id, readiness, finished: false })
+            }
             None => Err(ServiceError::SessionFenced { session: sender }),
         }
     }
@@ -43,10 +42,10 @@ impl MutationFence {
         work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness,
     ) -> Self {
         let (id, readiness) = leader.leases.with(|table| {
-            let id = table.begin(NOBODY);
+            let id = table.begin_without_session();
             (id, work(table, id))
         });
-        Self { leader: leader.clone(), sender: NOBODY, id, readiness, finished: false }
+        Self { leader: leader.clone(), sender: None, id, readiness, finished: false }
     }
 
     pub(super) fn leader(&self) -> &Leader {
@@ -103,10 +102,10 @@ impl MutationFence {
         self.leader.leases.end(self.id, |table| {
             let now = context.clock.monotonic();
             let held = table.finish(self.id, changed, now);
-            if progress {
-                table.progress(self.sender, now);
+            if let Some(sender) = self.sender.filter(|_| progress) {
+                table.progress(sender, now);
             }
-            (held, table.epoch(self.sender).unwrap_or_default())
+            (held, self.sender.and_then(|sender| table.epoch(sender)).unwrap_or_default())
         })
     }
 }

@@ -141,7 +141,14 @@ mod tests {
     fn a_commit_counts_a_write_quorum_and_names_its_oldest_replica() {
         let row = PartitionRow { current: vec![DiskId(1), DiskId(2), DiskId(3)], next: vec![] };
         let (epoch, pool) = (TableEpoch(9), PoolId::DEFAULT);
-        let table = PartitionTable { epoch, pool, replicas: 3, rows: vec![row], disks: BTreeMap::new() };
+        let table = PartitionTable {
+            epoch,
+            pool,
+            folder_pools: Default::default(),
+            replicas: 3,
+            rows: vec![row],
+            disks: BTreeMap::new(),
+        };
         let block = BlockId { pool, hash: BlockHash([1; 32]) };
         let content = ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: 5 });
         let new = |content: ExtentContent| NewExtent {

@@ -147,12 +147,15 @@ fn needs(message: &MetadataRequest) -> Vec<(InodeId, Need<'_>)> {
         | MetadataRequest::PollEvents { .. }
         | MetadataRequest::RecallDone { .. }
         | MetadataRequest::PartitionTable { .. }
+        | MetadataRequest::WholeTable { .. }
         | MetadataRequest::ReportDamage { .. }
         | MetadataRequest::LeaveLockQueue { .. }
         | MetadataRequest::Discard { .. }
         | MetadataRequest::StillSending { .. }
         | MetadataRequest::Distances { .. }
         | MetadataRequest::Describe { .. }
+        // What lies outside is passed over.
+        | MetadataRequest::PoolOf { .. }
         // It has become a `Mutate`.
         | MetadataRequest::MutateFor { .. }
         | MetadataRequest::Rights { .. } => Vec::new(),

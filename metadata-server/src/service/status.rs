@@ -51,7 +51,7 @@ pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result
         chunk: leader.chunk_servers.servers().into_iter().map(|server| chunk_status(server, timeout, now)).collect(),
         table: table.epoch,
         replicas: record.replicas,
-        moving_partitions: table.rows.iter().filter(|row| !row.next.is_empty()).count() as u64,
+        moving_partitions: table.all_rows().filter(|row| !row.next.is_empty()).count() as u64,
         under_replicated_blocks: redundancy.under_replicated(),
         sessions,
         write_reserve: leader.reserve.status(),

@@ -1,5 +1,6 @@
 //! The simulated cluster: its name and numbers, and which machine is what.
 
+use cairn_common::block::BlockId;
 use cairn_common::ids::ClusterId;
 
 use crate::network::Node;
@@ -10,8 +11,16 @@ pub(crate) const CLUSTER: ClusterId = ClusterId(0xca1e_0001);
 pub(crate) const PARTITIONS: u32 = 16;
 /// Copies of a block.
 pub(crate) const REPLICAS: u8 = 3;
+
+/// Those that the pool of a block asks for.
+pub(crate) fn replicas(block: &BlockId) -> usize {
+    block.pool.replicas().unwrap_or(REPLICAS).into()
+}
+
 /// So many of them are there before a commit refers to the block.
-pub(crate) const QUORUM: usize = 2;
+pub(crate) fn quorum(block: &BlockId) -> usize {
+    replicas(block) / 2 + 1
+}
 
 /// Which machines there are: metadata servers, chunk servers, clients, in this order.
 #[derive(Clone, Copy, Debug)]

@@ -16,7 +16,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::faults::Planned;
 use crate::invariants::copies;
-use crate::layout::{CLUSTER, REPLICAS};
+use crate::layout::{CLUSTER, replicas};
 use crate::network::{Node, address_of};
 use crate::world::World;
 
@@ -175,7 +175,7 @@ impl Run {
     fn lacking(&self) -> BTreeMap<BlockId, usize> {
         let group = self.world.leader().and_then(|leader| self.world.metadata[leader].group());
         let view = group.map(|group| group.view());
-        view.map(|view| copies::fewer_than(&*view, &self.world.disks(), REPLICAS.into())).unwrap_or_default()
+        view.map(|view| copies::fewer_than(&*view, &self.world.disks(), replicas)).unwrap_or_default()
     }
 
     /// An administrator waits until a chunk server that was started has reported.

@@ -13,7 +13,7 @@ use crate::invariants::bounded_waiting;
 use crate::invariants::copies;
 use crate::invariants::dependency_closure;
 use crate::invariants::equal_states::state_hash;
-use crate::layout::QUORUM;
+use crate::layout::quorum;
 use crate::planted::Planted;
 use crate::process;
 use crate::report::Report;
@@ -146,7 +146,7 @@ impl Run {
                 self.violations.push(format!("equal states: the same position, and the states are {hashes:x?}"));
             }
             if let Some(view) = views.first() {
-                let lacking = copies::given_by_fewer_than(&**view, &self.world.stores(), QUORUM);
+                let lacking = copies::given_by_fewer_than(&**view, &self.world.stores(), quorum);
                 if !lacking.is_empty() {
                     self.violations.push(format!("kept blocks: after healing {}", copies::describe(&lacking)));
                 }

@@ -22,8 +22,8 @@ pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
                       lost for good: restore the files from a backup, or delete them";
         findings.push(Finding::new("lost-blocks", Severity::Affected, Vec::new(), text, action));
     }
-    if copies.replicas > 1 && with(1) > 0 {
-        let text = format!("{} blocks have 1 copy of {}: the next failure may cost them.", with(1), copies.replicas);
+    if with(1) > 0 {
+        let text = format!("{} blocks have 1 copy of {}: the next failure may cost them.", with(1), copies.wanted());
         findings.push(Finding::new("one-copy", Severity::Affected, Vec::new(), text, REPAIRS));
     }
 }
@@ -111,6 +111,11 @@ pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
         let text = format!("{moving} partitions are on their way to other disks.");
         let action = "nothing; ask `cairnctl node may-stop` before you stop a server";
         findings.push(Finding::new("moving", Severity::Notice, Vec::new(), text, action));
+    }
+    if report.copies.as_ref().is_some_and(|copies| copies.converting) {
+        let text = "some files do not have as many copies as their folder asks for yet.";
+        let action = "nothing; `cairnctl replicas list` shows how far that is, and what it waits for";
+        findings.push(Finding::new("converting", Severity::Notice, Vec::new(), text, action));
     }
     for node in &report.nodes {
         let Some(drain) = &node.drain else { continue };

@@ -55,6 +55,8 @@ fn copies(blocks_by_copies: &[u64]) -> CopiesView {
         blocks_by_copies: blocks_by_copies.to_vec(),
         counted: true,
         damaged_files: vec![42],
+        folder_replicas: Vec::new(),
+        converting: false,
         replicas: 3,
     }
 }
@@ -120,6 +122,7 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
         let path = PathBuf::from("/mnt/a");
         r.mounts = Some(vec![MountReport { name: "mount1".into(), path, state: "dead", pid: None }]);
     });
+    case("ok", "converting", &|r| r.copies = Some(CopiesView { converting: true, ..copies(&[0, 0, 0]) }));
     case("ok", "moving", &|r| r.moving_partitions = Some(5));
     for (id, state, waits_for) in [
         ("draining", "draining", None),

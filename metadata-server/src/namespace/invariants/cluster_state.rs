@@ -5,9 +5,9 @@ use cairn_common::ids::{ChunkNodeId, DiskId, PoolId};
 
 use super::{Findings, each};
 use crate::namespace::keys::{self, Counter, ROWS_PER_CHUNK, Table};
-use crate::namespace::read;
 use crate::namespace::records::{ChunkNode, Cluster, Disk, Number, OwnedRow, PartitionRows, Repair};
 use crate::namespace::weights::is_removed;
+use crate::namespace::{folder_pools, read};
 use crate::storage::{ReadView, StorageError};
 
 pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
@@ -73,8 +73,10 @@ fn check_rows(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Storag
     each::<PartitionRows>(view, Table::PartitionRows, &mut |mut key, rows| {
         let (pool, chunk) = (PoolId(key.u16()?), key.u32()?);
         key.end()?;
+        let partitions = pool.partitions(partitions).len() as u32;
+        let exists = pool == PoolId::DEFAULT || folder_pools::pools(view)?.contains(&pool);
         let expected = ROWS_PER_CHUNK.min(partitions.saturating_sub(chunk.saturating_mul(ROWS_PER_CHUNK)));
-        findings.expect(pool == PoolId::DEFAULT && rows.0.len() == expected as usize, || {
+        findings.expect(exists && rows.0.len() == expected as usize, || {
             format!("rows {chunk} of pool {pool} are {} and not {expected}", rows.0.len())
         });
         for OwnedRow { row, .. } in &rows.0 {

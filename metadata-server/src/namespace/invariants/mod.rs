@@ -8,6 +8,7 @@ mod cluster_state;
 mod files;
 mod locks;
 mod names;
+mod pools;
 mod sessions;
 
 use std::ops::ControlFlow;
@@ -33,6 +34,7 @@ pub fn check(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     cluster_state::check(view, &mut findings)?;
     block_gc::check(view, &mut findings)?;
     backups::check(view, &mut findings)?;
+    pools::check(view, &mut findings)?;
     Ok(findings.violations)
 }
 

@@ -8,13 +8,13 @@ use cairn_common::name_rules::TICK;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::MutationResult;
 
-use super::privileges;
 use super::repair::Owners;
 use super::set_attributes::stamped;
+use super::{conversion, privileges};
 use crate::block_gc::Verdict;
 use crate::namespace::condemned;
 use crate::namespace::fault::Fault;
-use crate::namespace::feature_level::BLOCK_GC_LEVEL;
+use crate::namespace::feature_level::{BLOCK_GC_LEVEL, FOLDER_POOLS_LEVEL};
 use crate::namespace::file_map;
 use crate::namespace::read;
 use crate::namespace::state::State;
@@ -35,7 +35,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     let id = commit.inode;
     let mut inode = read::file(state.view(), id)?;
     let base = if commit.append { inode.size } else { 0 };
-    let extents = placed(commit.extents, base)?;
+    let extents = placed(commit.extents, base, state.is_at_level(FOLDER_POOLS_LEVEL)?)?;
     let mut size = inode.size.max(extents.last().map_or(0, Extent::end));
     if !commit.append {
         size = size.max(commit.minimum_size);
@@ -48,6 +48,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     for extent in &extents {
         file_map::replace(state, id, &mut inode, extent)?;
     }
+    conversion::written(state, id, &extents)?;
     let mut owners = Owners::default();
     for new in commit.extents {
         if let ExtentContent::Block(reference) = &new.extent.content
@@ -104,7 +105,7 @@ fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(
 }
 
 /// The extents at their offsets in the file, checked.
-fn placed(new: &[NewExtent], base: u64) -> Result<Vec<Extent>, FsError> {
+fn placed(new: &[NewExtent], base: u64, knows_pools: bool) -> Result<Vec<Extent>, FsError> {
     if new.len() > MAX_EXTENTS_PER_MESSAGE {
         return Err(FsError::Invalid);
     }
@@ -116,7 +117,7 @@ fn placed(new: &[NewExtent], base: u64) -> Result<Vec<Extent>, FsError> {
             if end > FILE_MAX_BYTES {
                 return Err(FsError::FileTooBig);
             }
-            if extent.length == 0 || offset < behind || !is_sound(extent) {
+            if extent.length == 0 || offset < behind || !is_sound(extent, knows_pools) {
                 return Err(FsError::Invalid);
             }
             behind = end;
@@ -126,11 +127,11 @@ fn placed(new: &[NewExtent], base: u64) -> Result<Vec<Extent>, FsError> {
 }
 
 /// Whether the content has the length that the extent says.
-fn is_sound(extent: &Extent) -> bool {
+fn is_sound(extent: &Extent, knows_pools: bool) -> bool {
     match &extent.content {
         ExtentContent::Inline(bytes) => bytes.len() as u64 == extent.length && bytes.len() <= INLINE_MAX_BYTES,
         ExtentContent::Block(reference) => {
-            reference.block.pool == PoolId::DEFAULT
+            (reference.block.pool == PoolId::DEFAULT || (knows_pools && reference.block.pool.replicas().is_some()))
                 && reference.block_length as usize <= MAX_BLOCK_BYTES
                 && u64::from(reference.block_offset)
                     .checked_add(extent.length)

@@ -7,7 +7,7 @@ use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::MutationResult;
 
 use super::directory::{self, NewEntry};
-use super::opens;
+use super::{conversion, opens};
 use crate::namespace::fault::Fault;
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -45,6 +45,7 @@ pub(super) fn link(
     inode.ctime = state.changed_at(inode.ctime);
     state.put_inode(id, &inode);
     directory::insert(state, parent, name.as_bytes(), NewEntry { inode: id, kind: inode.kind, cookie: None })?;
+    conversion::reconsider(state, id, inode.kind)?;
     Ok(MutationResult::Node {
         attributes: inode.attributes(id),
         created: true,

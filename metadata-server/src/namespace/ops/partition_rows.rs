@@ -9,9 +9,9 @@ use cairn_common::partition_table::PartitionRow;
 use crate::namespace::command::Outcome;
 use crate::namespace::fault::corrupt;
 use crate::namespace::keys::{self, Counter, ROWS_PER_CHUNK};
-use crate::namespace::read;
 use crate::namespace::records::{Disk, OwnedRow, PartitionRows};
 use crate::namespace::state::State;
+use crate::namespace::{folder_pools, read};
 use crate::storage::{ReadView, StorageError};
 
 /// Most disks in one list of a row.
@@ -31,17 +31,17 @@ pub(crate) fn install_rows(
     if !are_sound(state.view(), cluster.partitions, rows)? {
         return Ok(Outcome::TableInstalled { epoch: TableEpoch(epoch), installed: false });
     }
-    let mut chunks: BTreeMap<u32, PartitionRows> = BTreeMap::new();
+    let mut chunks: BTreeMap<(PoolId, u32), PartitionRows> = BTreeMap::new();
     for (partition, row) in rows {
-        let number = partition.0 / ROWS_PER_CHUNK;
-        let chunk = match chunks.entry(number) {
+        let (pool, number) = (partition.pool(), partition.index() / ROWS_PER_CHUNK);
+        let chunk = match chunks.entry((pool, number)) {
             Entry::Occupied(read) => read.into_mut(),
-            Entry::Vacant(unread) => unread.insert(chunk(state.view(), number, cluster.partitions)?),
+            Entry::Vacant(unread) => unread.insert(chunk(state.view(), pool, number, cluster.partitions)?),
         };
-        chunk.0[(partition.0 % ROWS_PER_CHUNK) as usize].install(row, TableEpoch(epoch + 1));
+        chunk.0[(partition.index() % ROWS_PER_CHUNK) as usize].install(row, TableEpoch(epoch + 1));
     }
-    for (number, chunk) in &chunks {
-        state.put(keys::partition_rows(PoolId::DEFAULT, *number), chunk);
+    for ((pool, number), chunk) in &chunks {
+        state.put(keys::partition_rows(*pool, *number), chunk);
     }
     let epoch = state.next(Counter::TableEpoch, 0)?;
     Ok(Outcome::TableInstalled { epoch: TableEpoch(epoch), installed: true })
@@ -49,8 +49,10 @@ pub(crate) fn install_rows(
 
 fn are_sound(view: &dyn ReadView, partitions: u32, rows: &[(PartitionId, PartitionRow)]) -> Result<bool, StorageError> {
     let mut known: BTreeMap<DiskId, bool> = BTreeMap::new();
+    let mut pools = folder_pools::pools(view)?;
+    pools.push(PoolId::DEFAULT);
     for (partition, row) in rows {
-        if partition.0 >= partitions
+        if !pools.iter().any(|pool| pool.partitions(partitions).contains(&partition.0))
             || row.current.is_empty()
             || row.current.len() > ROW_DISKS_MAX
             || row.next.len() > ROW_DISKS_MAX
@@ -67,9 +69,15 @@ fn are_sound(view: &dyn ReadView, partitions: u32, rows: &[(PartitionId, Partiti
 }
 
 /// A chunk of rows, whole; rows that were never installed are empty.
-pub(crate) fn chunk(view: &dyn ReadView, number: u32, partitions: u32) -> Result<PartitionRows, StorageError> {
+pub(crate) fn chunk(
+    view: &dyn ReadView,
+    pool: PoolId,
+    number: u32,
+    partitions: u32,
+) -> Result<PartitionRows, StorageError> {
+    let partitions = pool.partitions(partitions).len() as u32;
     let rows = ROWS_PER_CHUNK.min(partitions.saturating_sub(number * ROWS_PER_CHUNK)) as usize;
-    let key = keys::partition_rows(PoolId::DEFAULT, number);
+    let key = keys::partition_rows(pool, number);
     match read::plain::<PartitionRows>(view, &key)? {
         None => Ok(PartitionRows(vec![OwnedRow::default(); rows])),
         Some(chunk) if chunk.0.len() == rows => Ok(chunk),
@@ -79,9 +87,9 @@ pub(crate) fn chunk(view: &dyn ReadView, number: u32, partitions: u32) -> Result
 
 /// One row; empty if it was never installed. Cheaper than its whole chunk.
 pub(super) fn row(view: &dyn ReadView, partition: PartitionId) -> Result<OwnedRow, StorageError> {
-    let key = keys::partition_rows(PoolId::DEFAULT, partition.0 / ROWS_PER_CHUNK);
+    let key = keys::partition_rows(partition.pool(), partition.index() / ROWS_PER_CHUNK);
     match view.get(&key)? {
         None => Ok(OwnedRow::default()),
-        Some(value) => PartitionRows::row(&value, (partition.0 % ROWS_PER_CHUNK) as usize),
+        Some(value) => PartitionRows::row(&value, (partition.index() % ROWS_PER_CHUNK) as usize),
     }
 }

@@ -7,7 +7,7 @@ use cairn_common::limits::{FILE_MAX_BYTES, MAX_EXTENTS_PER_MESSAGE};
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{AllocateMode, MutationResult};
 
-use super::privileges;
+use super::{conversion, privileges};
 use crate::namespace::fault::Fault;
 use crate::namespace::file_map;
 use crate::namespace::read;
@@ -92,10 +92,13 @@ pub(super) fn copy(
     let end = to.offset + (source_end - source_offset);
     let end = file_map::clear(state, to.inode, &mut inode, (to.offset, end), MAX_EXTENTS_PER_MESSAGE)?;
     let source_end = source_offset + (end - to.offset);
-    for part in extents.iter().filter_map(|extent| extent.slice(source_offset, source_end)) {
-        let copy = Extent { offset: part.offset - source_offset + to.offset, ..part };
-        file_map::replace(state, to.inode, &mut inode, &copy)?;
+    let parts = extents.iter().filter_map(|extent| extent.slice(source_offset, source_end));
+    let copies: Vec<Extent> =
+        parts.map(|part| Extent { offset: part.offset - source_offset + to.offset, ..part }).collect();
+    for copy in &copies {
+        file_map::replace(state, to.inode, &mut inode, copy)?;
     }
+    conversion::written(state, to.inode, &copies)?;
     inode.size = inode.size.max(end);
     changed(state, to, inode, end - to.offset)
 }

@@ -6,8 +6,8 @@ use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{MutationResult, RenameMode};
 
 use super::directory::{self, NewEntry};
-use super::names;
 use super::unlink::drop_name;
+use super::{conversion, names};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::read;
 use crate::namespace::records::Entry;
@@ -167,5 +167,5 @@ fn settle(
         inode.parent = new_parent;
     }
     state.put_inode(entry.inode, &inode);
-    Ok(())
+    conversion::moved(state, entry, old_parent, new_parent)
 }

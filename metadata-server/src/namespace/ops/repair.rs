@@ -44,18 +44,19 @@ impl Owners {
     }
 
     /// Whether a block that was put by that table is on a write quorum of its owners: not if its
-    /// partition has got owners since, who may never be given it (`docs/design/placement.md`).
+    /// partition has got owners since, who may never be given it (`docs/design/placement.md`), or if its pool is gone.
     pub(super) fn have_it(
         &mut self,
         state: &mut State<'_, '_>,
         block: &BlockId,
         table: TableEpoch,
     ) -> Result<bool, StorageError> {
-        Ok(self.row(state, block)?.is_none_or(|row| row.since <= table))
+        let is_removed = |owned: &OwnedRow| block.pool != PoolId::DEFAULT && owned.row.current.is_empty();
+        Ok(self.row(state, block)?.is_none_or(|owned| owned.since <= table && !is_removed(owned)))
     }
 
     fn row(&mut self, state: &mut State<'_, '_>, block: &BlockId) -> Result<Option<&OwnedRow>, StorageError> {
-        if block.pool != PoolId::DEFAULT {
+        if block.pool != PoolId::DEFAULT && block.pool.replicas().is_none() {
             return Ok(None);
         }
         let partitions = state.cluster()?.map_or(0, |cluster| cluster.partitions);

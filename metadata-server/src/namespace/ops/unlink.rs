@@ -5,7 +5,7 @@ use cairn_common::name::Name;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::MutationResult;
 
-use super::{directory, names, opens};
+use super::{conversion, directory, folder_replicas, names, opens};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -64,6 +64,7 @@ pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[Ses
             return Err(corrupt(format!("directory {id} is removed and not empty")));
         }
         opens::forget_directory(state, id)?;
+        folder_replicas::forget(state, id)?;
         return removal::remove_inode(state, id, inode);
     }
     inode.links = inode.links.checked_sub(1).ok_or_else(|| corrupt(format!("inode {id} has a name and no links")))?;
@@ -77,6 +78,8 @@ pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[Ses
             return removal::remove_inode(state, id, inode);
         }
         state.put(keys::orphan(id), &Orphan { may_be_named: false });
+    } else {
+        conversion::reconsider(state, id, inode.kind)?;
     }
     names::moved(state)?;
     state.put_inode(id, &inode);

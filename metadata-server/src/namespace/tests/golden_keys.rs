@@ -33,6 +33,9 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::counter(Counter::GenerationFloor), "02 00000000 0b");
     assert_golden(&keys::counter(Counter::Moves), "02 00000001 0c");
     assert_golden(&keys::counter(Counter::Revocations), "02 00000000 0d");
+    assert_golden(&keys::counter(Counter::FolderPools), "02 00000000 11");
+    assert_golden(&keys::folder_replicas(inode), "1f 00000001 0102030405060708");
+    assert_golden(&keys::conversion(true, inode), "27 00000001 01 0102030405060708");
     assert_golden(&keys::inode(inode), "10 00000001 0102030405060708");
     assert_golden(&keys::entry(inode, b"name"), "11 00000001 0102030405060708 6e616d65");
     assert_golden(&keys::entry_order(inode, 3), "12 00000001 0102030405060708 0000000000000003");

@@ -8,6 +8,7 @@ mod cluster_state;
 mod exactly_once;
 mod extreme_messages;
 mod extreme_values;
+mod folder_pools;
 mod garbage;
 mod golden_keys;
 mod golden_records;

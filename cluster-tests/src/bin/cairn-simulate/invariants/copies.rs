@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use cairn_chunk::block_store::DiskStore;
 use cairn_common::block::BlockId;
-use cairn_common::ids::PartitionId;
-use cairn_meta::namespace::{cluster, partition_blocks};
+use cairn_common::ids::{PartitionId, PoolId};
+use cairn_meta::namespace::{cluster, folder_pools, partition_blocks};
 use cairn_meta::storage::ReadView;
 
 use crate::disk::SimDisk;
@@ -19,7 +19,8 @@ const PAGE: usize = 1024;
 fn referred(view: &dyn ReadView) -> Vec<BlockId> {
     let mut blocks = Vec::new();
     let Ok(Some(cluster)) = cluster::cluster(view) else { return blocks };
-    for partition in (0..cluster.partitions).map(PartitionId) {
+    let pools = folder_pools::pools(view).unwrap_or_default().into_iter().chain([PoolId::DEFAULT]);
+    for partition in pools.flat_map(|pool| pool.partitions(cluster.partitions)).map(PartitionId) {
         let mut after = None;
         loop {
             let page = partition_blocks::blocks_of_partition(view, partition, cluster.partitions, after, PAGE);
@@ -35,21 +36,25 @@ fn referred(view: &dyn ReadView) -> Vec<BlockId> {
 }
 
 /// Blocks with fewer durable copies than `wanted`, and how many they have.
-pub(crate) fn fewer_than(view: &dyn ReadView, disks: &[SimDisk], wanted: usize) -> BTreeMap<BlockId, usize> {
+pub(crate) fn fewer_than(
+    view: &dyn ReadView,
+    disks: &[SimDisk],
+    wanted: fn(&BlockId) -> usize,
+) -> BTreeMap<BlockId, usize> {
     let copies = |block: &BlockId| disks.iter().filter(|disk| disk.has_durably(block)).count();
     let counted = referred(view).into_iter().map(|block| (block, copies(&block)));
-    counted.filter(|(_, copies)| *copies < wanted).collect()
+    counted.filter(|(block, copies)| *copies < wanted(block)).collect()
 }
 
 /// Blocks that fewer than `wanted` servers would give to who asks, and how many would.
 pub(crate) fn given_by_fewer_than(
     view: &dyn ReadView,
     stores: &[Arc<DiskStore>],
-    wanted: usize,
+    wanted: fn(&BlockId) -> usize,
 ) -> BTreeMap<BlockId, usize> {
     let copies = |block: &BlockId| stores.iter().filter(|store| store.has(block)).count();
     let counted = referred(view).into_iter().map(|block| (block, copies(&block)));
-    counted.filter(|(_, copies)| *copies < wanted).collect()
+    counted.filter(|(block, copies)| *copies < wanted(block)).collect()
 }
 
 /// Blocks that are on disks though no file refers to them, and on how many.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::commits::singles;
 use crate::disk::SimDisk;
-use crate::layout::QUORUM;
+use crate::layout::quorum;
 
 /// The disks.
 pub(crate) struct DurableBlocks {
@@ -49,7 +49,8 @@ impl DurableBlocks {
             ExtentContent::Block(reference) => Some(reference.block),
             _ => None,
         });
-        let lacking = blocks.map(|block| (block, self.replicas(&block))).find(|(_, replicas)| *replicas < QUORUM);
+        let lacking =
+            blocks.map(|block| (block, self.replicas(&block))).find(|(block, replicas)| *replicas < quorum(block));
         lacking.map(|(block, replicas)| {
             format!(
                 "durable blocks: session {session} committed block {block} of inode {inode}, which is durable on \

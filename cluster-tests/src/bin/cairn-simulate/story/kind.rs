@@ -32,6 +32,8 @@ pub(crate) enum Story {
     ThinLinks,
     /// The same few contents are written, removed and written again, and the power of chunk servers fails.
     FewContents,
+    /// The number of replicas of all files changes again and again, and a disk is replaced.
+    FolderReplicas,
 }
 
 /// Stories that a seed may have without being told: those that the product survives.
@@ -46,6 +48,7 @@ const DRAWN: &[Story] = &[
     Story::SlowServers,
     Story::ThinLinks,
     Story::FewContents,
+    Story::FolderReplicas,
 ];
 
 impl Story {
@@ -71,7 +74,7 @@ impl Story {
     pub(crate) fn layout(self, dice: &mut StdRng) -> Layout {
         let chunk = match self {
             Self::ReplacedDisks => dice.random_range(3..=4),
-            Self::MissingDisk | Self::LostServer | Self::ClonedServer => 4,
+            Self::MissingDisk | Self::LostServer | Self::ClonedServer | Self::FolderReplicas => 4,
             _ => 3,
         };
         Layout { metadata: 3, chunk, clients: 3, has_twin: self == Self::ClonedServer }

@@ -5,6 +5,7 @@
 mod cloned_server;
 mod failed_writeback;
 mod few_contents;
+mod folder_replicas;
 pub(crate) mod kind;
 mod lost_server;
 mod missing_disk;
@@ -21,6 +22,7 @@ use crate::story::kind::Story;
 pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
     match story {
         Story::Plain => Ok(()),
+        Story::FolderReplicas => folder_replicas::play(run),
         Story::ReplacedDisks => replaced_disks::play(run),
         Story::MissingDisk => missing_disk::play(run),
         Story::LostServer => lost_server::play(run),

@@ -5,6 +5,7 @@
 use rand::Rng;
 use rand::seq::SliceRandom;
 
+use crate::network::Node;
 use crate::run::{Over, Run, SECOND};
 
 /// A disk is filled again within this time.
@@ -17,15 +18,17 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     let pause = run.dice.random_range(3 * SECOND..8 * SECOND);
     run.pass(pause)?;
     run.until_nothing_lacks(FILL_BOUND)?;
-    for node in servers.into_iter().take(3) {
-        let power = run.dice.random_bool(0.3);
-        run.world.switch_off(node, power);
-        let pause = run.dice.random_range(SECOND / 10..2 * SECOND);
-        run.pass(pause)?;
-        run.world.chunk(node).replace_disk();
-        run.world.switch_on(node);
-        run.until_heard(node)?;
-        run.until_nothing_lacks(FILL_BOUND)?;
-    }
-    Ok(())
+    servers.into_iter().take(3).try_for_each(|node| replace(run, node))
+}
+
+/// The disk of one chunk server.
+pub(super) fn replace(run: &mut Run, node: Node) -> Result<(), Over> {
+    let power = run.dice.random_bool(0.3);
+    run.world.switch_off(node, power);
+    let pause = run.dice.random_range(SECOND / 10..2 * SECOND);
+    run.pass(pause)?;
+    run.world.chunk(node).replace_disk();
+    run.world.switch_on(node);
+    run.until_heard(node)?;
+    run.until_nothing_lacks(FILL_BOUND)
 }

@@ -1,0 +1,154 @@
+//! `cairnctl replicas …`: how many copies the files of a folder have. Field names of the JSON are part of the interface:
+//! fields are added, never renamed.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use cairn_common::cluster_report::bytes;
+use cairn_common::limits::MAX_REPLICAS;
+use cairn_common::printable::Printable;
+use cairn_common::protocol::ServiceError;
+use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::admin_client::{AdminClient, LOOK_INTERVAL, STATUS_WAIT};
+use crate::error::ControlError;
+use crate::output;
+use crate::progress::Progress;
+use crate::target::Target;
+
+const LIST: &str = "list replicas";
+
+/// `cairnctl replicas …`
+#[derive(Subcommand)]
+pub(crate) enum ReplicasCommand {
+    /// Give the files in and below a folder so many copies. What is there already follows in the background.
+    Set {
+        #[command(flatten)]
+        folder: Folder,
+        /// How many; each is on a chunk server of its own.
+        #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_REPLICAS)))]
+        replicas: u8,
+    },
+    /// Let a folder have as many as the one above it again.
+    Unset(Folder),
+    /// List the folders with a number of their own, and how far their data has followed.
+    List {
+        #[command(flatten)]
+        target: Target,
+        /// For programs.
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+/// The folder that is changed.
+#[derive(Args)]
+pub(crate) struct Folder {
+    #[command(flatten)]
+    target: Target,
+    /// The folder, counted from the root of the file system.
+    path: PathBuf,
+    /// Return when all data has followed. Ctrl-C ends only the waiting.
+    #[arg(long)]
+    wait: bool,
+}
+
+#[derive(Serialize)]
+struct ReplicasView {
+    default: u8,
+    folders: Vec<FolderView>,
+    /// Files and folders that are still to be looked at, at least.
+    pending: u64,
+    converted_bytes: u64,
+    waits_for: Option<String>,
+}
+
+#[derive(Serialize)]
+struct FolderView {
+    folder: String,
+    replicas: u8,
+}
+
+impl fmt::Display for ReplicasView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for FolderView { folder, replicas } in &self.folders {
+            writeln!(f, "{replicas}  {}", Printable(folder))?;
+        }
+        writeln!(f, "{}  (all other files)", self.default)?;
+        match self.pending {
+            0 => writeln!(f, "all data has followed")?,
+            pending => writeln!(f, "data is following: {pending} files and folders to go, and what is in these")?,
+        }
+        self.waits_for.iter().try_for_each(|reason| writeln!(f, "some of it waits: {reason}"))
+    }
+}
+
+/// Runs a `replicas` command.
+pub(crate) async fn run(command: &ReplicasCommand) -> Result<(), ControlError> {
+    match command {
+        ReplicasCommand::Set { folder, replicas } => change(folder, Some(*replicas)).await,
+        ReplicasCommand::Unset(folder) => change(folder, None).await,
+        ReplicasCommand::List { target, json } => {
+            output::show(&view_of(target.client()?.ask_leader(LIST, &AdminRequest::Replicas).await?)?, *json);
+            Ok(())
+        }
+    }
+}
+
+async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlError> {
+    let (client, path) = (folder.target.client()?, folder.path.as_os_str().as_encoded_bytes().to_vec());
+    let (message, begun) = (AdminRequest::SetReplicas { folder: path, replicas }, Instant::now());
+    loop {
+        match client.tell("change the replicas", &message).await {
+            // A new mount says after a second which program it runs.
+            Err(ControlError::Refused { error: ServiceError::Unavailable { .. }, .. })
+                if begun.elapsed() < STATUS_WAIT =>
+            {
+                tokio::time::sleep(LOOK_INTERVAL).await
+            }
+            answer => break answer?,
+        }
+    }
+    if replicas == Some(1) {
+        output::line("with one copy, files cannot be read while a chunk server is down, and are lost with a disk");
+    }
+    let mut view = look(&client).await?;
+    if folder.wait {
+        let (mut progress, mut converted, mut said) = (Progress::new(), 0, None);
+        progress.step("copying");
+        while view.pending > 0 {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+            let before = std::mem::replace(&mut view, look(&client).await?);
+            // Each leader counts from zero.
+            converted += view.converted_bytes.saturating_sub(before.converted_bytes);
+            progress.detail(&format!("{} done, {} files and folders to go", bytes(converted), view.pending));
+            if view.waits_for == before.waits_for && view.waits_for != said {
+                said.clone_from(&view.waits_for);
+                said.iter().for_each(|reason| progress.note(&format!("some of it waits: {reason}")));
+            }
+        }
+        progress.finish();
+    }
+    output::show(&view, false);
+    Ok(())
+}
+
+async fn look(client: &AdminClient) -> Result<ReplicasView, ControlError> {
+    view_of(client.follow(LIST, &AdminRequest::Replicas).await?)
+}
+
+fn view_of(reply: AdminReply) -> Result<ReplicasView, ControlError> {
+    let AdminReply::Replicas(report) = reply else { return Err(ControlError::UnexpectedAnswer { what: LIST }) };
+    let folder =
+        |(path, replicas): &(Vec<u8>, u8)| FolderView { folder: output::folder_text(path), replicas: *replicas };
+    Ok(ReplicasView {
+        default: report.default,
+        folders: report.folders.iter().map(folder).collect(),
+        pending: report.pending,
+        converted_bytes: report.converted_bytes,
+        waits_for: report.waits_for,
+    })
+}

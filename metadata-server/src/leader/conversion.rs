@@ -1,0 +1,192 @@
+//! Brings the blocks of files to the pool that their folder asks for: the new owners take the bytes from the old ones, and
+//! when all of them have, a command lets the extents name the new block. The old one is collected like any other. The queue
+//! is replicated, so another leader goes on where this one was.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_common::block::BlockId;
+use cairn_common::extent::{BlockReference, ExtentContent};
+use cairn_common::ids::{DiskId, Generation, InodeId, PoolId, RequestId};
+use cairn_common::partition_table::PartitionTable;
+use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, PutOutcome};
+use cairn_common::protocol::{Service, ServiceError};
+use cairn_common::transport::request;
+use futures::StreamExt;
+use futures::future::try_join_all;
+
+use super::context::{Context, broken, read_state};
+use super::leadership::Leader;
+use crate::namespace::command::{Action, ConvertedBlocks};
+use crate::namespace::folder_pools::{self, CONVERSION_STEP};
+use crate::namespace::{cluster, condemned};
+use crate::storage::{ReadView, StorageError};
+
+/// Pause while there is nothing to do, or nothing can be done.
+const IDLE: Duration = Duration::from_millis(500);
+/// Pause between two steps.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Files of one step.
+const FILES_AT_ONCE: usize = 256;
+/// Bytes that one step has stored, about.
+const STEP_BYTES: u64 = 128 << 20;
+/// Blocks that are on their way at once.
+const BLOCKS_AT_ONCE: usize = 8;
+/// Longest wait for an owner, which may have to ask several others.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Converts for as long as this server leads.
+pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
+    loop {
+        let goes_on = round(context, leader).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "files cannot get the replicas of their folders yet; tries again");
+            false
+        });
+        tokio::time::sleep(if goes_on { PAUSE } else { IDLE }).await;
+    }
+}
+
+/// One step for each queued file, so that none holds the others up, and one for directories. Returns whether more can be
+/// done at once.
+async fn round(context: &Arc<Context>, leader: &Leader) -> Result<bool, ServiceError> {
+    let (mut from, mut waits_for) = (InodeId(0), None);
+    loop {
+        let shared = context.clone();
+        let step = read_state(move || Step::read(&*shared.group.view(), from)).await?;
+        let Some(last) = step.files.last() else { break };
+        from = InodeId(last.0 + 1);
+        waits_for = convert(context, leader, step).await?.or(waits_for);
+        tokio::time::sleep(PAUSE).await;
+    }
+    let shared = context.clone();
+    let chores = read_state(move || chores(&*shared.group.view())).await?;
+    let goes_on = waits_for.is_none() && (from > InodeId(0) || !chores.is_empty());
+    *leader.conversion.waits_for.lock() = waits_for;
+    for action in chores {
+        context.propose(action).await?;
+    }
+    Ok(goes_on)
+}
+
+/// What needs no chunk server.
+fn chores(view: &dyn ReadView) -> Result<Vec<Action>, StorageError> {
+    let mut actions = Vec::new();
+    if !folder_pools::queued(view, true, InodeId(0), 1)?.is_empty() {
+        actions.push(Action::WalkFolders);
+    }
+    for pool in folder_pools::pools(view)? {
+        if folder_pools::is_unused(view, pool)? {
+            actions.push(Action::RemovePool { pool });
+        }
+    }
+    Ok(actions)
+}
+
+/// The work of one command.
+#[derive(Default)]
+struct Step {
+    files: Vec<InodeId>,
+    /// Blocks to be made, where their bytes are, and for which files.
+    blocks: BTreeMap<BlockId, (BlockReference, Vec<InodeId>)>,
+}
+
+impl Step {
+    fn read(view: &dyn ReadView, from: InodeId) -> Result<Self, StorageError> {
+        let (mut step, mut left, mut bytes) = (Self::default(), CONVERSION_STEP, 0);
+        for file in folder_pools::queued(view, false, from, FILES_AT_ONCE)? {
+            step.files.push(file);
+            let Some(misplaced) = folder_pools::misplaced(view, file, &mut left)? else { continue };
+            for extent in misplaced.extents {
+                let ExtentContent::Block(source) = extent.content else { continue };
+                let (_, files) =
+                    step.blocks.entry(BlockId { pool: misplaced.pool, ..source.block }).or_insert_with(|| {
+                        bytes += u64::from(source.block_length);
+                        (source, Vec::new())
+                    });
+                files.push(file);
+                if bytes >= STEP_BYTES {
+                    return Ok(step);
+                }
+            }
+            if left == 0 {
+                break;
+            }
+        }
+        Ok(step)
+    }
+}
+
+/// Carries a step out. Returns why a block of it could not be stored.
+async fn convert(context: &Context, leader: &Leader, step: Step) -> Result<Option<String>, ServiceError> {
+    let table = context.partition_table()?;
+    let generation = condemned::watermark(&*context.group.view()).map_err(broken)?.generation;
+    let live = leader.chunk_servers.live_disks(context.options.timings.chunk_timeout, context.clock.monotonic());
+    let owners = &NewOwners { context, table: &table, live, generation };
+    let storing = futures::stream::iter(step.blocks).map(|(block, (source, files))| async move {
+        (block, source.block_length, files, owners.store(block, source.block.pool).await)
+    });
+    let (mut blocks, mut converted, mut waits_for) = (BTreeSet::new(), BTreeSet::new(), None);
+    for (block, bytes, files, outcome) in storing.buffer_unordered(BLOCKS_AT_ONCE).collect::<Vec<_>>().await {
+        match outcome {
+            Ok(()) => {
+                blocks.insert(block);
+                converted.extend(files);
+                leader.conversion.bytes.fetch_add(bytes.into(), Ordering::Relaxed);
+            }
+            Err(reason) => waits_for = Some(reason),
+        }
+    }
+    let stored = ConvertedBlocks { blocks: blocks.clone(), table: table.epoch, generation };
+    context.propose(Action::ConvertFiles { files: step.files, stored }).await?;
+    // Those that no file has taken after all are deleted.
+    leader.collection.discard(blocks.into_iter().collect());
+    // A mount that remembers the old blocks finds out by itself, but only after it has asked their owners in vain.
+    let view = context.group.view();
+    converted.retain(|file| matches!(cluster::exclusive_holder(&*view, *file), Ok(None)));
+    leader.leases.with(|leases| leases.recall_shared(&converted, context.clock.monotonic()));
+    Ok(waits_for)
+}
+
+/// Who stores the blocks of a step.
+struct NewOwners<'s> {
+    context: &'s Context,
+    table: &'s PartitionTable,
+    live: BTreeSet<DiskId>,
+    generation: Generation,
+}
+
+impl NewOwners<'_> {
+    /// Has every owner take a block from another pool. A quorum is not enough: copies that exist would be given up for
+    /// fewer.
+    async fn store(&self, block: BlockId, from: PoolId) -> Result<(), String> {
+        let replicas = self.table.replicas_of(block.pool);
+        let row = self.table.row_of(&block).ok_or_else(|| format!("disks for {replicas} copies are being chosen"))?;
+        if row.current.len() < replicas.min(self.table.replicas_of(from)).into() {
+            return Err(format!("too few disks are there for {replicas} copies: add a chunk server"));
+        }
+        let mut owners = Vec::new();
+        for disk in row.write_set() {
+            let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the table"))?;
+            if !self.live.contains(&disk) {
+                return Err(format!("{} is down: start it, or wait until others have taken its place", at.name));
+            }
+            let message =
+                ChunkRequest::Convert { table: self.table.epoch, block, disk, at_least: self.generation, from };
+            owners.push(async move {
+                let (transport, id) = (&*self.context.transport, RequestId::random());
+                match request(transport, at.address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new()).await {
+                    Ok((ChunkReply::PutNewer(stored), _)) => match stored[..] {
+                        [(PutOutcome::Durable, generation)] if generation >= self.generation => Ok(()),
+                        [(PutOutcome::NoSpace, _)] => Err(format!("{} is full: delete files, or add disks", at.name)),
+                        _ => Err(format!("{} does not store {block}: {stored:?}", at.name)),
+                    },
+                    Ok(_) => Err(format!("{} answers something else", at.name)),
+                    Err(error) => Err(format!("{} does not store {block}: {error}", at.name)),
+                }
+            });
+        }
+        try_join_all(owners).await.map(drop)
+    }
+}

@@ -1,0 +1,131 @@
+//! Which pool the blocks of a file belong to, and which files may have blocks of another one. Reads only.
+
+use std::ops::ControlFlow;
+
+use cairn_common::extent::{Extent, ExtentContent};
+use cairn_common::ids::{InodeId, PoolId};
+use cairn_common::limits::MAX_REPLICAS;
+
+use super::keys::{self, Counter, KeyFields, Table, VOLUME};
+use super::read::{self, Direction};
+use super::records::{self, Cluster, Number};
+use super::{access, file_map};
+use crate::storage::{ReadView, StorageError};
+
+/// Names of a file that have a say: each commit looks at them.
+const NAMES_MAX: usize = 64;
+/// Extents or entries that one command looks at. Part of the replicated behaviour.
+pub const CONVERSION_STEP: usize = 1024;
+
+/// The folder pools that there are. Without any, every block is where it belongs.
+pub fn pools(view: &dyn ReadView) -> Result<Vec<PoolId>, StorageError> {
+    let bits = read::counter(view, Counter::FolderPools, 0)?;
+    Ok((1..=MAX_REPLICAS).filter(|replicas| bits >> replicas & 1 == 1).map(PoolId::with_replicas).collect())
+}
+
+/// Folders with a number of replicas of their own.
+pub fn folders(view: &dyn ReadView) -> Result<Vec<(InodeId, u8)>, StorageError> {
+    let mut all = Vec::new();
+    read::scan(view, keys::table_range(Table::FolderReplicas, VOLUME), Direction::Forward, &mut |key, value| {
+        all.push((InodeId(KeyFields::of(key).u64()?), records::decode::<Number>(value)?.0 as u8));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(all)
+}
+
+/// The number of one folder, if it has its own.
+pub(super) fn own_replicas(view: &dyn ReadView, folder: InodeId) -> Result<Option<u8>, StorageError> {
+    Ok(read::plain::<Number>(view, &keys::folder_replicas(folder))?.map(|replicas| replicas.0 as u8))
+}
+
+/// The number of the nearest folder that has one, from this one upwards.
+fn inherited(view: &dyn ReadView, mut folder: InodeId) -> Result<Option<u8>, StorageError> {
+    for _ in 0..access::MAX_DEPTH {
+        let own = own_replicas(view, folder)?;
+        if own.is_some() || folder == InodeId::ROOT {
+            return Ok(own);
+        }
+        folder = read::named_inode(view, folder)?.parent;
+    }
+    Ok(None)
+}
+
+/// The pool of a file, or of the files in a directory; of several names the one with the most replicas counts. None: it
+/// lies nowhere.
+pub fn pool_of(view: &dyn ReadView, id: InodeId) -> Result<Option<PoolId>, StorageError> {
+    let (Some(inode), Some(cluster)) = (read::inode(view, id)?, read::plain::<Cluster>(view, &keys::cluster())?) else {
+        return Ok(None);
+    };
+    let folders = match inode.is_directory() {
+        true => vec![id],
+        false => access::names_of(view, id, NAMES_MAX)?.into_iter().map(|(parent, _)| parent).collect(),
+    };
+    let mut most = None;
+    for folder in folders {
+        most = most.max(inherited(view, folder)?.or(Some(cluster.replicas)));
+    }
+    Ok(most
+        .map(|replicas| if replicas == cluster.replicas { PoolId::DEFAULT } else { PoolId::with_replicas(replicas) }))
+}
+
+/// Whether no folder asks for a pool, and nothing is left to be done with blocks of it.
+pub fn is_unused(view: &dyn ReadView, pool: PoolId) -> Result<bool, StorageError> {
+    if folders(view)?.iter().any(|(_, replicas)| pool.replicas() == Some(*replicas)) {
+        return Ok(false);
+    }
+    for table in [Table::Condemned, Table::Backref, Table::Unreferenced, Table::Repair] {
+        if read::any(view, keys::of_pool(table, pool))? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Whether anything waits for its conversion.
+pub fn is_converting(view: &dyn ReadView) -> Result<bool, StorageError> {
+    read::any(view, keys::table_range(Table::Conversion, VOLUME))
+}
+
+/// Directories or files that wait for it, by number, from one on.
+pub fn queued(
+    view: &dyn ReadView,
+    directories: bool,
+    from: InodeId,
+    most: usize,
+) -> Result<Vec<InodeId>, StorageError> {
+    let (mut inodes, (_, to)) = (Vec::new(), keys::conversions(directories));
+    read::scan(view, (keys::conversion(directories, from), to), Direction::Forward, &mut |key, _| {
+        let mut fields = KeyFields::of(key);
+        fields.u8()?;
+        inodes.push(InodeId(fields.u64()?));
+        Ok(if inodes.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(inodes)
+}
+
+/// Whether an extent names a block of another pool than this.
+pub(super) fn is_misplaced(extent: &Extent, pool: PoolId) -> bool {
+    matches!(&extent.content, ExtentContent::Block(reference) if reference.block.pool != pool)
+}
+
+/// The next step of a file's conversion.
+pub struct Misplaced {
+    /// Where its blocks belong.
+    pub pool: PoolId,
+    /// Extents whose blocks are elsewhere.
+    pub extents: Vec<Extent>,
+    /// From this offset on the file was not looked at.
+    pub rest: Option<u64>,
+}
+
+/// Looks at extents of a queued file, as many as are left of a step. None: there is nothing to do for the file.
+pub fn misplaced(view: &dyn ReadView, id: InodeId, left: &mut usize) -> Result<Option<Misplaced>, StorageError> {
+    let from = read::plain::<Number>(view, &keys::conversion(false, id))?;
+    let (Some(Number(from)), Some(inode), Some(pool)) = (from, read::inode(view, id)?, pool_of(view, id)?) else {
+        return Ok(None);
+    };
+    let (mut extents, end) = file_map::some_touching(view, id, &inode, (from, u64::MAX), *left)?;
+    *left -= extents.len();
+    extents.retain(|extent| is_misplaced(extent, pool));
+    Ok(Some(Misplaced { pool, extents, rest: (end < u64::MAX).then_some(end) }))
+}

@@ -1,0 +1,38 @@
+//! Blocks are in the pool of their file, or on their way there.
+
+use cairn_common::ids::{InodeId, PoolId};
+
+use super::{Findings, each, each_versioned};
+use crate::namespace::keys::{self, Table};
+use crate::namespace::records::{Inode, Marker, Number};
+use crate::namespace::{file_map, folder_pools, read};
+use crate::storage::{ReadView, StorageError};
+
+pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
+    let pools = folder_pools::pools(view)?;
+    let exists = |pool: PoolId| pool == PoolId::DEFAULT || pools.contains(&pool);
+    for (folder, replicas) in folder_pools::folders(view)? {
+        findings.expect(folder_pools::pool_of(view, folder)?.is_some_and(exists), || {
+            format!("directory {folder} has {replicas} replicas, and it or its pool is gone")
+        });
+    }
+    each::<Marker>(view, Table::Backref, &mut |mut key, _| {
+        let block = key.block()?;
+        findings.expect(exists(block.pool), || format!("{block} is in use, and its pool is gone"));
+        Ok(())
+    })?;
+    if pools.is_empty() || read::any(view, keys::conversions(true))? {
+        return Ok(());
+    }
+    each_versioned::<Inode>(view, Table::Inode, &mut |mut key, _, inode| {
+        let id = InodeId(key.u64()?);
+        let Some(pool) = folder_pools::pool_of(view, id)? else { return Ok(()) };
+        let queued = read::plain::<Number>(view, &keys::conversion(false, id))?.map_or(u64::MAX, |from| from.0);
+        for extent in file_map::touching(view, id, &inode, (0, queued))? {
+            findings.expect(!folder_pools::is_misplaced(&extent, pool), || {
+                format!("file {id} belongs to pool {pool}, and nobody will convert {extent:?}")
+            });
+        }
+        Ok(())
+    })
+}

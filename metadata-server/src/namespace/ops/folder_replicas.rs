@@ -1,0 +1,60 @@
+//! Numbers of replicas of folders, and the pools that come and go with them.
+
+use cairn_common::ids::{InodeId, PoolId};
+
+use super::conversion;
+use crate::namespace::feature_level::FOLDER_POOLS_LEVEL;
+use crate::namespace::keys::{self, Counter, Table};
+use crate::namespace::records::Number;
+use crate::namespace::state::State;
+use crate::namespace::{folder_pools, read};
+use crate::storage::StorageError;
+
+/// Gives a folder a number of its own, or takes it away. Nothing happens if the folder is gone.
+pub(crate) fn set_replicas(
+    state: &mut State<'_, '_>,
+    folder: InodeId,
+    replicas: Option<u8>,
+) -> Result<(), StorageError> {
+    let is_folder = read::inode(state.view(), folder)?.is_some_and(|inode| inode.is_directory());
+    let is_possible = replicas.is_none_or(|replicas| PoolId::with_replicas(replicas).replicas().is_some());
+    if !is_folder || !is_possible || !state.is_at_level(FOLDER_POOLS_LEVEL)? {
+        return Ok(());
+    }
+    let before = folder_pools::pool_of(state.view(), folder)?;
+    match replicas {
+        Some(replicas) => state.put(keys::folder_replicas(folder), &Number(replicas.into())),
+        None => state.delete(keys::folder_replicas(folder)),
+    }
+    let pool = folder_pools::pool_of(state.view(), folder)?;
+    if let Some(replicas) = pool.and_then(PoolId::replicas) {
+        let pools = read::counter(state.view(), Counter::FolderPools, 0)?;
+        state.set_counter(Counter::FolderPools, pools | 1 << replicas);
+    }
+    if pool != before {
+        conversion::queue(state, true, folder);
+    }
+    Ok(())
+}
+
+/// A folder is removed.
+pub(super) fn forget(state: &mut State<'_, '_>, folder: InodeId) -> Result<(), StorageError> {
+    if folder_pools::own_replicas(state.view(), folder)?.is_some() {
+        state.delete(keys::folder_replicas(folder));
+    }
+    Ok(())
+}
+
+/// Takes a folder pool out of the partition table, unless it is in use. Commits that name it are refused from here on.
+pub(crate) fn remove_pool(state: &mut State<'_, '_>, pool: PoolId) -> Result<(), StorageError> {
+    let pools = read::counter(state.view(), Counter::FolderPools, 0)?;
+    let bit = pool.replicas().map_or(0, |replicas| 1 << replicas);
+    if pools & bit == 0 || !folder_pools::is_unused(state.view(), pool)? {
+        return Ok(());
+    }
+    state.set_counter(Counter::FolderPools, pools & !bit);
+    for key in read::keys_of(state.view(), keys::of_pool(Table::PartitionRows, pool))? {
+        state.delete(key);
+    }
+    state.next(Counter::TableEpoch, 0).map(drop)
+}

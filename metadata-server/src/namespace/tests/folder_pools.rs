@@ -1,0 +1,206 @@
+//! Numbers of replicas of folders: whatever happens between the steps of a conversion, each file ends in its pool.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_common::block::{BlockHash, BlockId};
+use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_common::ids::{
+    DiskId, DiskUuid, Generation, Incarnation, InodeId, PartitionId, PoolId, SessionId, TableEpoch,
+};
+use cairn_common::partition_table::PartitionRow;
+use cairn_common::protocol::FsError;
+use cairn_common::protocol::chunk_control::{RegisteredDisk, Registration};
+use cairn_common::protocol::metadata::{Mutation, NewNode, Query, QueryResult, RenameMode};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::machine::{Machine, named};
+use crate::namespace::command::{Action, ConvertedBlocks};
+use crate::namespace::feature_level::FOLDER_POOLS_LEVEL;
+use crate::namespace::folder_pools::{self, CONVERSION_STEP};
+use crate::namespace::{cluster, condemned, read};
+
+const ROOT: InodeId = InodeId::ROOT;
+const HASH: BlockHash = BlockHash([7; 32]);
+
+struct Tree {
+    machine: Machine,
+    session: SessionId,
+}
+
+impl Tree {
+    fn new() -> Self {
+        let mut machine = Machine::with(1, 3);
+        machine.act(Action::RaiseFeatureLevel { level: FOLDER_POOLS_LEVEL });
+        machine.act(Action::RegisterChunkServer(Registration {
+            incarnation: Incarnation(1),
+            name: "a".into(),
+            address: ([127, 0, 0, 1], 7000).into(),
+            failure_domain: String::new(),
+            disks: vec![RegisteredDisk { uuid: DiskUuid(1), capacity_bytes: 1000 }],
+        }));
+        Self { session: machine.open_session(), machine }
+    }
+
+    fn make(&mut self, parent: InodeId, name: &str, node: NewNode) -> InodeId {
+        self.machine.create(self.session, parent, name, node, None).inode
+    }
+
+    fn pools(&self) -> Vec<PoolId> {
+        [vec![PoolId::DEFAULT], folder_pools::pools(&self.machine.base).unwrap()].concat()
+    }
+
+    fn set(&mut self, folder: InodeId, replicas: Option<u8>) {
+        self.machine.act(Action::SetReplicas { folder, replicas });
+        let row = PartitionRow { current: vec![DiskId(1)], next: Vec::new() };
+        let rows = self.pools().iter().map(|pool| (PartitionId(pool.partitions(1).start), row.clone())).collect();
+        self.machine.act(Action::InstallRows { base: self.stored().table, rows });
+    }
+
+    /// The one content, in every pool.
+    fn stored(&self) -> ConvertedBlocks {
+        ConvertedBlocks {
+            blocks: self.pools().into_iter().map(|pool| BlockId { pool, hash: HASH }).collect(),
+            table: cluster::table_epoch(&self.machine.base).unwrap(),
+            generation: condemned::watermark(&self.machine.base).unwrap().generation,
+        }
+    }
+
+    fn write(&mut self, inode: InodeId, offset: u64, pool: PoolId) -> Result<(), FsError> {
+        let ConvertedBlocks { table, generation, .. } = self.stored();
+        let reference = BlockReference { block: BlockId { pool, hash: HASH }, block_offset: 0, block_length: 5 };
+        let extent = Extent { offset, length: 5, content: ExtentContent::Block(reference) };
+        let (extents, generations) = (vec![NewExtent { extent, missed: Vec::new(), table }], vec![generation]);
+        let (append, minimum_size, mtime, clear_suid_sgid) = Default::default();
+        let commit =
+            Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid };
+        self.machine.mutate(self.session, commit).map(drop)
+    }
+
+    fn convert(&mut self, stored: ConvertedBlocks) {
+        self.machine.act(Action::WalkFolders);
+        let files = folder_pools::queued(&self.machine.base, false, InodeId(0), usize::MAX).unwrap();
+        self.machine.act(Action::ConvertFiles { files, stored });
+    }
+
+    fn convert_all(&mut self) {
+        (0..20).for_each(|_| self.convert(self.stored()));
+        assert!(!folder_pools::is_converting(&self.machine.base).unwrap());
+        self.machine.check();
+    }
+
+    fn replicas(&self, inode: InodeId) -> BTreeSet<u8> {
+        let answer = self.machine.ask(Query::Extents { inode, from: 0, to: u64::MAX });
+        let Ok(QueryResult::Extents { extents, .. }) = answer else { panic!("{answer:?}") };
+        let replicas = extents.iter().map(|extent| match extent.content {
+            ExtentContent::Block(reference) => reference.block.pool.replicas().unwrap_or(3),
+            _ => panic!("{extent:?}"),
+        });
+        replicas.collect()
+    }
+}
+
+#[test]
+fn every_file_ends_with_the_replicas_of_its_folder() {
+    const NAMES: [&str; 3] = ["a", "b", "c"];
+    let mut compared = 0;
+    for seed in 0..300 {
+        let (mut tree, rng) = (Tree::new(), &mut StdRng::seed_from_u64(seed));
+        let (mut folders, mut files, mut rules) = (vec![ROOT], vec![InodeId(0)], BTreeMap::new());
+        for _ in 0..150 {
+            folders.retain(|folder| tree.machine.attributes(*folder).is_ok());
+            let [parent, new_parent] = [(); 2].map(|()| *folders.choose(rng).unwrap());
+            let [inode, source] = [(); 2].map(|()| *files.choose(rng).unwrap());
+            let [text, new_text] = [(); 2].map(|()| *NAMES.choose(rng).unwrap());
+            let (name, new_name, offset) = (named(text), named(new_text), rng.random_range(0..20));
+            let is_free = read::entry(&tree.machine.base, parent, text.as_bytes()).unwrap().is_none();
+            let mode = *[RenameMode::Replace, RenameMode::Exchange].choose(rng).unwrap();
+            // Many are refused.
+            let mut attempt = |mutation| drop(tree.machine.mutate(tree.session, mutation));
+            match rng.random_range(0..16) {
+                0 if is_free => folders.push(tree.make(parent, text, NewNode::Directory)),
+                1 if is_free => files.push(tree.make(parent, text, NewNode::File)),
+                2 => {
+                    rules.insert(parent, rng.random_bool(0.8).then(|| rng.random_range(1..=4)));
+                    tree.set(parent, rules[&parent]);
+                }
+                3..=5 => drop(tree.write(inode, offset, *tree.pools().choose(rng).unwrap())),
+                6..=8 => attempt(Mutation::Rename { parent, name, new_parent, new_name, mode }),
+                9 => attempt(Mutation::Link { inode, parent, name }),
+                10 => attempt(Mutation::Unlink { parent, name }),
+                11 => attempt(Mutation::RemoveDirectory { parent, name }),
+                12 => attempt(Mutation::CopyRange {
+                    source,
+                    source_offset: 0,
+                    inode,
+                    offset,
+                    length: 9,
+                    clear_suid_sgid: false,
+                }),
+                _ => {
+                    let mut stored = tree.stored();
+                    stored.blocks.retain(|_| rng.random_bool(0.8));
+                    tree.convert(stored);
+                    tree.machine.check();
+                }
+            }
+        }
+        tree.convert_all();
+        let (mut wanted, mut open) = (BTreeMap::<InodeId, u8>::new(), vec![(ROOT, 3)]);
+        while let Some((inode, above)) = open.pop() {
+            let replicas = rules.get(&inode).copied().flatten().unwrap_or(above);
+            let entries =
+                NAMES.iter().filter_map(|name| read::entry(&tree.machine.base, inode, name.as_bytes()).unwrap());
+            open.extend(entries.map(|entry| (entry.inode, replicas)));
+            wanted.entry(inode).and_modify(|most| *most = replicas.max(*most)).or_insert(replicas);
+        }
+        for file in files.iter().filter(|file| wanted.contains_key(file)) {
+            for replicas in tree.replicas(*file) {
+                assert_eq!(replicas, wanted[file], "seed {seed}, file {file}");
+                compared += 1;
+            }
+        }
+    }
+    assert!(compared > 200, "{compared}");
+}
+
+#[test]
+fn long_files_and_directories_are_converted_in_steps_and_stay_as_they_were() {
+    let mut tree = Tree::new();
+    let last = (0..CONVERSION_STEP + 5).fold(ROOT, |_, number| tree.make(ROOT, &number.to_string(), NewNode::File));
+    (0..CONVERSION_STEP as u64 + 5).for_each(|number| tree.write(last, number * 5, PoolId::DEFAULT).unwrap());
+    let before = tree.machine.attributes(last);
+    tree.set(ROOT, Some(2));
+    for replicas in [vec![3], vec![2, 3], vec![2]] {
+        tree.convert(tree.stored());
+        assert_eq!(Vec::from_iter(tree.replicas(last)), replicas);
+    }
+    assert_eq!(tree.machine.attributes(last), before);
+}
+
+#[test]
+fn no_file_comes_to_refer_to_copies_that_may_be_gone() {
+    let (mut tree, pool) = (Tree::new(), PoolId::with_replicas(2));
+    let file = tree.make(ROOT, "file", NewNode::File);
+    tree.write(file, 0, PoolId::DEFAULT).unwrap();
+    tree.set(ROOT, Some(2));
+    let condemn = || Action::CondemnBlocks { blocks: vec![BlockId { pool, hash: HASH }] };
+    tree.machine.act(condemn());
+    tree.convert(ConvertedBlocks { generation: Generation(1), ..tree.stored() });
+    tree.convert(ConvertedBlocks { table: TableEpoch(0), ..tree.stored() });
+    assert_eq!(tree.replicas(file), [3].into(), "condemned, or on former owners");
+    tree.convert_all();
+    assert_eq!(tree.replicas(file), [2].into());
+
+    tree.set(ROOT, None);
+    tree.machine.act(Action::CloseCondemned { generation: Generation(2) });
+    tree.machine.act(Action::RemovePool { pool });
+    assert!(tree.pools().contains(&pool), "a file needs it");
+    tree.convert_all();
+    for action in [condemn(), Action::CloseCondemned { generation: Generation(3) }, Action::RemovePool { pool }] {
+        tree.machine.act(action);
+    }
+    assert_eq!((tree.pools(), tree.write(file, 0, pool)), (vec![PoolId::DEFAULT], Err(FsError::PutAgain)));
+    tree.machine.check();
+}

@@ -1,0 +1,125 @@
+//! What administrators say and see of the replicas of folders, and what mounts ask about them.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use cairn_common::ids::{InodeId, PoolId, RequestId};
+use cairn_common::limits::MAX_REPLICAS;
+use cairn_common::protocol::folder_replicas::{MAX_FOLDERS, ReplicasReport};
+use cairn_common::protocol::{Role, ServiceError, WireVersion};
+
+use super::access_report;
+use crate::leader::context::{Context, broken, read_state};
+use crate::leader::leadership::Leader;
+use crate::leader::{drain, members};
+use crate::namespace::command::Action;
+use crate::namespace::feature_level::FOLDER_POOLS_LEVEL;
+use crate::namespace::{access, folder_pools};
+use crate::storage::{ReadView, StorageError};
+
+/// Queued files, and directories, that a report counts.
+const COUNTED_MAX: usize = 100_000;
+
+/// Gives a folder a number of its own, or takes it away.
+pub(super) async fn set(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    folder: InodeId,
+    replicas: Option<u8>,
+) -> Result<(), ServiceError> {
+    access_report::demand_level(context, FOLDER_POOLS_LEVEL)?;
+    let folders = folder_pools::folders(&*context.group.view()).map_err(broken)?;
+    if replicas.is_some() && folders.iter().filter(|(other, _)| *other != folder).count() >= MAX_FOLDERS {
+        return refuse(format!("{MAX_FOLDERS} folders have numbers of their own: give one to a folder above several"));
+    }
+    if let Some(replicas) = replicas.filter(|replicas| *replicas != leader.cluster.replicas) {
+        check_disks(context, leader, replicas)?;
+        check_programs(context, leader).await?;
+    }
+    context.group.propose(request, Action::SetReplicas { folder, replicas }).await?;
+    leader.disks_changed.notify_one();
+    Ok(())
+}
+
+fn refuse(reason: String) -> Result<(), ServiceError> {
+    Err(ServiceError::Invalid { reason })
+}
+
+fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), ServiceError> {
+    if !(1..=MAX_REPLICAS).contains(&replicas) {
+        return refuse(format!("a block has 1 to {MAX_REPLICAS} replicas, not {replicas}"));
+    }
+    let (disks, table) = (drain::placement_disks(context, leader)?, context.partition_table()?);
+    let servers = disks.iter().filter(|disk| disk.weight > 0).map(|disk| disk.node).collect::<BTreeSet<_>>().len();
+    if servers < replicas.into() || table.rows.is_empty() {
+        return refuse(format!("{servers} chunk servers take data, and each copy needs one: add chunk servers first"));
+    }
+    // As much again must be left for moves.
+    let pool = PoolId::with_replicas(replicas);
+    if table.rows_of(pool).is_empty() && table.room_for_owners(disks.len()) < 2 * table.room_of_pool(pool) {
+        return refuse(
+            "the partition table has no room for another number: take one that other folders have, or wait \
+                       until no partitions move"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
+/// Programs of the first release find no block of a folder pool. Once there is one, such mounts are refused.
+async fn check_programs(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
+    if !context.partition_table()?.folder_pools.is_empty() {
+        return Ok(());
+    }
+    for member in members::list(context, leader).await? {
+        let name = member.name;
+        match member.program {
+            Some(program) if program.wire == WireVersion::V1.to_string() => {
+                return refuse(format!(
+                    "{name} runs release {}, which knows one number only: update it",
+                    program.release
+                ));
+            }
+            None if member.role == Role::Mount => {
+                let reason = format!(
+                    "the mount {name} does not say that it can read such folders: update it if it runs release 0.1.0, \
+                     evict its session if it is gone, else ask again"
+                );
+                return Err(ServiceError::Unavailable { reason });
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// The folders, and how far their data has followed.
+pub(super) async fn report(context: &Context, leader: &Leader) -> Result<ReplicasReport, ServiceError> {
+    let view = context.fresh_view().await?;
+    let (folders, pending) = read_state(move || {
+        let mut folders = Vec::new();
+        for (folder, replicas) in folder_pools::folders(&*view)? {
+            folders.extend(access::path_of(&*view, folder)?.map(|path| (path, replicas)));
+        }
+        folders.sort();
+        let queued = |directories| folder_pools::queued(&*view, directories, InodeId(0), COUNTED_MAX);
+        Ok((folders, (queued(true)?.len() + queued(false)?.len()) as u64))
+    })
+    .await?;
+    let waits_for = leader.conversion.waits_for.lock().clone().filter(|_| pending > 0);
+    let converted_bytes = leader.conversion.bytes.load(Ordering::Relaxed);
+    Ok(ReplicasReport { default: leader.cluster.replicas, folders, pending, converted_bytes, waits_for })
+}
+
+/// The pool of the first of these inodes that lies in a granted folder.
+pub(super) fn pool_of(view: &dyn ReadView, granted: InodeId, inodes: &[InodeId]) -> Result<PoolId, StorageError> {
+    for inode in inodes {
+        if let Some(pool) = folder_pools::pool_of(view, *inode)?
+            && access::lies_within(view, *inode, granted, &|_| false)?
+        {
+            return Ok(pool);
+        }
+    }
+    Ok(PoolId::DEFAULT)
+}

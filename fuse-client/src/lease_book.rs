@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_common::client::{Answer, LeaseClock, LeaseTime};
+use cairn_common::ids::InodeId;
 use cairn_common::protocol::metadata::Query;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -24,6 +25,27 @@ pub struct LeaseBook {
 pub struct InFlightQuery<'a> {
     book: &'a LeaseBook,
     request: Option<InFlightRequest>,
+}
+
+/// Exclusive leases on their way back: no grant of them counts until this is dropped, which takes the book's lock.
+#[must_use = "to be kept until the cluster has answered"]
+pub struct GivingUp<'a> {
+    book: &'a LeaseBook,
+    inodes: Vec<InodeId>,
+}
+
+impl GivingUp<'_> {
+    /// Which ones.
+    pub fn inodes(&self) -> &[InodeId] {
+        &self.inodes
+    }
+}
+
+impl Drop for GivingUp<'_> {
+    fn drop(&mut self) {
+        let mut cache = self.book.lock();
+        self.inodes.iter().for_each(|inode| cache.end_giving_up(*inode));
+    }
 }
 
 impl LeaseBook {
@@ -75,6 +97,14 @@ impl LeaseBook {
     pub fn begin_query(&self) -> InFlightQuery<'_> {
         self.misses.fetch_add(1, Ordering::Relaxed);
         InFlightQuery { book: self, request: Some(self.cache.lock().begin_request()) }
+    }
+
+    /// Exclusive leases are to go back. `choose` says which, under the lock: no grant comes in between.
+    pub fn begin_giving_up(&self, choose: impl FnOnce() -> Vec<InodeId>) -> GivingUp<'_> {
+        let mut cache = self.lock();
+        let inodes = choose();
+        inodes.iter().for_each(|inode| cache.begin_giving_up(*inode));
+        GivingUp { book: self, inodes }
     }
 }
 

@@ -47,6 +47,9 @@ pub struct MountSettings {
     pub relatime: Relatime,
     /// Changes of names are stored up to a second later, many at once.
     pub delays_names: bool,
+    /// Names beside a changed one are held at once, also where others want them. For tests: leases then
+    /// come and go all the time.
+    pub holds_eagerly: bool,
     /// Blocks of chunk servers on this machine are read from their files.
     pub reads_local_files: bool,
     /// Programs can change nothing: the kernel tells them so.
@@ -93,6 +96,7 @@ impl Default for MountSettings {
             commit_batch_bytes: 16 << 20,
             relatime: Relatime::new(true),
             delays_names: true,
+            holds_eagerly: false,
             reads_local_files: true,
             read_only: false,
             noatime: false,

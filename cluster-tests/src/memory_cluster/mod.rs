@@ -25,8 +25,8 @@ use parking_lot::Mutex;
 pub use kernel::{Answer, Kernel};
 use metadata_server::MetadataServer;
 pub use mount::{
-    Mount, append, caller, create, mount, mount_with, name, read, read_only, read_write, sync, sync_too_slow, until,
-    write,
+    Mount, append, caller, create, impatient, mount, mount_as, mount_with, name, read, read_only, read_write, sync,
+    sync_too_slow, until, write,
 };
 use network::Traffic;
 
@@ -57,6 +57,8 @@ pub struct MemoryCluster {
     pub removals: tokio::sync::Mutex<()>,
     /// While locked, removals wait that are not made yet.
     pub removals_to_come: tokio::sync::Mutex<()>,
+    /// While locked, exclusive leases that are given up stay.
+    pub giving_up: tokio::sync::Mutex<()>,
     /// While locked, answers to queries wait.
     pub answers: tokio::sync::Mutex<()>,
     /// Messages take up to so many milliseconds, and overtake each other.
@@ -87,6 +89,7 @@ impl MemoryCluster {
             commits: tokio::sync::Mutex::default(),
             removals: tokio::sync::Mutex::default(),
             removals_to_come: tokio::sync::Mutex::default(),
+            giving_up: tokio::sync::Mutex::default(),
             answers: tokio::sync::Mutex::default(),
             jitter_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),

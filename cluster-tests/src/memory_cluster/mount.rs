@@ -36,7 +36,12 @@ pub async fn mount(cluster: &Arc<MemoryCluster>) -> Mount {
 
 /// The same; it may make changes of names by itself.
 pub async fn mount_with(cluster: &Arc<MemoryCluster>, delays_names: bool) -> Mount {
-    let settings = MountSettings {
+    mount_as(cluster, impatient(delays_names)).await
+}
+
+/// Settings of a mount that waits for nothing long.
+pub fn impatient(delays_names: bool) -> MountSettings {
+    MountSettings {
         delays_names,
         dirty_limit_bytes: 12 << 20,
         commit_batch_bytes: 1 << 20,
@@ -46,7 +51,11 @@ pub async fn mount_with(cluster: &Arc<MemoryCluster>, delays_names: bool) -> Mou
         block_cache_bytes: 1 << 20,
         call_timeout: Duration::from_secs(5),
         ..MountSettings::default()
-    };
+    }
+}
+
+/// A mount with these settings.
+pub async fn mount_as(cluster: &Arc<MemoryCluster>, settings: MountSettings) -> Mount {
     // A session ends when another client of its name opens one.
     let client = format!("mount {:x}", rand::random::<u64>());
     let client_settings = MetadataClientSettings {

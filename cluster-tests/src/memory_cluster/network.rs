@@ -115,6 +115,9 @@ impl MemoryCluster {
             MetadataRequest::Mutate { mutation: Mutation::Unlink { .. }, .. } => {
                 drop(self.removals_to_come.lock().await);
             }
+            MetadataRequest::Mutate { mutation: Mutation::GiveUpExclusive { .. }, .. } => {
+                drop(self.giving_up.lock().await);
+            }
             MetadataRequest::Query { .. } => drop(self.traffic.queries.fetch_add(1, Ordering::SeqCst)),
             _ => {}
         }

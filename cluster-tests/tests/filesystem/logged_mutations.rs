@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::Seed;
-use cairn_cluster_tests::memory_cluster::{MemoryCluster, Mount, caller, mount_with, name, read_write, until, write};
+use cairn_cluster_tests::memory_cluster::{
+    MemoryCluster, Mount, caller, impatient, mount_as, mount_with, name, read_only, read_write, until, write,
+};
 use cairn_common::client::ClientError;
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::InodeId;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{AttributeChanges, Attributes, NewNode, NodeKind, RenameMode, TimeChange};
 use cairn_mount::filesystem::{Caller, Filesystem};
+use cairn_mount::settings::MountSettings;
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -110,7 +113,8 @@ async fn the_cluster_comes_to_what_programs_have_seen() {
     let mut dice = Seed::new("logged mutations").rng(0);
     for round in 0..20 {
         let cluster = MemoryCluster::start().await;
-        let mount = mount_with(&cluster, true).await;
+        let settings = MountSettings { holds_eagerly: round % 4 < 2, ..impatient(true) };
+        let mount = mount_as(&cluster, settings).await;
         let (mut directories, mut inodes) = (Vec::new(), Vec::new());
         if round % 2 == 0 {
             // One that is there already, with names in it.
@@ -280,4 +284,98 @@ async fn a_mode_that_was_set_between_two_writes_changes_no_time_when_it_is_store
     let seen = shown(&filesystem, file.inode).await.expect("it has a name");
     filesystem.sync_directory(caller()).await.expect("fsync");
     assert_eq!(comparable(cluster.attributes(file.inode)), comparable(seen));
+}
+
+/// As `rm -r` and `mv *` do: this mount takes the files exclusively, and still nobody sees what was.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_names_that_were_there_before_are_changed_here() {
+    const FILES: usize = 200;
+    let cluster = MemoryCluster::start().await;
+    let (other, mount) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await);
+    let root = own_directory(&other, "theirs").await;
+    let (other, filesystem) = (other.filesystem.clone(), mount.filesystem.clone());
+    own_directory(&mount, "ours").await;
+    let mut made = Vec::new();
+    for number in 0..FILES {
+        let text = format!("file{number}");
+        made.push(make(&other, root, &text, NewNode::File).await.expect("create").inode);
+    }
+    // What the other one has open stays there for it.
+    let open = other.open(caller(), made[FILES - 1], read_only()).await.expect("open");
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    let mut told = 0;
+    for (number, inode) in made.iter().enumerate() {
+        let text = format!("file{number}");
+        filesystem.lookup(caller(), root, name(&text)).await.expect("it was made before");
+        if number % 2 == 0 {
+            filesystem.unlink(caller(), root, name(&text)).await.expect("unlink");
+            told += usize::from(cluster.find(*inode).is_none());
+        } else {
+            let (from, to) = ((root, name(&text)), (root, name(&format!("moved{number}"))));
+            filesystem.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+        }
+        if number % 100 == 99 {
+            // It has known these names, and looks again.
+            let seen = other.lookup(caller(), root, name(&text)).await;
+            assert!(matches!(seen, Err(ClientError::Fs(FsError::NotFound))), "{seen:?} after a rename");
+            let seen = other.attributes(caller().request, made[number - 1]).await;
+            assert!(seen.is_err() || seen.is_ok_and(|seen| seen.links == 0), "it is there after an unlink");
+            tokio::time::sleep(Duration::from_secs(4)).await;
+        }
+    }
+    assert!(told < FILES / 4, "the cluster was asked for {told} of {} files", FILES / 2);
+    filesystem.unlink(caller(), root, name(&format!("moved{}", FILES - 1))).await.expect("unlink");
+    assert_eq!(other.attributes(caller().request, made[FILES - 1]).await.expect("it is open").links, 0);
+    other.release(open);
+    let removed: Vec<InodeId> = made.iter().copied().step_by(2).chain([made[FILES - 1]]).collect();
+    until("what is removed is gone", || removed.iter().all(|inode| cluster.find(*inode).is_none())).await;
+    for number in (1..FILES - 1).step_by(2) {
+        let found = other.lookup(caller(), root, name(&format!("moved{number}"))).await.expect("it has its new name");
+        assert_eq!((found.inode, found.links), (made[number], 1));
+    }
+}
+
+/// The open overtakes the message that gives all leases back, and is told of one that is about to end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_that_is_going_back_is_not_used_by_an_open() {
+    let cluster = MemoryCluster::start().await;
+    let other = mount_with(&cluster, false).await;
+    let mount = mount_as(&cluster, MountSettings { holds_eagerly: true, ..impatient(true) }).await;
+    own_directory(&mount, "ours").await;
+    let (theirs, filesystem) = (other.filesystem.clone(), &mount.filesystem);
+    let folder = make(&theirs, InodeId::ROOT, "theirs", NewNode::Directory).await.expect("mkdir").inode;
+    make(&theirs, folder, "first", NewNode::File).await.expect("create");
+    let file = make(&theirs, folder, "second", NewNode::File).await.expect("create").inode;
+    filesystem.lookup(caller(), folder, name("first")).await.expect("lookup");
+    filesystem.unlink(caller(), folder, name("first")).await.expect("unlink");
+    assert!(cluster.exclusive_holder(file).is_some(), "what comes next is held");
+
+    let delay = cluster.giving_up.lock().await;
+    let looking = tokio::spawn(async move { theirs.lookup(caller(), folder, name("first")).await });
+    until("the recall has stored the log", || filesystem.unsent_operations() == 0).await;
+    let handle = filesystem.open(caller(), file, read_write()).await.expect("open");
+    drop(delay);
+    assert!(looking.await.expect("no panic").is_err());
+    write(filesystem, handle, 0, b"new").await;
+    assert_eq!(other.filesystem.attributes(caller().request, file).await.expect("stat").size, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_that_has_left_a_held_directory_is_changed_for_all_to_see() {
+    let cluster = MemoryCluster::start().await;
+    let (mount, other) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await);
+    let (own, filesystem) = (own_directory(&mount, "own").await, &mount.filesystem);
+    for text in ["moved", "linked"] {
+        let file = make(filesystem, own, text, NewNode::File).await.expect("create").inode;
+        let (from, to) = ((own, name(text)), (InodeId::ROOT, name(text)));
+        match text {
+            "moved" => filesystem.rename(caller(), from, to, RenameMode::Replace).await.expect("rename"),
+            _ => drop(filesystem.link(caller(), file, to.0, to.1).await.expect("link")),
+        }
+        let mode = async || other.filesystem.lookup(caller(), InodeId::ROOT, name(text)).await.expect("lookup").mode;
+        assert_ne!(mode().await, 0o600);
+        let private = AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() };
+        filesystem.set_attributes(caller(), file, private).await.expect("chmod");
+        assert_eq!(mode().await, 0o600, "{text}");
+    }
 }

@@ -309,6 +309,13 @@ pub enum Mutation {
         /// How many, at most `MAX_INODES_RESERVED`.
         count: u32,
     },
+    /// Exclusive leases for a session that is about to change names: on directories, and on anything else that has one name
+    /// and that nobody has open. What others hold or use is left out. They stay until they are given up, and are not the
+    /// session's any more when it has opened the file. Result: `Held`. Refused as above.
+    Hold {
+        /// At most `MAX_OPERATIONS_PER_BATCH`.
+        inodes: Vec<InodeId>,
+    },
 }
 
 /// A change that a mount has made by itself, because it holds everything exclusively that it touches, and tells of later.
@@ -352,7 +359,9 @@ impl Mutation {
 impl Versioned for Mutation {
     fn wire_version(&self) -> WireVersion {
         match self {
-            Self::CommitStored { .. } | Self::Batch { .. } | Self::ReserveInodes { .. } => WireVersion::V2,
+            Self::CommitStored { .. } | Self::Batch { .. } | Self::ReserveInodes { .. } | Self::Hold { .. } => {
+                WireVersion::V2
+            }
             _ => WireVersion::V1,
         }
     }
@@ -508,6 +517,11 @@ pub enum MutationResult {
         first: InodeId,
         /// How many.
         count: u32,
+    },
+    /// What the session holds exclusively now.
+    Held {
+        /// Those of the inodes that were asked for.
+        inodes: Vec<InodeId>,
     },
 }
 

@@ -53,11 +53,17 @@ impl Filesystem {
         if let Some(result) = self.make_here(&mutation, &expected_dentries).await? {
             return Ok(result);
         }
+        if self.take_existing(request, &mutation).await
+            && let Some(result) = self.make_here(&mutation, &expected_dentries).await?
+        {
+            return Ok(result);
+        }
         let removed = self.stop_changes_in_removed(request, &mutation, &expected_dentries).await;
         let shows_others = self.shows_others(&mutation);
         let (leases, files) = (&self.leases, &self.files);
         let suspended =
             Arc::new(SuspendedEntries::begin(leases, files, self.kernel(), &mutation, shows_others, expected_dentries));
+        self.names_leave(&mutation, &suspended.inodes());
         suspended.invalidate_kernel(&suspended.inodes()).await;
         let mut settling = None;
         let outcome = match suspended.inodes()[..] {
@@ -73,6 +79,7 @@ impl Filesystem {
         if let Ok(changed) = &outcome {
             // While their entries are suspended still: nobody gets the old attributes then.
             update_open_files(files, &changed.effects);
+            self.names_leave(&mutation, &changed.effects.changed);
         }
         if let Some((change, before)) = suspended.take_change() {
             settle(leases, change, &mutation, before, &outcome);
@@ -88,7 +95,7 @@ impl Filesystem {
         suspended.register_readers(&*self.backend, &outcome).await;
         let result = outcome.and_then(|changed| Ok(changed.result?));
         if let Some(directory) = removed.filter(|_| result.is_err()) {
-            Box::pin(self.give_directories_up(request, vec![directory])).await;
+            Box::pin(self.give_exclusive_up(request, directory)).await;
         }
         result
     }
@@ -122,7 +129,8 @@ impl Filesystem {
             | Mutation::Unlock { .. }
             | Mutation::Accessed { .. }
             | Mutation::Batch { .. }
-            | Mutation::ReserveInodes { .. } => false,
+            | Mutation::ReserveInodes { .. }
+            | Mutation::Hold { .. } => false,
         }
     }
 }

@@ -413,6 +413,18 @@ impl Filesystem {
         self.fetch_page(request, inode, after, up_to, limit, plus).await
     }
 
+    /// Entries behind `after`, whose attributes are brought along, and where to go on unless these are the last.
+    pub(super) async fn entries_behind(
+        &self,
+        request: RequestId,
+        inode: InodeId,
+        after: u64,
+    ) -> Result<(ListingEntries, Option<u64>), ClientError> {
+        let page = self.page(request, inode, after, u64::MAX, PAGE.1, true).await?;
+        let next = page.last_cookie().filter(|_| !page.is_last());
+        Ok((page.entries, next))
+    }
+
     pub(super) async fn fetch_page(
         &self,
         request: RequestId,

@@ -180,6 +180,7 @@ impl Filesystem {
             self.query(request, Query::Attributes { inode: reference.file().inode }).await?;
             return Ok(());
         }
+        self.leave_lease_to_file(reference.file().inode);
         let mutation = Mutation::Open { inode: reference.file().inode, mode, exclusive_lease: mode == OpenMode::Write };
         self.open_in_cluster(request, reference.file(), mode, mutation).await
     }

@@ -2,6 +2,7 @@
 //! It holds those that it makes, and others while it makes several names in them and no other mount uses them.
 
 use cairn_common::ids::{InodeId, RequestId};
+use cairn_common::limits::MAX_LEASES_PER_MESSAGE;
 use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{Mutation, MutationResult, NodeKind, Query, QueryResult, RenameMode, TakenFor};
 use parking_lot::Mutex;
@@ -9,6 +10,7 @@ use parking_lot::Mutex;
 use super::Filesystem;
 use super::recent_directories::RecentDirectories;
 use crate::lease::InFlightRequest;
+use crate::lease_book::GivingUp;
 
 /// With so many names, made one soon after another, a directory is worth its lease. That costs a change and a listing.
 const MADE: u32 = 3;
@@ -72,34 +74,49 @@ impl Filesystem {
             was_recalled
         };
         if let Some(directory) = held.filter(|_| was_recalled) {
-            self.give_directories_up(RequestId::random(), vec![directory]).await;
+            let giving_up = self.leases.begin_giving_up(|| {
+                // Another request may have brought it since.
+                self.log.lock().held.give_up(directory);
+                vec![directory]
+            });
+            self.give_exclusive_up(RequestId::random(), giving_up).await;
         }
     }
 
-    /// Another mount looks at a directory that this one holds, so it will look at others beside it: all are given up.
+    /// Another mount looks at something that this one holds, so it will look at others beside it: all are given up.
     /// From here on this mount changes nothing by itself.
-    pub(super) fn stop_logged_mutations(&self, recalled: InodeId) -> Vec<InodeId> {
-        let (mut cache, mut log) = (self.leases.lock(), self.log.lock());
-        if !log.held.holds(recalled) {
-            return Vec::new();
-        }
-        let given_up = log.held.give_up_all();
-        // An answer that brings one of them may be on its way.
-        given_up.iter().for_each(|inode| cache.gave_up(*inode));
-        given_up
+    pub(super) fn stop_logged_mutations(&self, recalled: InodeId) -> GivingUp<'_> {
+        self.leases.begin_giving_up(|| {
+            let mut log = self.log.lock();
+            if !log.held.includes(recalled) {
+                return Vec::new();
+            }
+            if let Some(directory) = log.held.place_of(recalled) {
+                self.recent_recalls.note(directory, self.leases.time().now);
+            }
+            log.held.give_up_all()
+        })
     }
 
-    /// The oldest directories go back when there are too many.
-    pub(super) async fn give_surplus_up(&self) {
-        let surplus = {
-            let (mut cache, mut log) = (self.leases.lock(), self.log.lock());
-            let surplus = log.held.give_up_surplus();
-            surplus.iter().for_each(|inode| cache.gave_up(*inode));
-            surplus
-        };
-        if !surplus.is_empty() {
-            self.give_directories_up(RequestId::random(), surplus).await;
+    /// The cluster gives names to these inodes, perhaps where other mounts find them.
+    pub(super) fn names_leave(&self, mutation: &Mutation, inodes: &[InodeId]) {
+        if matches!(mutation, Mutation::Rename { .. } | Mutation::Link { .. }) {
+            let mut log = self.log.lock();
+            inodes.iter().for_each(|inode| log.held.seen(*inode));
         }
+    }
+
+    /// A program opens a file. If its lease is held to change its name, or is on its way, that is the file's from here on.
+    pub(super) fn leave_lease_to_file(&self, inode: InodeId) {
+        let (mut cache, mut log) = (self.leases.lock(), self.log.lock());
+        log.held.open_leased(inode);
+        cache.gave_up(inode);
+    }
+
+    /// The oldest go back when there are too many.
+    pub(super) async fn give_surplus_up(&self) {
+        let surplus = self.leases.begin_giving_up(|| self.log.lock().held.give_up_surplus());
+        self.give_exclusive_up(RequestId::random(), surplus).await;
     }
 
     /// The cluster is about to remove a directory. If it is held, this mount changes nothing in it by itself any more: a
@@ -110,7 +127,7 @@ impl Filesystem {
         request: RequestId,
         mutation: &Mutation,
         expected: &[TakenFor],
-    ) -> Option<InodeId> {
+    ) -> Option<GivingUp<'_>> {
         let (parent, name) = match mutation {
             Mutation::RemoveDirectory { parent, name } => (*parent, name),
             Mutation::Rename { parent, name, new_parent, new_name, mode: RenameMode::Replace }
@@ -133,11 +150,7 @@ impl Filesystem {
                 _ => return None,
             },
         };
-        let (mut cache, mut log) = (self.leases.lock(), self.log.lock());
-        log.held.give_up(removed).then(|| {
-            cache.gave_up(removed);
-            removed
-        })
+        Some(self.leases.begin_giving_up(|| Vec::from_iter(self.log.lock().held.give_up(removed).then_some(removed))))
     }
 
     /// Whether a name stands for something that cannot take the place of a directory: most renames are of files, and ask
@@ -148,11 +161,13 @@ impl Filesystem {
         known.is_some_and(|known| known.kind != NodeKind::Directory)
     }
 
-    /// The cluster learns of everything, and gets the directories back.
-    pub(super) async fn give_directories_up(&self, request: RequestId, inodes: Vec<InodeId>) {
-        let given_up = self.submit(request, Mutation::GiveUpExclusive { inodes });
-        if let Err(error) = given_up.await {
-            tracing::warn!(%request, %error, "directories could not be given up");
+    /// The cluster learns of everything, and gets directories, and what was in them, back.
+    pub(super) async fn give_exclusive_up(&self, request: RequestId, leases: GivingUp<'_>) {
+        for inodes in leases.inodes().chunks(MAX_LEASES_PER_MESSAGE) {
+            let given_up = self.submit(request, Mutation::GiveUpExclusive { inodes: inodes.to_vec() });
+            if let Err(error) = given_up.await {
+                tracing::warn!(%request, %error, "directories could not be given up");
+            }
         }
     }
 }

@@ -301,7 +301,7 @@ impl Filesystem {
     /// The same for a change that the cluster makes: what survives a crash is a prefix of what programs did.
     pub(super) async fn store_log_before(&self, mutation: &Mutation) -> Result<(), ClientError> {
         let inode = match mutation {
-            Mutation::ReserveInodes { .. } => return Ok(()),
+            Mutation::ReserveInodes { .. } | Mutation::Hold { .. } => return Ok(()),
             Mutation::SetLock { lock, .. } => lock.inode,
             Mutation::Open { inode, .. } | Mutation::AcquireExclusive { inode } | Mutation::Unlock { inode, .. } => {
                 *inode

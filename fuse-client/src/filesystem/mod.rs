@@ -8,6 +8,7 @@ mod background_flush;
 mod cluster_calls;
 pub mod directories;
 mod discard;
+mod existing_names;
 pub mod files;
 mod flush;
 mod folder_pools;
@@ -53,6 +54,7 @@ use crate::blocks::block_reader::BlockReader;
 use crate::blocks::discards::Discards;
 use crate::blocks::upload_slots::UploadSlots;
 use crate::filesystem::directories::DirectoryHandle;
+use crate::filesystem::existing_names::ChangedNames;
 use crate::filesystem::held_directories::MadeNames;
 use crate::filesystem::neighbours::Neighbours;
 use crate::filesystem::page_cache::PageCache;
@@ -100,6 +102,7 @@ pub struct Filesystem {
     pub(crate) locks: Arc<LockBook>,
     pub(crate) log: OperationLog,
     made_names: MadeNames,
+    changed_names: ChangedNames,
     kernel: RwLock<Arc<dyn KernelCaches>>,
     page_cache: PageCache,
     neighbours: Neighbours,
@@ -137,6 +140,7 @@ impl Filesystem {
             locks: Arc::default(),
             log: OperationLog::default(),
             made_names: MadeNames::default(),
+            changed_names: ChangedNames::default(),
             kernel: RwLock::new(Arc::new(NoKernel)),
             page_cache: PageCache::default(),
             neighbours: Neighbours::default(),

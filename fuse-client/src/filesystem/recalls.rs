@@ -57,12 +57,14 @@ impl Filesystem {
         // From here on no answer to an earlier request counts, and nothing goes out with a TTL.
         let now = self.leases.time().now;
         self.recent_recalls.note(inode, now);
+        let giving_up = exclusive.then(|| self.leases.begin_giving_up(|| vec![inode]));
         let (before, cached) = {
             let mut leases = self.leases.lock();
             (leases.remembered(inode), leases.recall(inode, exclusive, now))
         };
-        // After that: a directory whose request was answered meanwhile is among them.
-        let directories = if exclusive { self.stop_logged_mutations(inode) } else { Vec::new() };
+        // After that: what was answered meanwhile is among them.
+        let held = exclusive.then(|| self.stop_logged_mutations(inode)).filter(|held| !held.inodes().is_empty());
+        self.log.lock().held.seen(inode);
         if let Some(before) = before {
             self.unlinked.recalled(before);
         }
@@ -71,11 +73,12 @@ impl Filesystem {
             file.lock().exclusive_lease.announce_recall();
         }
         self.invalidate_kernel(inode, cached, exclusive).await;
-        if !directories.is_empty() {
-            self.give_directories_up(request, directories).await;
+        if let Some(held) = held {
+            self.give_exclusive_up(request, held).await;
         } else if exclusive {
             self.give_lease_up(request, inode).await;
         }
+        drop(giving_up);
         let open = self.is_open(inode, last_name);
         if let Err(error) = self.backend.recall_done(ticket, open).await {
             tracing::warn!(%request, %inode, %error, "a recall could not be answered");
@@ -138,11 +141,12 @@ impl Filesystem {
     /// Gives the exclusive lease on a file back to the cluster; here it has ended already.
     pub(super) async fn report_given_up(&self, request: RequestId, file: &FileState) {
         let inode = file.inode;
+        let giving_up = self.leases.begin_giving_up(|| vec![inode]);
         let given_up = self.submit(request, Mutation::GiveUpExclusive { inodes: vec![inode] }).await;
         if let Err(error) = given_up {
             tracing::warn!(%request, %inode, %error, "an exclusive lease could not be given up");
         }
-        self.leases.lock().gave_up(inode);
+        drop(giving_up);
         file.lock().exclusive_lease.ended();
         file.exclusive_ended.notify_waiters();
     }

@@ -1,11 +1,11 @@
-//! Directories that this mount holds exclusively, and what only it can know of in them. There it makes, renames and removes
-//! names by itself, and tells the cluster later.
+//! What this mount holds exclusively to change names by itself, and to tell the cluster later: directories, and what was in
+//! them before; and what only it can know of there.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairn_common::ids::InodeId;
 
-/// Most directories that are held at once: as many as one message gives back.
+/// Most leases that are held at once: as many as one message gives back.
 const DELEGATIONS_MAX: usize = cairn_common::limits::MAX_LEASES_PER_MESSAGE;
 /// Most inodes that are known to be unseen. For older ones the cluster is asked.
 const UNSEEN_MAX: usize = 1 << 17;
@@ -14,9 +14,12 @@ const UNSEEN_MAX: usize = 1 << 17;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delegations {
     directories: BTreeSet<InodeId>,
+    /// Everything else that was there before, and is held exclusively.
+    leased: BTreeSet<InodeId>,
+    /// Both, the oldest first.
     in_order: VecDeque<InodeId>,
-    /// Everything but directories that was made in one of them since it is held, with that directory, in which all its
-    /// names are: no other mount can have it open, or hold a lease on it.
+    /// Everything but directories that was made in one of them since it is held, or is leased, with that directory, in which
+    /// all its names are: no other mount can have it open, or hold a lease on it.
     unseen: BTreeMap<InodeId, InodeId>,
     oldest_unseen: VecDeque<InodeId>,
 }
@@ -27,6 +30,11 @@ impl Delegations {
         self.directories.contains(&directory)
     }
 
+    /// Whether this is a directory that is held, or leased: a recall of it concerns all.
+    pub fn includes(&self, inode: InodeId) -> bool {
+        self.holds(inode) || self.leased.contains(&inode)
+    }
+
     /// A directory is held from now on.
     pub fn take(&mut self, directory: InodeId) {
         if self.directories.insert(directory) {
@@ -34,17 +42,33 @@ impl Delegations {
         }
     }
 
-    /// Whether none is held.
+    /// The exclusive lease on something that was there before has come; all its names are in this directory.
+    pub fn take_leased(&mut self, inode: InodeId, directory: InodeId) {
+        if self.leased.insert(inode) {
+            self.in_order.push_back(inode);
+        }
+        self.put_unseen(inode, directory);
+    }
+
+    /// A program opens a leased file: the lease ends when that is over.
+    pub fn open_leased(&mut self, inode: InodeId) {
+        if self.leased.remove(&inode) {
+            self.unseen.remove(&inode);
+        }
+    }
+
+    /// Whether nothing is held.
     pub fn is_empty(&self) -> bool {
-        self.directories.is_empty()
+        self.directories.is_empty() && self.leased.is_empty()
     }
 
-    /// Gives all of them up.
+    /// Gives all of it up.
     pub fn give_up_all(&mut self) -> Vec<InodeId> {
-        std::mem::take(self).directories.into_iter().collect()
+        let Self { directories, leased, .. } = std::mem::take(self);
+        directories.into_iter().chain(leased).collect()
     }
 
-    /// Gives one up. Answers whether it was held.
+    /// Gives a directory up. Answers whether it was held.
     pub fn give_up(&mut self, directory: InodeId) -> bool {
         let was_held = self.directories.remove(&directory);
         if was_held {
@@ -55,17 +79,17 @@ impl Delegations {
 
     /// Gives the oldest up that are too many, and some more.
     pub fn give_up_surplus(&mut self) -> Vec<InodeId> {
-        if self.directories.len() < DELEGATIONS_MAX {
+        if self.directories.len() + self.leased.len() < DELEGATIONS_MAX {
             return Vec::new();
         }
         let mut given_up = BTreeSet::new();
-        while self.directories.len() > DELEGATIONS_MAX / 2 {
+        while self.directories.len() + self.leased.len() > DELEGATIONS_MAX / 2 {
             let Some(oldest) = self.in_order.pop_front() else { break };
-            if self.directories.remove(&oldest) {
+            if self.directories.remove(&oldest) || self.leased.remove(&oldest) {
                 given_up.insert(oldest);
             }
         }
-        self.unseen.retain(|_, directory| !given_up.contains(directory));
+        self.unseen.retain(|inode, directory| !given_up.contains(directory) && !given_up.contains(inode));
         given_up.into_iter().collect()
     }
 
@@ -91,13 +115,19 @@ impl Delegations {
         }
     }
 
+    /// Other mounts may know of an inode from here on.
+    pub fn seen(&mut self, inode: InodeId) {
+        self.unseen.remove(&inode);
+    }
+
     /// An inode is gone.
     pub fn forget(&mut self, inode: InodeId) {
         self.unseen.remove(&inode);
         self.directories.remove(&inode);
+        self.leased.remove(&inode);
         if self.in_order.len() > 2 * DELEGATIONS_MAX {
-            let Self { directories, in_order, .. } = self;
-            in_order.retain(|directory| directories.contains(directory));
+            let Self { directories, leased, in_order, .. } = self;
+            in_order.retain(|inode| directories.contains(inode) || leased.contains(inode));
         }
     }
 }

@@ -63,6 +63,8 @@ pub struct LeaseCache {
     pub(super) requests: InFlightRequests,
     /// Requests whose answer may bring an exclusive lease.
     exclusive_requests: InFlightRequests,
+    /// Exclusive leases that this mount has decided to give up, until the cluster has answered that.
+    giving_up: InFlightMutations<InodeId>,
     pub(super) mutating: InFlightMutations<InodeId>,
     /// Those of them whose new attributes not even the holder of the exclusive lease can predict.
     pub(super) unpredicted: InFlightMutations<InodeId>,
@@ -114,6 +116,7 @@ impl LeaseCache {
             inline_bytes: 0,
             requests: InFlightRequests::default(),
             exclusive_requests: InFlightRequests::default(),
+            giving_up: InFlightMutations::default(),
             mutating: InFlightMutations::default(),
             unpredicted: InFlightMutations::default(),
             mutating_names: InFlightMutations::default(),
@@ -520,10 +523,27 @@ impl LeaseCache {
         self.exclusive_requests.recalled(inode);
     }
 
+    /// A message that ends an exclusive lease will be sent. It may overtake any request, so no grant counts until
+    /// [`Self::end_giving_up`].
+    pub fn begin_giving_up(&mut self, inode: InodeId) {
+        self.giving_up.begin(&inode);
+    }
+
+    /// The cluster has answered it.
+    pub fn end_giving_up(&mut self, inode: InodeId) {
+        self.giving_up.end(&inode);
+        self.gave_up(inode);
+    }
+
+    /// Whether the lease was recalled or given up since such a request, or is about to be.
+    pub fn was_recalled(&self, request: &InFlightRequest, inode: InodeId) -> bool {
+        self.exclusive_requests.was_recalled(request, inode) || self.giving_up.contains(&inode)
+    }
+
     /// It was answered, about this inode, or not at all. Answers whether the lease was recalled
     /// or given up meanwhile.
     pub fn exclusive_answered(&mut self, request: InFlightRequest, inode: Option<InodeId>) -> bool {
-        let recalled = inode.is_some_and(|inode| self.exclusive_requests.was_recalled(&request, inode));
+        let recalled = inode.is_some_and(|inode| self.was_recalled(&request, inode));
         self.exclusive_requests.end(request);
         recalled
     }

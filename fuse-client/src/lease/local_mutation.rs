@@ -101,7 +101,8 @@ impl MutationScope {
             | Mutation::Unlock { .. }
             | Mutation::Accessed { .. }
             | Mutation::Batch { .. }
-            | Mutation::ReserveInodes { .. } => {}
+            | Mutation::ReserveInodes { .. }
+            | Mutation::Hold { .. } => {}
         }
         scope.flushes = match mutation {
             Mutation::Commit { .. }

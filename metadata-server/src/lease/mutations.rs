@@ -47,6 +47,11 @@ impl LeaseTable {
         self.mutation_fences.get(&inode).copied().unwrap_or(0) > u32::from(own)
     }
 
+    /// Whether another session has given its lease on a file back and said that a program has the file open.
+    pub fn is_open_elsewhere(&self, session: SessionId, inode: InodeId) -> bool {
+        self.holders.on(inode).any(|(holder, on)| holder != session && on.open)
+    }
+
     /// Fences and recalls what the mutation needs; more may be added later.
     pub fn need(&mut self, id: MutationId, needs: &[Need], now: Duration) {
         let Some(mut change) = self.pending.remove(&id) else { return };

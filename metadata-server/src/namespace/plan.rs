@@ -89,6 +89,7 @@ impl Plan<'_> {
                 self.show(*inode, *exclusive_lease && *mode == OpenMode::Write)?;
             }
             Mutation::AcquireExclusive { inode } => self.show(*inode, true)?,
+            Mutation::Hold { inodes } => inodes.iter().try_for_each(|inode| self.show(*inode, true))?,
             Mutation::SetAttributes { inode, .. }
             | Mutation::Commit { inode, .. }
             | Mutation::CommitStored { inode, .. }

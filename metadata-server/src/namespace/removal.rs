@@ -15,10 +15,14 @@ use super::records::{self, Garbage, Inode, StoredExtent};
 use super::state::State;
 use crate::storage::StorageError;
 
-/// Removes an inode with everything that hangs on it; its last name is gone already.
+/// Removes an inode with everything that hangs on it; its last name is gone already, and nobody has it open.
 pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: Inode) -> Result<(), StorageError> {
     state.delete_inode(id);
     state.count_down(Counter::Inodes)?;
+    if let Some(holder) = read::exclusive_holder(state.view(), id)? {
+        state.delete(keys::exclusive(id));
+        state.delete(keys::session_open(holder, id));
+    }
     if inode.xattr_list_bytes > 0 {
         for key in read::keys_of(state.view(), keys::xattrs(id))? {
             state.delete(key);

@@ -92,6 +92,7 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
         Mutation::CopyRange { .. } => "copy_range",
         Mutation::Batch { .. } => "batch",
         Mutation::ReserveInodes { .. } => "reserve_inodes",
+        Mutation::Hold { .. } => "hold",
         Mutation::SetLock { .. } => "set_lock",
         Mutation::Unlock { .. } => "unlock",
         Mutation::Accessed { .. } => "accessed",

@@ -43,6 +43,7 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
 fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
     match mutation {
         Mutation::GiveUpExclusive { inodes } => at_most("files given up", inodes.len(), MAX_LEASES_PER_MESSAGE),
+        Mutation::Hold { inodes } => at_most("inodes to hold", inodes.len(), MAX_OPERATIONS_PER_BATCH),
         Mutation::Release { opens } => at_most("opens released", opens.len(), MAX_LEASES_PER_MESSAGE),
         Mutation::Unlock { owners, .. } => at_most("owners of locks", owners.len(), MAX_LEASES_PER_MESSAGE),
         Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. } => {

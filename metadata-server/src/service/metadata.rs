@@ -98,7 +98,7 @@ async fn answer(
         }
         MetadataRequest::Mutate { stamp, mutation, covered, taken_for } => {
             leader.sessions.renew_if_known(stamp.session, received);
-            if matches!(mutation, Mutation::Batch { .. } | Mutation::ReserveInodes { .. }) {
+            if matches!(mutation, Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::Hold { .. }) {
                 operation_log::check(context, &mutation).await?;
             }
             let is_old = matches!(mutation, Mutation::Commit { .. });

@@ -57,6 +57,11 @@ impl MutationFence {
         self.leader.leases.with(|table| table.shares_fence(self.id, inode))
     }
 
+    /// Whether another session has said that a program has the file open.
+    pub(super) fn is_open_elsewhere(&self, sender: SessionId, inode: InodeId) -> bool {
+        self.leader.leases.with(|table| table.is_open_elsewhere(sender, inode))
+    }
+
     /// The mutation needs more.
     pub(super) fn extend(&mut self, work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness) {
         self.readiness = self.leader.leases.with(|table| work(table, self.id));

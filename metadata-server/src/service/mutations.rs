@@ -47,6 +47,11 @@ impl MutationRequest {
     fn is_batch(&self) -> bool {
         matches!(self.mutation, Mutation::Batch { .. })
     }
+
+    /// It only asks for leases, for later, and is content with those that nobody misses.
+    fn is_hold(&self) -> bool {
+        matches!(self.mutation, Mutation::Hold { .. })
+    }
 }
 
 /// Makes a mutation and answers it.
@@ -69,6 +74,9 @@ pub(super) async fn mutate(
         }
         let removes_last_name = affected.iter().any(|known| known.last_name);
         let keep_open = fence.ready(context, deadline).await?;
+        if sent.is_hold() {
+            affected.retain(|known| !fence.is_open_elsewhere(session, known.inode));
+        }
         let action = Action::Mutate {
             stamp: sent.stamp,
             mutation: sent.mutation.clone(),
@@ -108,6 +116,9 @@ fn affected(
 ) -> Result<Vec<AffectedInode>, ServiceError> {
     let view = context.group.view();
     let mut affected = plan::plan(&*view, &sent.mutation).map_err(broken)?;
+    if sent.is_hold() {
+        affected.retain(|known| known.exclusive.is_none_or(|holder| holder == sent.stamp.session));
+    }
     for inode in refused {
         // Of a batch it may be that somebody has to be asked who has it open.
         let last_name = sent.is_batch();
@@ -160,7 +171,7 @@ fn enter(
             change: known.change || known.take,
             exclusive: known.exclusive,
             last_name: known.last_name,
-            suspended: sent.is_batch() || sent.suspended(known.inode).is_some(),
+            suspended: sent.is_batch() || sent.is_hold() || sent.suspended(known.inode).is_some(),
             open: sent.suspended(known.inode).is_some_and(|entry| entry.open),
         });
     }

@@ -218,6 +218,8 @@ fn of_mutation(mutation: &Mutation) -> Vec<(InodeId, Need<'_>)> {
             needs.filter(|(inode, _)| !made.contains(inode)).collect()
         }
         Mutation::ReserveInodes { .. } => Vec::new(),
+        // It changes nothing; what comes then needs rights of its own.
+        Mutation::Hold { inodes } => inodes.iter().map(|inode| (*inode, Need::Reach)).collect(),
     }
 }
 

@@ -49,7 +49,8 @@ pub(crate) async fn run(
         Some(planted) => Arc::new(PlantedLog::new(transport, planted)),
         None => transport,
     };
-    let settings = MountSettings { call_timeout: CALL_TIMEOUT, ..MountSettings::default() };
+    let settings =
+        MountSettings { call_timeout: CALL_TIMEOUT, holds_eagerly: life.client % 2 == 1, ..MountSettings::default() };
     let servers: Vec<_> = (0..metadata).map(address_of).collect();
     let mut metadata_settings = MetadataClientSettings::new(servers, format!("client{}", life.client));
     metadata_settings.call_timeout = CALL_TIMEOUT;

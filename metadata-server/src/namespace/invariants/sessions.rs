@@ -63,11 +63,8 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     each::<Number>(view, Table::Exclusive, &mut |mut key, holder| {
         let (id, session) = (InodeId(key.u64()?), SessionId(holder.0));
         key.end()?;
-        let open = read::plain::<Open>(view, &keys::open(id, session))?;
-        let is_directory = read::inode(view, id)?.is_some_and(|inode| inode.is_directory());
-        findings.expect(is_directory || open.is_some_and(|open| open.writers > 0), || {
-            format!("session {session} holds inode {id} exclusively and has it not open for writing")
-        });
+        let there = read::inode(view, id)?.is_some();
+        findings.expect(there, || format!("session {session} holds inode {id} exclusively, which is gone"));
         let known = read::plain::<Marker>(view, &keys::session_open(session, id))?.is_some();
         findings.expect(known, || format!("session {session} holds inode {id} exclusively and does not know"));
         Ok(())

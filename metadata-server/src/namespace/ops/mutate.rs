@@ -193,6 +193,7 @@ fn perform(
         Mutation::Accessed { accesses } => accessed::accessed(state, accesses),
         Mutation::Batch { operations } => batch(state, session, operations, keep_open),
         Mutation::ReserveInodes { count } => inode_numbers::reserve(state, session, *count),
+        Mutation::Hold { inodes } => opens::hold(state, session, inodes),
     }
 }
 

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use cairn_common::extent::{Extent, ExtentContent};
 use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::INLINE_MAX_BYTES;
+use cairn_common::limits::{INLINE_MAX_BYTES, MAX_OPERATIONS_PER_BATCH};
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{MutationResult, OpenMode};
 
@@ -48,7 +48,7 @@ pub(super) fn acquire_exclusive(
 ) -> Result<MutationResult, Fault> {
     let inode = read::requested_inode(state.view(), id)?;
     if inode.is_directory() && state.is_at_level(OPERATION_LOG_LEVEL)? {
-        let exclusive = hold_directory(state, session, id)?;
+        let exclusive = hold_unopened(state, session, id)?;
         return opened(state, id, &inode, exclusive);
     }
     let inode = read::regular(inode)?;
@@ -61,9 +61,29 @@ pub(super) fn acquire_exclusive(
     opened(state, id, &inode, exclusive)
 }
 
-/// The exclusive lease on a directory, which nobody has open. It stays until it is given up, or the session ends.
+/// Exclusive leases for a session that is about to change names. What another session holds or uses stays as it is.
+pub(super) fn hold(state: &mut State<'_, '_>, session: SessionId, inodes: &[InodeId]) -> Result<MutationResult, Fault> {
+    if !state.is_at_level(OPERATION_LOG_LEVEL)? {
+        return Err(FsError::NotSupported.into());
+    }
+    if inodes.len() > MAX_OPERATIONS_PER_BATCH {
+        return Err(FsError::Invalid.into());
+    }
+    let mut held = Vec::new();
+    for id in inodes {
+        let Some(inode) = read::inode(state.view(), *id)? else { continue };
+        let is_free = read::exclusive_holder(state.view(), *id)?.is_none_or(|holder| holder == session);
+        let has_one_name = || Ok::<_, StorageError>(inode.links == 1 && !is_open(state.view(), *id)?);
+        if is_free && (inode.is_directory() || has_one_name()?) && hold_unopened(state, session, *id)? {
+            held.push(*id);
+        }
+    }
+    Ok(MutationResult::Held { inodes: held })
+}
+
+/// The exclusive lease on what nobody has open. It stays until it is given up, or the session ends.
 /// Answers whether the session has it now.
-pub(super) fn hold_directory(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, Fault> {
+pub(super) fn hold_unopened(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, Fault> {
     if !state.is_at_level(OPERATION_LOG_LEVEL)? {
         return Ok(false);
     }
@@ -73,14 +93,6 @@ pub(super) fn hold_directory(state: &mut State<'_, '_>, session: SessionId, id: 
         state.put(keys::session_open(session, id), &Marker);
     }
     Ok(holds)
-}
-
-/// A directory is removed: nobody holds it any more.
-pub(super) fn forget_directory(state: &mut State<'_, '_>, id: InodeId) -> Result<(), StorageError> {
-    match read::exclusive_holder(state.view(), id)? {
-        Some(holder) => drop_exclusive(state, holder, id),
-        None => Ok(()),
-    }
 }
 
 /// Gives exclusive leases up; what the session does not hold is ignored.
@@ -110,7 +122,7 @@ fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
 fn drop_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
     if read::exclusive_holder(state.view(), id)? == Some(session) {
         state.delete(keys::exclusive(id));
-        // Of a directory the session has nothing else.
+        // Of what it has not opened the session has nothing else.
         if read::plain::<Open>(state.view(), &keys::open(id, session))?.is_none() {
             state.delete(keys::session_open(session, id));
         }

@@ -63,7 +63,7 @@ pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[Ses
         if inode.size != 0 || inode.links != 2 {
             return Err(corrupt(format!("directory {id} is removed and not empty")));
         }
-        opens::forget_directory(state, id)?;
+
         folder_replicas::forget(state, id)?;
         return removal::remove_inode(state, id, inode);
     }

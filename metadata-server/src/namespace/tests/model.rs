@@ -256,7 +256,7 @@ impl Model {
             }
             Mutation::Accessed { accesses } => self.accessed(time, accesses),
             Mutation::SetLock { .. } | Mutation::Unlock { .. } => panic!("locks have a model of their own"),
-            Mutation::Batch { .. } | Mutation::ReserveInodes { .. } => {
+            Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::Hold { .. } => {
                 panic!("mounts make these, and are tested with them")
             }
         }

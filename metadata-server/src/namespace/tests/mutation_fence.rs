@@ -259,3 +259,32 @@ fn a_batch_that_closes_removed_files_is_planned_with_them() {
     assert!(is_made(&two.apply(&batch, &planned, None)));
     assert!(two.machine.attributes(a).is_err(), "it is gone");
 }
+
+/// Who is about to change names gets the leases of what nobody misses, and they end with the inode.
+#[test]
+fn to_change_names_a_session_holds_what_nobody_else_uses() {
+    let mut two = Two::new();
+    two.machine.act(Action::RaiseFeatureLevel { level: OPERATION_LOG_LEVEL });
+    let (one, session) = (two.one, two.two);
+    let [free, open, held, linked, unfenced] =
+        ["free", "open", "held", "linked", "unfenced"].map(|name| two.file(name));
+    two.machine.mutate(one, Mutation::Open { inode: open, mode: OpenMode::Read, exclusive_lease: false }).unwrap();
+    assert!(two.open_exclusively(one, held));
+    two.machine.mutate(one, Mutation::Link { inode: linked, parent: ROOT, name: named("second") }).unwrap();
+    let inodes = vec![ROOT, free, open, held, linked, unfenced, InodeId(99)];
+    let hold = Mutation::Hold { inodes };
+    let Outcome::Mutated { result: Ok(MutationResult::Held { inodes }), changed, .. } =
+        two.apply(&hold, &[ROOT, free, open, held, linked], None)
+    else {
+        panic!("it cannot fail")
+    };
+    assert_eq!((inodes, changed), (vec![ROOT, free], Vec::new()));
+    assert_eq!([free, open, held, linked].map(|inode| two.holder(inode)), [Some(session), None, Some(one), None]);
+    assert!(is_made(&two.apply(&unlink("free"), &[ROOT, free], Some(&[one]))), "another one has it open by now");
+    assert_eq!(two.holder(free), Some(session));
+    two.machine.mutate(one, Mutation::Release { opens: vec![(free, OpenMode::Read)] }).unwrap();
+    assert_eq!(two.holder(free), None, "it is gone");
+    two.machine.act(Action::EndSession { session });
+    assert_eq!(two.holder(ROOT), None);
+    two.machine.check();
+}

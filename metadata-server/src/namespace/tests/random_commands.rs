@@ -376,7 +376,8 @@ fn comparable(answer: &Answer, exact: bool) -> Answer {
             MutationResult::Done
             | MutationResult::LockRefused
             | MutationResult::Batch { .. }
-            | MutationResult::InodeNumbers { .. },
+            | MutationResult::InodeNumbers { .. }
+            | MutationResult::Held { .. },
         )
         | Err(_) => {}
     }

@@ -1,0 +1,256 @@
+//! Names that were there before. Who removes or renames several of them mostly goes on with the others: `rm -r`, `mv *`. What a
+//! walk through the tree comes to next is then held exclusively, all with one change, and this mount changes those names by
+//! itself.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_common::client::ClientError;
+use cairn_common::ids::{InodeId, RequestId};
+use cairn_common::name::Name;
+use cairn_common::protocol::metadata::{Mutation, MutationResult, NodeKind, RenameMode};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Filesystem;
+use super::recent_directories::RecentDirectories;
+use crate::lease::{Delegations, ListingEntry};
+
+/// With so many names, changed one soon after another, the others are worth it.
+const CHANGED: u32 = 3;
+/// If it was worth it so lately, it is again, and for more of them.
+const LATELY: Duration = Duration::from_secs(1);
+/// How many are held at first, and at most. Other mounts may want them.
+const HELD: (usize, usize) = (64, 1024);
+
+/// Names that the cluster has changed for this mount a moment ago.
+#[derive(Debug, Default)]
+pub(super) struct ChangedNames(Mutex<Changes>);
+
+#[derive(Debug, Default)]
+struct Changes {
+    directories: RecentDirectories<u32>,
+    /// When others were last held, and how many were requested.
+    held: Option<(Instant, usize)>,
+}
+
+/// What is to be held.
+#[derive(Debug, Default)]
+struct Candidates {
+    directories: Vec<InodeId>,
+    /// Anything else, and the directory that it is in.
+    others: Vec<(InodeId, InodeId)>,
+}
+
+/// A directory on the way through the tree.
+struct Level {
+    directory: InodeId,
+    entries: std::vec::IntoIter<ListingEntry>,
+    /// Where to go on behind these.
+    next_page: Option<u64>,
+}
+
+impl Level {
+    /// Leaves out what is before an entry. If that is not here, nothing is left: it is far away in a long directory.
+    fn skip_to(&mut self, is_it: impl Fn(&ListingEntry) -> bool) {
+        match self.entries.as_slice().iter().position(is_it) {
+            Some(0) => {}
+            Some(place) => drop(self.entries.nth(place - 1)),
+            None => (self.entries, self.next_page) = (Vec::new().into_iter(), None),
+        }
+    }
+}
+
+impl ChangedNames {
+    /// One more, in a directory that is held already, or not. Answers how many others are to be held, if any are.
+    fn add(&self, directory: InodeId, is_held: bool) -> Option<usize> {
+        let mut changes = self.0.lock();
+        let lately = changes.held.filter(|(at, _)| at.elapsed() < LATELY);
+        if let Some((_, count)) = lately {
+            // The program may have come out of the tree that it removes: what is beside that is not taken from others.
+            return Some(if is_held { (count * 4).min(HELD.1) } else { HELD.0 });
+        }
+        let count = changes.directories.touch(directory)?;
+        *count += 1;
+        // If they are not given, others want them, too: the next attempt comes after twice as many.
+        (*count % CHANGED == 0 && (*count / CHANGED).is_power_of_two()).then_some(HELD.0)
+    }
+
+    /// So many were requested, and they were given, or not.
+    fn answered(&self, count: usize, is_given: bool) {
+        self.0.lock().held = is_given.then(|| (Instant::now(), count));
+    }
+}
+
+impl Candidates {
+    fn count(&self) -> usize {
+        self.directories.len() + self.others.len()
+    }
+
+    /// Puts one down unless it is held already.
+    fn add(&mut self, held: &Delegations, inode: InodeId, directory: Option<InodeId>) {
+        match directory {
+            Some(directory) if !held.is_unseen(inode, directory) => self.others.push((inode, directory)),
+            None if !held.holds(inode) => self.directories.push(inode),
+            _ => {}
+        }
+    }
+}
+
+impl Filesystem {
+    /// The cluster is about to remove or rename something. Perhaps sees to it that this mount can do that by itself, and
+    /// answers whether it is worth an attempt.
+    pub(super) async fn take_existing(&self, request: RequestId, mutation: &Mutation) -> bool {
+        let (parent, name, to) = match mutation {
+            Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => (*parent, name, None),
+            Mutation::Rename { parent, name, new_parent, new_name, mode } if *mode != RenameMode::Exchange => {
+                (*parent, name, Some((*new_parent, new_name)))
+            }
+            _ => return false,
+        };
+        if !self.settings.delays_names || !self.log.lock().is_offered() {
+            return false;
+        }
+        let (named, replaced) = {
+            let cache = self.leases.lock();
+            let known = |parent, name| cache.guess(parent, name).and_then(|inode| cache.remembered(inode));
+            (known(parent, name), to.and_then(|(parent, name)| known(parent, name)))
+        };
+        let Some(named) = named else { return false };
+        let moves_directory = named.kind == NodeKind::Directory && to.is_some_and(|(to, _)| to != parent);
+        let has_others = [Some(named), replaced].into_iter().flatten();
+        if moves_directory || has_others.clone().any(|known| known.kind != NodeKind::Directory && known.links > 1) {
+            return false;
+        }
+        if has_others.clone().any(|known| self.files.get(known.inode).is_some()) {
+            return false;
+        }
+        let mut wanted = Candidates::default();
+        let is_held = {
+            let log = self.log.lock();
+            wanted.add(&log.held, parent, None);
+            if let Some((to, _)) = to.filter(|(to, _)| *to != parent) {
+                wanted.add(&log.held, to, None);
+            }
+            for (known, directory) in has_others.zip([parent, to.map_or(parent, |(to, _)| to)]) {
+                wanted.add(&log.held, known.inode, (known.kind != NodeKind::Directory).then_some(directory));
+            }
+            log.held.holds(parent)
+        };
+        let now = self.leases.time().now;
+        let is_wanted_elsewhere = self.recent_recalls.contains(parent, now)
+            || to.is_some_and(|(to, _)| self.recent_recalls.contains(to, now));
+        // If all of it is held, something else is in the way.
+        let is_eager = self.settings.holds_eagerly;
+        if wanted.count() == 0 || (is_wanted_elsewhere && !is_eager) {
+            return false;
+        }
+        let Some(most) = self.changed_names.add(parent, is_held).or(is_eager.then_some(HELD.0)) else { return false };
+        let is_given = match self.find_next_names(request, (parent, name), most, &mut wanted).await {
+            Ok(()) => self.hold(request, wanted).await,
+            Err(error) => {
+                tracing::debug!(%request, %error, "no other names are held: they could not be listed");
+                false
+            }
+        };
+        self.changed_names.answered(most, is_given);
+        is_given
+    }
+
+    /// Adds what a walk through the tree comes to next, from this name on. It goes up to directories that are held already.
+    async fn find_next_names(
+        &self,
+        request: RequestId,
+        (directory, name): (InodeId, &Name),
+        most: usize,
+        found: &mut Candidates,
+    ) -> Result<(), ClientError> {
+        let place = self.leases.read_cached(|cache, time| cache.place_of(directory, name, time));
+        let mut levels = vec![self.level(request, directory, place.map_or(0, |(after, _)| after)).await?];
+        levels[0].skip_to(|entry| entry.name == *name);
+        // Also what is held already costs time.
+        let mut left = 2 * most;
+        while left > 0 && found.count() < most {
+            left -= 1;
+            let Some(level) = levels.last_mut() else { return Ok(()) };
+            let directory = level.directory;
+            match (level.entries.next(), level.next_page) {
+                (Some(entry), _) if entry.kind == NodeKind::Directory => {
+                    found.add(&self.log.lock().held, entry.inode, None);
+                    levels.push(self.level(request, entry.inode, 0).await?);
+                }
+                (Some(entry), _) => found.add(&self.log.lock().held, entry.inode, Some(directory)),
+                (None, Some(after)) => *level = self.level(request, directory, after).await?,
+                (None, None) => {
+                    levels.pop();
+                    if levels.is_empty() {
+                        let parent = self.parent(request, directory).await?;
+                        if parent == directory || !self.log.lock().held.holds(parent) {
+                            return Ok(());
+                        }
+                        let mut level = self.level(request, parent, 0).await?;
+                        level.skip_to(|entry| entry.inode == directory);
+                        level.entries.next();
+                        levels.push(level);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn level(&self, request: RequestId, directory: InodeId, after: u64) -> Result<Level, ClientError> {
+        let (entries, next_page) = self.entries_behind(request, directory, after).await?;
+        Ok(Level { directory, entries: Arc::unwrap_or_clone(entries).into_iter(), next_page })
+    }
+
+    /// Requests the exclusive leases. Answers whether any has come.
+    async fn hold(&self, request: RequestId, mut wanted: Candidates) -> bool {
+        let in_flight = self.leases.lock().begin_exclusive_request();
+        // The lease on a file in use comes and goes with its opens. Who opens one from here on finds this request.
+        wanted.others.retain(|(inode, _)| self.files.get(*inode).is_none());
+        let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode)).collect();
+        let held = match Box::pin(self.submit(request, Mutation::Hold { inodes })).await {
+            Ok(MutationResult::Held { inodes }) => inodes,
+            other => {
+                tracing::debug!(%request, ?other, "names are changed by the cluster, one after another");
+                Vec::new()
+            }
+        };
+        // At once: a recall that comes now finds either the request or what is put down here.
+        let mut cache = self.leases.lock();
+        let mut log = self.log.lock();
+        let places: BTreeMap<InodeId, InodeId> = wanted.others.into_iter().collect();
+        for inode in &held {
+            // Whoever has recalled or opened it meanwhile sees to the end of the lease.
+            if !cache.was_recalled(&in_flight, *inode) {
+                match places.get(inode) {
+                    Some(directory) => log.held.take_leased(*inode, *directory),
+                    None => log.held.take(*inode),
+                }
+            }
+        }
+        cache.exclusive_answered(in_flight, None);
+        !held.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn others_are_held_when_several_names_are_changed_and_then_more_of_them() {
+        let (changed, directory) = (ChangedNames::default(), InodeId(7));
+        let add = |count: u32| (0..count).map(|_| changed.add(directory, true)).collect::<Vec<_>>();
+        assert_eq!(add(3), [None, None, Some(64)]);
+        changed.answered(64, true);
+        assert_eq!(changed.add(InodeId(8), false), Some(64), "the program goes on there");
+        assert_eq!(changed.add(InodeId(8), true), Some(256));
+        changed.answered(256, true);
+        assert_eq!(add(1), [Some(1024)]);
+        changed.answered(1024, false);
+        assert_eq!(add(4), [None, None, Some(64), None], "others use them");
+    }
+}

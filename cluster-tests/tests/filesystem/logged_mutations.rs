@@ -379,3 +379,13 @@ async fn a_file_that_has_left_a_held_directory_is_changed_for_all_to_see() {
         assert_eq!(mode().await, 0o600, "{text}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fsync_stores_a_new_file_without_bytes() {
+    let cluster = MemoryCluster::start().await;
+    let mount = mount_with(&cluster, true).await;
+    let (own, filesystem) = (own_directory(&mount, "own").await, &mount.filesystem);
+    let (made, handle) = filesystem.create(caller(), own, name("done"), 0o644, read_write()).await.expect("create");
+    filesystem.sync(caller().request, &filesystem.handle(handle).expect("it is open")).await.expect("fsync");
+    assert!(cluster.find(made.inode).is_some());
+}

@@ -324,7 +324,9 @@ impl Filesystem {
         let result = self.sync_file(request, handle.file(), wanted).await;
         let failure = handle.unreported_failure();
         result?;
-        failure.map_or(Ok(()), Err)
+        failure.map_or(Ok(()), Err)?;
+        // Without dirty bytes nothing has taken its making, its names and its mode along.
+        self.store_log_of(handle.file().inode).await
     }
 
     /// The last descriptor of an open is gone.

@@ -312,7 +312,7 @@ impl Filesystem {
     }
 
     /// Waits until the cluster has the operations that touch an inode.
-    async fn store_log_of(&self, inode: InodeId) -> Result<(), ClientError> {
+    pub(super) async fn store_log_of(&self, inode: InodeId) -> Result<(), ClientError> {
         let newest = self.log.lock().newest_of(inode);
         match newest {
             Some(newest) => self.store_log(newest).await,

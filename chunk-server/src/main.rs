@@ -12,7 +12,7 @@ use cairn_chunk::identity::DataFolder;
 use cairn_chunk::opening::Opening;
 use cairn_chunk::reopening;
 use cairn_chunk::server::{ChunkServer, ServerSettings};
-use cairn_common::client::{RENEWED, keep_renewed};
+use cairn_common::client::{KnownServers, RENEWED, keep_renewed};
 use cairn_common::config::{self, NodeConfig};
 use cairn_common::identity::Identity;
 use cairn_common::listen_address;
@@ -93,7 +93,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     let transport = Arc::new(QuicTransport::new(&identity)?);
     let settings = ServerSettings {
         listen: config.listen()?,
-        metadata: config.metadata.clone(),
+        metadata: KnownServers::kept_beside(&renewed, config.metadata.clone()),
         failure_domain: config.failure_domain().to_owned(),
         incarnation: folder.incarnation(),
     };
@@ -101,8 +101,8 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
         Some(address) => Some(telemetry::serve_metrics(address).await?),
         None => None,
     };
-    let (clock, servers) = (Arc::new(cairn_common::clock::SystemClock), config.metadata.clone());
-    keep_renewed(&identity, transport.clone(), servers, renewed, clock);
+    let (clock, servers) = (Arc::new(cairn_common::clock::SystemClock), settings.metadata.clone());
+    keep_renewed(&identity, transport.clone(), move || servers.list(), renewed, clock);
     let server = ChunkServer::start(&identity, transport.clone(), disks.clone(), settings)?;
     service_notify::ready();
     let watching = tokio::spawn(watch(disks.clone()));

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_common::client::KnownServers;
 use cairn_common::identity::Identity;
 use cairn_common::ids::Incarnation;
 use cairn_common::short_circuit::{self, Serving};
@@ -28,7 +29,7 @@ pub struct ServerSettings {
     /// Address to listen on; others reach the server there, too.
     pub listen: SocketAddr,
     /// The metadata servers.
-    pub metadata: Vec<SocketAddr>,
+    pub metadata: KnownServers,
     /// What fails together with this server.
     pub failure_domain: String,
     /// The incarnation of the data folder.
@@ -67,11 +68,11 @@ impl ChunkServer {
         disks: Arc<DiskSet>,
         settings: ServerSettings,
     ) -> Result<Self, ServerError> {
-        let is_local = settings.metadata.iter().all(|server| server.ip().is_loopback());
+        let is_local = settings.metadata.list().iter().all(|server| server.ip().is_loopback());
         if settings.listen.ip().is_unspecified() || (settings.listen.ip().is_loopback() && !is_local) {
             return Err(ServerError::Unreachable(settings.listen));
         }
-        let leader = Arc::new(MetadataLeader::new(transport.clone(), &settings.metadata)?);
+        let leader = Arc::new(MetadataLeader::new(transport.clone(), settings.metadata.clone())?);
         let tables = Arc::new(TableKeeper::new(leader.clone()));
         let traffic = Arc::new(Traffic::default());
         let generations = Arc::new(Generations::default());

@@ -146,8 +146,23 @@ impl Machines {
         wait_for("the fourth disk", BOUND, || (disks(self) == Some(4)).then_some(()));
     }
 
+    /// The configurations of the first machine name no metadata server but its own.
+    fn does_without_the_first_metadata_server(&mut self) {
+        self.stop(&self.path("m1/etc/m1-meta.toml"));
+        let config = self.path("m1/etc/m1-chunk.toml");
+        self.restart(&config);
+        let log = || fs::read_to_string(config.with_extension("log")).expect("log");
+        wait_for("the chunk server to find the others", BOUND, || log().contains("registered").then_some(()));
+        assert!(self.administrator(&["token", "list"]).status.success(), "so does the administrator");
+    }
+
     /// Stops the chunk server of this configuration, and starts it again.
     fn restart(&mut self, config: &Path) {
+        self.stop(config);
+        self.start(&format!("cairn-chunk --config {}", config.display()));
+    }
+
+    fn stop(&mut self, config: &Path) {
         let is_it = |child: &Child| {
             let line = fs::read(format!("/proc/{}/cmdline", child.id())).unwrap_or_default();
             String::from_utf8_lossy(&line).contains(config.to_str().expect("UTF-8"))
@@ -155,7 +170,6 @@ impl Machines {
         for child in self.running.iter_mut().filter(|child| is_it(child)) {
             child.kill().and_then(|()| child.wait()).expect("it ends");
         }
-        self.start(&format!("cairn-chunk --config {}", config.display()));
     }
 
     /// Joins as a client, and mounts.
@@ -237,4 +251,5 @@ fn machines_join_with_a_token_and_nothing_else() {
     assert_eq!(fs::read(reader.join("file")).expect("read"), vec![7; 300_000]);
     assert!(!reader.join("other").exists());
     fs::write(reader.join("file"), "x").expect_err("it may only read");
+    machines.does_without_the_first_metadata_server();
 }

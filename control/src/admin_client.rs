@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_common::block::BlockId;
+use cairn_common::client::KnownServers;
 use cairn_common::cluster_report::Details;
 use cairn_common::ids::{ChunkNodeId, DiskId, InodeId, MetadataNodeId, RequestId, SessionId};
 use cairn_common::protocol::admin::{
@@ -33,12 +34,12 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A connection to the metadata servers with the administrator's identity.
 pub(crate) struct AdminClient {
     transport: Arc<dyn Transport>,
-    metadata: Vec<SocketAddr>,
+    metadata: KnownServers,
 }
 
 impl AdminClient {
     /// Talks to these servers over that transport.
-    pub(crate) fn new(transport: Arc<dyn Transport>, metadata: Vec<SocketAddr>) -> Self {
+    pub(crate) fn new(transport: Arc<dyn Transport>, metadata: KnownServers) -> Self {
         Self { transport, metadata }
     }
 
@@ -47,7 +48,10 @@ impl AdminClient {
         let what = "state of the cluster";
         let (address, reply) = self.send_to_leader(what, &AdminRequest::Status, timeout).await?;
         match reply {
-            AdminReply::Status(status) => Ok((address, *status)),
+            AdminReply::Status(status) => {
+                self.metadata.learn(&status.metadata.iter().map(|seen| seen.member.address).collect::<Vec<_>>());
+                Ok((address, *status))
+            }
             _ => Err(ControlError::WrongAnswer { address, what }),
         }
     }
@@ -118,8 +122,8 @@ impl AdminClient {
         timeout: Duration,
     ) -> Result<(SocketAddr, AdminReply), ControlError> {
         let send = |address: SocketAddr| async move { (address, self.send(address, message, timeout).await) };
-        let mut waiting: FuturesUnordered<_> = self.metadata.iter().map(|address| send(*address)).collect();
-        let (mut tried, mut asked, mut refused) = (Vec::new(), self.metadata.clone(), None);
+        let mut waiting: FuturesUnordered<_> = self.metadata.list().into_iter().map(send).collect();
+        let (mut tried, mut asked, mut refused) = (Vec::new(), self.metadata.list(), None);
         while let Some((address, answer)) = waiting.next().await {
             match answer {
                 Ok(reply) => return Ok((address, reply)),
@@ -156,7 +160,7 @@ impl AdminClient {
             };
             (address, answer)
         };
-        join_all(self.metadata.iter().map(|address| send(*address))).await
+        join_all(self.metadata.list().into_iter().map(send)).await
     }
 
     /// A number for a new metadata server.
@@ -365,7 +369,7 @@ mod tests {
 
     fn client(script: Vec<(u16, Result<AdminReply, ServiceError>)>) -> AdminClient {
         let script = script.into_iter().map(|(port, reply)| (address(port), reply)).collect();
-        AdminClient::new(Arc::new(Scripted(script)), vec![address(1), address(2), address(3)])
+        AdminClient::new(Arc::new(Scripted(script)), vec![address(1), address(2), address(3)].into())
     }
 
     #[tokio::test]

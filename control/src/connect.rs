@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use cairn_common::client::keep_renewed;
+use cairn_common::client::{KnownServers, keep_renewed};
 use cairn_common::clock::SystemClock;
 use cairn_common::config::IdentityFiles;
 use cairn_common::identity::Identity;
@@ -17,6 +17,8 @@ use crate::error::ControlError;
 pub(crate) fn connect(files: &IdentityFiles, metadata: Vec<SocketAddr>) -> Result<AdminClient, ControlError> {
     let identity = Identity::load(files)?;
     let transport = Arc::new(QuicTransport::new(&identity)?);
-    keep_renewed(&identity, transport.clone(), metadata.clone(), files.certificate.clone(), Arc::new(SystemClock));
+    let metadata = KnownServers::kept_beside(&files.certificate, metadata);
+    let known = metadata.clone();
+    keep_renewed(&identity, transport.clone(), move || known.list(), files.certificate.clone(), Arc::new(SystemClock));
     Ok(AdminClient::new(transport, metadata))
 }

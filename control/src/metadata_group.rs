@@ -82,10 +82,7 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
     until_done(&client, "add the metadata server", &AdminRequest::AddMetadata { new }).await?;
     progress.finish();
     let (_, status) = client.status(STATUS_WAIT).await?;
-    output::line(format!(
-        "{name} is one of {} metadata servers. Add {address} to `metadata` in the configuration of all programs",
-        status.metadata.len()
-    ));
+    output::line(format!("{name} is one of {} metadata servers", status.metadata.len()));
     if status.metadata.len().is_multiple_of(2) {
         output::line("An even number of them stands no more failures than one less: add another one");
     }

@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use cairn_common::client::{
-    ChunkClient, ChunkClientSettings, ClientError, MetadataClient, MetadataClientSettings, TableSource, keep_renewed,
+    ChunkClient, ChunkClientSettings, ClientError, KnownServers, MetadataClient, MetadataClientSettings, TableSource,
+    keep_renewed,
 };
 use cairn_common::clock::SystemClock;
 use cairn_common::config::NodeConfig;
@@ -81,10 +82,12 @@ impl Connector {
         let transport: Arc<dyn Transport> = Arc::new(QuicTransport::new(&identity)?);
         // The files of a mount are its own.
         let (file, clock) = (config.identity.certificate.clone(), Arc::new(SystemClock));
-        keep_renewed(&identity, transport.clone(), config.metadata.clone(), file, clock);
+        let servers = KnownServers::kept_beside(&file, config.metadata.clone());
+        let known = servers.clone();
+        keep_renewed(&identity, transport.clone(), move || known.list(), file, clock);
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let client = format!("{host}:{} ({})", mount_point.display(), config.name);
-        let mut metadata = MetadataClientSettings::new(config.metadata.clone(), client);
+        let mut metadata = MetadataClientSettings::new(servers, client);
         metadata.call_timeout = settings.call_timeout;
         Ok(Self { transport, metadata, settings, folder: folder.to_owned(), root: OnceLock::new() })
     }
@@ -96,7 +99,7 @@ impl Connector {
         let opened =
             MetadataClient::open(transport.clone(), self.metadata.clone(), Arc::new(SystemClock), events).await;
         let metadata = opened.map_err(|error| {
-            let servers = self.metadata.servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let servers = self.metadata.servers.list().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             StartError::Session { servers, error }
         })?;
         tracing::info!(session = %metadata.session(), "session opened");

@@ -244,7 +244,9 @@ impl Server {
         }
         let endpoint = QuicServer::serve(listen, &identity, service.clone())
             .with_context(|| format!("cannot serve on {listen}"))?;
-        keep_renewed(&identity, transport.clone(), config.metadata.clone(), renewed, Arc::new(SystemClock));
+        let running = Arc::downgrade(&group);
+        let servers = move || running.upgrade().map(|group| group.addresses()).unwrap_or_default();
+        keep_renewed(&identity, transport.clone(), servers, renewed, Arc::new(SystemClock));
         tracing::info!(node = %node.node, cluster = %node.cluster, address = %endpoint.local_address(), "ready");
         Ok(Self { group, service, transport, endpoint, _metrics: metrics })
     }

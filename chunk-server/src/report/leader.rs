@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairn_common::client::KnownServers;
 use cairn_common::client::leader_route::LeaderRoute;
 use cairn_common::ids::RequestId;
 use cairn_common::limits::ATTEMPT_TIMEOUT;
@@ -41,9 +42,14 @@ pub struct MetadataLeader {
 
 impl MetadataLeader {
     /// Knows the addresses of the metadata servers.
-    pub fn new(transport: Arc<dyn Transport>, servers: &[SocketAddr]) -> Result<Self, LeaderError> {
+    pub fn new(transport: Arc<dyn Transport>, servers: KnownServers) -> Result<Self, LeaderError> {
         let route = LeaderRoute::new(servers).ok_or(LeaderError::NoServers)?;
         Ok(Self { transport, route })
+    }
+
+    /// The leader lists these as the metadata servers.
+    pub fn learn(&self, servers: &[SocketAddr]) {
+        self.route.learn(servers);
     }
 
     /// Asks the leader, trying all servers until `bound` is over.

@@ -179,7 +179,8 @@ impl Reporter {
         let (address, sync_micros) = (self.introduction.address, self.sync_micros());
         let report = ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat };
         match (self.leader.call(&report, REPORT_BOUND).await, report) {
-            (Ok(ChunkControlReply::HeardFrom { table, tasks, register, revocations: count }), _) => {
+            (Ok(ChunkControlReply::HeardFrom { table, tasks, register, revocations: count, servers }), _) => {
+                self.leader.learn(&servers);
                 if let Some(revocations) = &self.revocations {
                     revocations.there_are(count).await;
                 }

@@ -168,7 +168,7 @@ impl Cluster {
         let disks = Arc::new(disks(folder.take_disks()));
         let settings = ServerSettings {
             listen: "127.0.0.1:0".parse().unwrap(),
-            metadata: vec![self.leader_end.local_address()],
+            metadata: vec![self.leader_end.local_address()].into(),
             failure_domain: name.to_owned(),
             incarnation: folder.incarnation(),
         };

@@ -272,7 +272,7 @@ mod tests {
 
     fn channel() -> Arc<Channel> {
         let servers = vec![address(1), address(2)];
-        let route = LeaderRoute::new(&servers).unwrap();
+        let route = LeaderRoute::new(servers.clone().into()).unwrap();
         Arc::new(Channel::new(Arc::new(OneIsSilent), route, MetadataClientSettings::new(servers, "test".into())))
     }
 

@@ -7,12 +7,15 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::known_servers::KnownServers;
+
 /// A server that failed is not asked again for this long while another can be.
 const FAILURE_MEMORY: Duration = Duration::from_secs(1);
 
 /// The way to the leader, shared by all calls of a client.
 #[derive(Debug)]
 pub struct LeaderRoute {
+    known: KnownServers,
     state: Mutex<RouteState>,
     changes: watch::Sender<SocketAddr>,
     /// Notified when another leader was found.
@@ -43,10 +46,12 @@ impl Server {
 
 impl LeaderRoute {
     /// Starts with the first of the servers; None if there are none.
-    pub fn new(servers: &[SocketAddr]) -> Option<Self> {
+    pub fn new(known: KnownServers) -> Option<Self> {
+        let servers = known.list();
         let current = *servers.first()?;
         let servers = servers.iter().copied().map(Server::new).collect();
         Some(Self {
+            known,
             state: Mutex::new(RouteState { servers, current }),
             changes: watch::Sender::new(current),
             found: watch::Sender::new(()),
@@ -144,6 +149,7 @@ impl LeaderRoute {
         if servers.is_empty() {
             return;
         }
+        self.known.learn(servers);
         let mut state = self.state.lock();
         let current = state.current;
         state.servers.retain(|server| servers.contains(&server.address) || server.address == current);
@@ -175,7 +181,7 @@ mod tests {
 
     #[test]
     fn follows_hints_but_not_to_a_server_that_just_failed() {
-        let route = LeaderRoute::new(&[address(1), address(2), address(3)]).unwrap();
+        let route = LeaderRoute::new(vec![address(1), address(2), address(3)].into()).unwrap();
         assert!(route.not_leader(address(1), Some(address(3))));
         assert_eq!(route.current(), address(3));
         route.failed(address(3));
@@ -186,7 +192,7 @@ mod tests {
 
     #[test]
     fn goes_to_a_leader_that_was_found_but_not_to_the_dead_one() {
-        let route = LeaderRoute::new(&[address(1), address(2), address(3)]).unwrap();
+        let route = LeaderRoute::new(vec![address(1), address(2), address(3)].into()).unwrap();
         route.failed(address(1));
         assert_eq!(route.current(), address(2));
         route.found(address(1));
@@ -206,7 +212,7 @@ mod tests {
 
     #[test]
     fn goes_round_when_all_failed() {
-        let route = LeaderRoute::new(&[address(1), address(2)]).unwrap();
+        let route = LeaderRoute::new(vec![address(1), address(2)].into()).unwrap();
         route.failed(address(1));
         route.failed(address(2));
         assert_eq!(route.current(), address(1), "the one whose failure is oldest");
@@ -214,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_late_failure_of_another_server_does_not_move_the_route() {
-        let route = LeaderRoute::new(&[address(1), address(2)]).unwrap();
+        let route = LeaderRoute::new(vec![address(1), address(2)].into()).unwrap();
         route.failed(address(2));
         assert_eq!(route.current(), address(1));
     }

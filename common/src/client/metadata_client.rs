@@ -84,7 +84,7 @@ impl MetadataClient {
         clock: Arc<dyn Clock>,
         events: mpsc::UnboundedSender<ClientEvent>,
     ) -> Result<Self, ClientError> {
-        let route = LeaderRoute::new(&settings.servers)
+        let route = LeaderRoute::new(settings.servers.clone())
             .ok_or_else(|| ClientError::Refused { reason: "no address of a metadata server is given".into() })?;
         let message = MetadataRequest::OpenSession { client: settings.client.clone() };
         let channel = Channel::new(transport, route, settings);

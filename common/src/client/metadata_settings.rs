@@ -1,15 +1,15 @@
 //! Addresses and time limits of a client of the metadata group.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::known_servers::KnownServers;
 use crate::limits;
 
 /// How a client talks to the metadata group.
 #[derive(Clone, Debug)]
 pub struct MetadataClientSettings {
     /// Addresses of the metadata servers, any order; at least one.
-    pub servers: Vec<SocketAddr>,
+    pub servers: KnownServers,
     /// Host and mount point, for people.
     pub client: String,
     /// One attempt at one server.
@@ -22,9 +22,9 @@ pub struct MetadataClientSettings {
 
 impl MetadataClientSettings {
     /// The limits of [`crate::limits`].
-    pub fn new(servers: Vec<SocketAddr>, client: String) -> Self {
+    pub fn new(servers: impl Into<KnownServers>, client: String) -> Self {
         Self {
-            servers,
+            servers: servers.into(),
             client,
             attempt_timeout: limits::ATTEMPT_TIMEOUT,
             call_timeout: limits::CALL_TIMEOUT,

@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub fn keep_renewed(
     identity: &Identity,
     transport: Arc<dyn Transport>,
-    servers: Vec<SocketAddr>,
+    servers: impl Fn() -> Vec<SocketAddr> + Send + 'static,
     file: PathBuf,
     clock: Arc<dyn Clock>,
 ) -> Option<JoinHandle<()>> {
@@ -37,6 +37,7 @@ pub fn keep_renewed(
     Some(tokio::spawn(async move {
         loop {
             if let Some(own) = identity.renewable().filter(|own| clock.wall().seconds >= own.due_s()) {
+                let servers = servers();
                 match renew(&*transport, &servers, &own).await {
                     Ok(certificate) => match durable_file::write(&file, certificate.as_bytes()) {
                         Ok(()) => tracing::info!(file = %file.display(), "a new certificate"),

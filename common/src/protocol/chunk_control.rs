@@ -149,6 +149,8 @@ pub enum ChunkControlReply {
         register: bool,
         /// Counts up with each revocation.
         revocations: u64,
+        /// Where the metadata servers are.
+        servers: Vec<SocketAddr>,
     },
     /// Certificates that no server admits any more.
     Revocations {

@@ -3,6 +3,7 @@
 //! only after its entry is on stable storage on a majority and applied here.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
@@ -252,6 +253,11 @@ impl MetadataGroup {
     /// removes that one. May be called again after an error or under another leader.
     pub async fn replace_member(&self, lost: MetadataNodeId, new: MetadataMember) -> Result<(), ServiceError> {
         membership::replace(&self.raft, lost, new).await
+    }
+
+    /// Where the members are.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.raft.members().iter().map(|member| member.address).collect()
     }
 
     /// Takes a new server in as a learner, and gives it a vote when it has caught up. May be called again after an error

@@ -32,16 +32,26 @@ pub(super) async fn handle(
             if leader.chunk_servers.is_elsewhere(heartbeat.node, address) {
                 // Another one has its place: nothing that it says counts.
                 let (table, tasks) = (heartbeat.table, Vec::new());
-                return Ok(ChunkControlReply::HeardFrom { table, tasks, register: true, revocations: 0 });
+                return Ok(ChunkControlReply::HeardFrom {
+                    table,
+                    tasks,
+                    register: true,
+                    revocations: 0,
+                    servers: Vec::new(),
+                });
             }
             let node = heartbeat.node;
             let answer = heard(context, &leader, peer, incoming.request, heartbeat).await;
             leader.chunk_servers.synced_in(node, sync_micros);
             let revocations = access::revocation_count(&*context.group.view()).map_err(broken)?;
             Ok(match answer? {
-                ChunkControlReply::Heard { table, tasks, register } => {
-                    ChunkControlReply::HeardFrom { table, tasks, register, revocations }
-                }
+                ChunkControlReply::Heard { table, tasks, register } => ChunkControlReply::HeardFrom {
+                    table,
+                    tasks,
+                    register,
+                    revocations,
+                    servers: context.group.addresses(),
+                },
                 other => other,
             })
         }

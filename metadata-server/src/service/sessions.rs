@@ -63,7 +63,7 @@ pub(super) async fn open(
                 epoch,
                 slots: SESSION_SLOTS,
                 timeout_ms: context.options.timings.session_timeout.as_millis() as u32,
-                servers: servers(context),
+                servers: context.group.addresses(),
             })
         }
         other => Err(unexpected(&other)),
@@ -125,7 +125,7 @@ pub(super) async fn keep_alive(
     Ok(MetadataReply::KeptAlive {
         time: context.group.agreed_time().await,
         table,
-        servers: servers(context),
+        servers: context.group.addresses(),
         leases,
         shared_lease_ms: context.options.timings.leases.shared.as_millis() as u32,
         exclusive_lease_ms: exclusive.as_millis() as u32,
@@ -235,8 +235,4 @@ pub(super) async fn close(
         session_end::end(context, leader, request, session).await?;
     }
     Ok(MetadataReply::Done)
-}
-
-fn servers(context: &Context) -> Vec<std::net::SocketAddr> {
-    context.group.status().members.iter().map(|member| member.member.address).collect()
 }

@@ -150,7 +150,8 @@ impl ChunkHost {
             let disks = Arc::new(open_disks());
             *running.lock() = Some(disks.clone());
             let servers: Vec<_> = (0..metadata).map(address_of).collect();
-            let leader = Arc::new(MetadataLeader::new(transport.clone(), &servers).expect("there are servers"));
+            let leader =
+                Arc::new(MetadataLeader::new(transport.clone(), servers.clone().into()).expect("there are servers"));
             let tables = Arc::new(TableKeeper::new(leader.clone()));
             let traffic = Arc::new(Traffic::default());
             let generations = Arc::new(Generations::default());

@@ -1,5 +1,5 @@
 //! The metadata group of a cluster that works grows from three to five and shrinks again, and the leadership moves, also
-//! away from a server that is removed. No program notices more than a pause.
+//! away from a server that is removed. Its servers move to other addresses. No program notices more than a pause.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -29,6 +29,33 @@ fn cairnctl(cluster: &DevCluster, arguments: &[&str]) -> Command {
     command
 }
 
+/// Starts a metadata server whose configuration is outside of the local cluster.
+fn start(cluster: &DevCluster, name: &str) -> Joined {
+    let config = cluster.outside().join(format!("{name}.toml"));
+    let log = fs::File::create(config.with_extension("log")).expect("log");
+    let mut server = Command::new(program("cairn-meta"));
+    server.arg("--config").arg(config).stdout(log.try_clone().expect("log")).stderr(log);
+    Joined(server.spawn().expect("it starts"))
+}
+
+/// Kills a server and starts it at another address; done when it has led from there.
+fn move_away(cluster: &DevCluster, name: &str) -> Joined {
+    let mut own = config::load(&cluster.config(name)).expect("its configuration");
+    let free = UdpSocket::bind((own.listen.expect("it listens").ip(), 0)).and_then(|free| free.local_addr());
+    let address = free.expect("a free port");
+    (own.listen, own.metadata) = (Some(address), vec![address]);
+    fs::write(cluster.outside().join(format!("{name}.toml")), own.to_toml().expect("TOML")).expect("write");
+    cluster.kill9(name);
+    let server = start(cluster, name);
+    wait_for("the new address", JOIN, || {
+        let status = cluster.command(&["status"]).output().expect("cairnctl starts").stdout;
+        String::from_utf8_lossy(&status).contains(&address.to_string()).then_some(())
+    });
+    let lead = || cluster.command(&["node", "lead", name]).output().expect("cairnctl starts");
+    wait_for("its leadership", JOIN, || lead().status.success().then_some(()));
+    server
+}
+
 /// Adds a metadata server as an administrator does: what the command says is run for the new one.
 fn add(cluster: &DevCluster, name: &str) -> Joined {
     let (folder, pki) = (cluster.outside(), cluster.data().join("pki"));
@@ -51,10 +78,7 @@ fn add(cluster: &DevCluster, name: &str) -> Joined {
     let mut words = format.split_whitespace();
     let program: PathBuf = program(words.next().expect("the program"));
     run(Command::new(&program).args(words).current_dir(&folder));
-    let log = fs::File::create(folder.join(format!("{name}.log"))).expect("log");
-    let mut server = Command::new(&program);
-    server.arg("--config").arg(folder.join(format!("{name}.toml"))).stdout(log.try_clone().expect("log")).stderr(log);
-    let server = Joined(server.spawn().expect("it starts"));
+    let server = start(cluster, name);
     let rest: Vec<String> = said.collect();
     let log = fs::read_to_string(folder.join(format!("{name}.log"))).unwrap_or_default();
     assert!(adding.wait().expect("it ends").success(), "{rest:?}\n{log}");
@@ -101,4 +125,19 @@ fn the_metadata_group_grows_and_shrinks_under_programs() {
     fs::write(cluster.mount(1).join("after"), b"after").expect("write");
     cluster.down();
     drop(joined);
+}
+
+#[test]
+fn all_metadata_servers_move_to_other_addresses_under_programs() {
+    let seed = Seed::new("new_addresses");
+    let cluster = DevCluster::start();
+    let tree = cluster.copy_new_tree(50, &mut seed.rng(0));
+    let meter = PauseMeter::start(&cluster.mount(1).join("pauses"));
+    let moved = ["meta1", "meta2", "meta3"].map(|name| move_away(&cluster, name));
+    let pauses = meter.stop();
+    eprintln!("longest pause: {:?} ({}) of {} operations", pauses.longest, pauses.longest_was, pauses.operations);
+    tree.assert_same("with no server where the configurations say");
+
+    cluster.down();
+    drop(moved);
 }

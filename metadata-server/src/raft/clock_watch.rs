@@ -63,8 +63,8 @@ pub(super) fn start(
         let (mut logged, mut shown) = (false, BTreeSet::new());
         while !raft.has_ended() {
             let members = raft.members();
-            let own = raft.member().address;
-            let others: Vec<_> = members.iter().filter(|member| member.address != own).collect();
+            let own = raft.member().node;
+            let others: Vec<_> = members.iter().filter(|member| member.node != own).collect();
             let answers = join_all(others.iter().map(|member| ahead(&*transport, &*machine, member.address))).await;
             record_skew(&mut shown, others.iter().map(|member| member.name.as_str()).zip(&answers));
             let reached = 1 + answers.iter().filter(|answer| answer.is_ok()).count();

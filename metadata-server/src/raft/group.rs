@@ -4,8 +4,8 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_common::clock::{HybridClock, Timestamp};
@@ -40,7 +40,7 @@ use super::state_store::{self, StateStore};
 use super::status::{self, GroupStatus};
 use super::types::TypeConfig;
 use super::watcher::Watched;
-use super::{handover, last_stamp, maintenance, membership, watcher};
+use super::{handover, last_stamp, maintenance, membership, new_address, watcher};
 use crate::namespace::command::{Action, Outcome};
 use crate::storage::{ReadView, RocksEngine};
 
@@ -132,13 +132,16 @@ impl MetadataGroup {
             own,
             acquaintances: acquaintances.clone(),
             late_permille: AtomicU32::new(0),
+            published: OnceLock::new(),
         });
         let config = Arc::new(config(cluster.to_string(), &timings)?);
         let fatal = |e: String| GroupError::Raft(e);
         let raft = Raft::new(member.node.0, config, Factory(network.clone()), log, state)
             .await
             .map_err(|e| fatal(e.to_string()))?;
+        network.published.get_or_init(|| raft.metrics());
         let handle = RaftHandle::new(raft, member, cluster);
+        tokio::spawn(new_address::announce(handle.clone(), network.clone(), servers.clone()));
         let ballot = Ballot::new(&handle, machine_clock.clone(), &timings);
         let (failure, _) = watch::channel(None);
         let past = handle.has_past().await.map_err(|e| fatal(e.to_string()))?;

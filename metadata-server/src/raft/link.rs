@@ -1,7 +1,7 @@
 //! A request to another member over `Transport`, and what its answer or failure is to openraft.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +9,10 @@ use cairn_common::ids::{ClusterId, RequestId};
 use cairn_common::protocol::admin::MetadataMember;
 use cairn_common::protocol::{Service, ServiceError};
 use cairn_common::transport::{Transport, TransportError, request};
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
+use openraft::metrics::RaftMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
 
 use super::acquaintances::Acquaintances;
 use super::records::Recorded;
@@ -24,6 +27,8 @@ pub(super) struct Network {
     pub(super) acquaintances: Arc<Acquaintances>,
     /// Of a thousand parts of its time, this server slept so many lately when it should have run.
     pub(super) late_permille: AtomicU32,
+    /// What Raft publishes, once it runs.
+    pub(super) published: OnceLock<WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>>,
 }
 
 /// The way to one member.
@@ -51,6 +56,14 @@ impl Link {
         let id = RequestId::random();
         let (reply, _) = request(transport, address, Service::Raft, id, timeout, &envelope, payload).await?;
         Ok(reply)
+    }
+
+    /// Goes where the member is now: openraft keeps its links when an address changes.
+    pub(super) fn follow_target(&mut self) {
+        let Some(published) = self.network.published.get() else { return };
+        if let Some(member) = published.borrow_watched().membership_config.membership().get_node(&self.target.node.0) {
+            self.target.address = member.0.address;
+        }
     }
 
     /// For errors: whom this link reaches.

@@ -1,7 +1,7 @@
 //! Changes who belongs to the group. A new member becomes a learner, catches up, and gets a vote of its own, or in one
 //! joint change the vote of a lost one. Each step may be repeated, also by another leader.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use cairn_common::ids::MetadataNodeId;
@@ -83,6 +83,15 @@ pub(super) async fn remove(raft: &RaftHandle, node: MetadataNodeId) -> Result<()
     Ok(())
 }
 
+/// Notes where a member is.
+pub(super) async fn set_address(raft: &RaftHandle, moved: MetadataMember) -> Result<(), ServiceError> {
+    let nodes = BTreeMap::from([(moved.node.0, Member(moved.clone()))]);
+    let change = raft.raft().change_membership(ChangeMembers::SetNodes(nodes), true);
+    finish(raft, Instant::now() + PATIENCE, "changing the address", change).await?;
+    tracing::info!(name = %moved.name, address = %moved.address, "a metadata server has a new address");
+    Ok(())
+}
+
 /// An error if the others could not go on without a member. A leader that has just begun has not heard all of them yet.
 pub(super) async fn check_remove(raft: &RaftHandle, member: &MemberStatus) -> Result<(), ServiceError> {
     let deadline = Instant::now() + HEARD_WITHIN;
@@ -124,11 +133,11 @@ async fn learn(raft: &RaftHandle, deadline: Instant, new: &MetadataMember) -> Re
     catch_up(raft, deadline, new).await
 }
 
-fn invalid<T>(reason: String) -> Result<T, ServiceError> {
+pub(super) fn invalid<T>(reason: String) -> Result<T, ServiceError> {
     Err(ServiceError::Invalid { reason })
 }
 
-fn check_leads(raft: &RaftHandle) -> Result<(), ServiceError> {
+pub(super) fn check_leads(raft: &RaftHandle) -> Result<(), ServiceError> {
     if raft.metrics().state == ServerState::Leader { Ok(()) } else { Err(raft.not_leader()) }
 }
 

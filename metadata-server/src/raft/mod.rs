@@ -21,6 +21,7 @@ mod membership;
 pub mod memory_log;
 mod metrics;
 mod network;
+mod new_address;
 pub mod node_identity;
 pub mod options;
 mod proposer;

@@ -43,6 +43,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
+        self.follow_target();
         let payload = encode_entries(&rpc.entries).map_err(|e| NetworkError::new(&e))?;
         let timeout = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
         let committed = rpc.leader_commit.map_or(0, |committed| committed.index);
@@ -113,6 +114,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        self.follow_target();
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = snapshot_sender::send(self, vote, snapshot) => sent,

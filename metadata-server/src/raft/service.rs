@@ -12,13 +12,13 @@ use openraft::raft::AppendEntriesRequest;
 use super::admission::Admission;
 use super::handle::RaftHandle;
 use super::link::Network;
-use super::metrics;
 use super::records::Recorded;
 use super::snapshot_inbox::SnapshotInbox;
 use super::state_machine::describe;
 use super::types::Vote;
 use super::wire::{Acquaintance, Envelope, MemberIncarnation, RaftReply, RaftRequest, decode_entries};
 use super::{MetadataGroup, handover};
+use super::{metrics, new_address};
 
 /// Answers the other members of the group.
 pub struct RaftService {
@@ -98,6 +98,10 @@ impl RaftService {
                 Ok(RaftReply::Ready)
             }
             RaftRequest::SnapshotInstall { transfer, vote } => self.install(transfer, restored(vote)?).await,
+            RaftRequest::Moved(address) => {
+                new_address::accept(&self.raft, &self.network, from.node, address).await?;
+                Ok(RaftReply::Ready)
+            }
             RaftRequest::Fitness => Ok(RaftReply::Fitness(handover::fitness(&self.raft, &self.network))),
             RaftRequest::Introduce => Ok(RaftReply::Acquaintance(Box::new(self.acquaintance(from)))),
         }

@@ -5,6 +5,8 @@
 //! not meant for its own incarnation, and what comes from one that its configuration contradicts: a
 //! server that was wiped does not answer for what it promised before.
 
+use std::net::SocketAddr;
+
 use bytes::{BufMut, Bytes};
 use cairn_common::codec;
 use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId};
@@ -56,7 +58,7 @@ pub struct Envelope {
 impl Versioned for Envelope {
     fn wire_version(&self) -> WireVersion {
         match self.request {
-            RaftRequest::Introduce | RaftRequest::Fitness => WireVersion::V2,
+            RaftRequest::Introduce | RaftRequest::Fitness | RaftRequest::Moved(_) => WireVersion::V2,
             _ => WireVersion::V1,
         }
     }
@@ -114,6 +116,8 @@ pub enum RaftRequest {
     Introduce,
     /// The leader asks whether the receiver would do better. Answer: `Fitness`.
     Fitness,
+    /// The sender has this address from now on (leader only). Answer: `Ready`.
+    Moved(SocketAddr),
 }
 
 /// Answer to a [`RaftRequest`].
@@ -125,7 +129,7 @@ pub enum RaftReply {
     Vote(VoteAnswer),
     /// To a transfer of leadership.
     TransferLeader(HandoverAnswer),
-    /// The snapshot goes on.
+    /// The snapshot goes on, or the address is noted.
     Ready,
     /// The snapshot is installed, or refused because of a newer vote.
     SnapshotInstalled(SnapshotAnswer),

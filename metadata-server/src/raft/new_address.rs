@@ -1,0 +1,87 @@
+//! A member that is started at another address has the leader write that into the group's configuration.
+//!
+//! Votes belong to a number and an incarnation, and every message names both: a wrong address reaches nobody, never the
+//! wrong member. What remains to be refused is a copy of a server that runs beside it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_common::ids::MetadataNodeId;
+use cairn_common::protocol::ServiceError;
+use cairn_common::protocol::admin::MetadataMember;
+use cairn_common::transport::TransportError;
+use futures::future::join_all;
+
+use super::handle::RaftHandle;
+use super::link::{Link, Network};
+use super::membership::{self, invalid};
+use super::wire::RaftRequest;
+
+/// A member that runs has answered within this.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+/// Longest wait for the leader.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Between two attempts.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Asks until the group knows where this server is. `configured` says whether it has moved: one that listens on all
+/// addresses, or behind a translated one, is rightly known by another address than its own.
+pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured: Vec<SocketAddr>) {
+    let MetadataMember { node, address, .. } = network.own;
+    let mut said = None;
+    loop {
+        // Also at first: the log has to be read, and this server has to answer.
+        tokio::time::sleep(PAUSE).await;
+        let known = raft.known_member(node).map_or(address, |member| member.address);
+        if known == address || address.ip().is_unspecified() || raft.has_ended() {
+            return;
+        }
+        if configured.contains(&known) || !configured.contains(&address) {
+            tracing::warn!(
+                "the group knows this server at {known}; if it has moved, write {address} in place of that as `metadata`"
+            );
+            return;
+        }
+        // This server is asked too: it may have been elected.
+        let members = raft.members().into_iter().filter(|member| member.node != node).chain([network.own.clone()]);
+        let links: Vec<Link> = members.map(|target| Link { network: network.clone(), target }).collect();
+        let asked = links.iter().map(|link| link.send(RaftRequest::Moved(address), Vec::new(), TIMEOUT));
+        for answer in join_all(asked).await {
+            if let Err(TransportError::Refused { error: ServiceError::Invalid { reason }, .. }) = answer
+                && said.replace(reason.clone()).as_ref() != Some(&reason)
+            {
+                tracing::error!(reason, "the new address of this server is refused");
+            }
+        }
+    }
+}
+
+/// The leader's side.
+pub(super) async fn accept(
+    raft: &RaftHandle,
+    network: &Arc<Network>,
+    node: MetadataNodeId,
+    address: SocketAddr,
+) -> Result<(), ServiceError> {
+    membership::check_leads(raft)?;
+    let Some(known) = raft.known_member(node) else {
+        return invalid(format!("metadata server {node} is no member of the group"));
+    };
+    match raft.members().iter().find(|member| member.address == address) {
+        Some(member) if member.node == node => return Ok(()),
+        Some(other) => return invalid(format!("{address} is the address of {}: remove that first", other.name)),
+        None => {}
+    }
+    let moved = MetadataMember { address, ..known.clone() };
+    match tokio::join!(answers(network, &known), answers(network, &moved)) {
+        (true, _) => invalid(format!("{} still runs at {}: stop the copy at {address}", known.name, known.address)),
+        (_, false) => invalid(format!("the leader does not reach {address}: check the firewall (UDP)")),
+        (false, true) => membership::set_address(raft, moved).await,
+    }
+}
+
+async fn answers(network: &Arc<Network>, member: &MetadataMember) -> bool {
+    let link = Link { network: network.clone(), target: member.clone() };
+    link.send(RaftRequest::Introduce, Vec::new(), ANSWERS_WITHIN).await.is_ok()
+}

@@ -176,7 +176,7 @@ impl DevCluster {
     fn add_mount_with(&self, environment: &[(&str, &str)]) -> PathBuf {
         let number = self.mounts.borrow().len() + 1;
         let path = self.data.parent().expect("made inside of a folder").join(format!("mount{number}"));
-        let mut command = self.command(UP, &["mount", "--mount"], &[path_text(&path)]);
+        let mut command = self.dev_command(UP, &["mount", "--mount"], &[path_text(&path)]);
         let output = command.envs(environment.iter().copied()).output().expect("timeout(1) starts");
         self.expect_success("dev mount", &output);
         self.mounts.borrow_mut().push(path.clone());
@@ -185,10 +185,10 @@ impl DevCluster {
 
     /// Any `cairnctl dev` command of this cluster, with a bound.
     pub fn cairnctl(&self, bound: Duration, arguments: &[&str], more: &[String]) -> Output {
-        self.command(bound, arguments, more).output().expect("timeout(1) starts")
+        self.dev_command(bound, arguments, more).output().expect("timeout(1) starts")
     }
 
-    fn command(&self, bound: Duration, arguments: &[&str], more: &[String]) -> Command {
+    fn dev_command(&self, bound: Duration, arguments: &[&str], more: &[String]) -> Command {
         let mut command = Command::new("timeout");
         command
             .arg("--kill-after=5")

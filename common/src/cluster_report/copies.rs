@@ -83,7 +83,16 @@ mod tests {
         let block = BlockId { pool: PoolId(0), hash: BlockHash([1; 32]) };
         let lost = vec![LostBlock { block, files: vec![InodeId(42)] }];
         let lost = if blocks_by_copies.first() > Some(&0) { lost } else { Vec::new() };
-        CopiesView::of(&Redundancy { replicas: 3, fewest_copies: 0, blocks_by_copies, is_complete, lost }).to_string()
+        CopiesView::of(&Redundancy {
+            replicas: 3,
+            fewest_copies: 0,
+            blocks_by_copies,
+            is_complete,
+            lost,
+            folder_replicas: Vec::new(),
+            is_converting: false,
+        })
+        .to_string()
     }
 
     #[test]

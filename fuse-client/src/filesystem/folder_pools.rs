@@ -2,7 +2,7 @@
 //! to another pool. No lease covers either: a wrong pool is converted, and a block's bytes are the same in all.
 
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_common::block::BlockId;
 use cairn_common::client::{Answer, ClientError};
@@ -10,7 +10,6 @@ use cairn_common::extent::{Extent, ExtentContent};
 use cairn_common::ids::{PoolId, RequestId};
 use cairn_common::protocol::folder_replicas::MAX_POOL_OF_INODES;
 use cairn_common::protocol::metadata::{Query, QueryResult};
-use tokio::time::Instant;
 
 use super::Filesystem;
 use crate::open_files::extent_map::ExtentMap;

@@ -95,7 +95,7 @@ pub(super) async fn handle(
         }
         AdminRequest::Grant { certificate, folder, read_only, users } => {
             let wanted = access_report::Wanted { certificate, folder, read_only, users };
-            access_report::grant(context, &*current.get()?, incoming.request, peer, wanted).await?;
+            access_report::grant(context, &current.get()?, incoming.request, peer, wanted).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::Grants => {

@@ -8,6 +8,7 @@ mod ballot;
 pub mod callers;
 mod clock_watch;
 mod command_counts;
+mod commit_notices;
 pub mod group;
 mod handle;
 mod handover;

@@ -112,7 +112,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.shared.positions.lock().committed = committed;
-        self.writer.submit(Operation::SaveCommitted { committed })
+        // The writer finds it there: to wake it for this would cost each commit a change of threads.
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {

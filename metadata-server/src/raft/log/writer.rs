@@ -34,9 +34,7 @@ pub(super) enum Operation {
     Append { entries: Vec<Entry>, callback: IOFlushed<TypeConfig> },
     /// The vote.
     SaveVote { vote: Vote, done: Done },
-    /// Written with the next other operation, or when there is none for a while: an older position
-    /// costs a restart some time, nothing else.
-    SaveCommitted { committed: Option<LogId> },
+
     /// Removes `next..`.
     Truncate { next: u64, done: Done },
     /// Removes all up to `upto`.
@@ -52,7 +50,8 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn start(shared: Arc<Shared>) -> io::Result<Self> {
         let (queue, operations) = channel();
-        let run = move || Thread { shared, failed: None, committed: None }.run(&operations);
+        let committed = shared.positions.lock().committed;
+        let run = move || Thread { shared, failed: None, committed }.run(&operations);
         let thread = std::thread::Builder::new().name("raft-log".into()).spawn(run)?;
         Ok(Self { queue: Some(queue), thread: Some(thread) })
     }
@@ -75,8 +74,8 @@ impl Drop for Writer {
 struct Thread {
     shared: Arc<Shared>,
     failed: Option<String>,
-    /// A committed position that is not written yet.
-    committed: Option<Option<LogId>>,
+    /// The committed position that was written last. An older one costs a restart some time, nothing else.
+    committed: Option<LogId>,
 }
 
 /// What is reported when a batch is written.
@@ -99,9 +98,7 @@ impl Thread {
     fn run(mut self, operations: &Receiver<Operation>) {
         crate::raft::runtime::raise_priority();
         loop {
-            let wait = if self.committed.is_some() { COMMITTED_WAIT } else { Duration::from_secs(3600) };
-            match operations.recv_timeout(wait) {
-                Ok(Operation::SaveCommitted { committed }) => self.committed = Some(committed),
+            match operations.recv_timeout(COMMITTED_WAIT) {
                 Ok(first) => self.write(Some(first), operations),
                 Err(RecvTimeoutError::Timeout) => self.write(None, operations),
                 Err(RecvTimeoutError::Disconnected) => return self.write(None, operations),
@@ -111,20 +108,18 @@ impl Thread {
 
     fn write(&mut self, first: Option<Operation>, operations: &Receiver<Operation>) {
         let mut batch = Batch::default();
-        let mut next = first;
+        // Before the queue is emptied: the entries up to it, and what was cut off for them, are in the queue by now.
+        let committed = self.shared.positions.lock().committed;
+        let mut next = first.or_else(|| operations.try_recv().ok());
         let mut result = Ok(());
         while let Some(operation) = next {
-            result = result.and_then(|()| match operation {
-                Operation::SaveCommitted { committed } => {
-                    self.committed = Some(committed);
-                    Ok(())
-                }
-                operation => batch.add(operation),
-            });
+            result = result.and_then(|()| batch.add(operation));
             next = if batch.bytes < BATCH_BYTES && result.is_ok() { operations.try_recv().ok() } else { None };
         }
-        if let Some(committed) = self.committed.take() {
-            result = result.and_then(|()| batch.add(Operation::SaveCommitted { committed }));
+        if batch.bytes < BATCH_BYTES && std::mem::replace(&mut self.committed, committed) != committed {
+            result = result
+                .and_then(|()| record::encode(COMMITTED, &committed))
+                .map(|value| batch.writes.put(COMMITTED, value));
         }
         let Batch { writes, appended, waiting, written, .. } = batch;
         let result = result.and_then(|()| self.commit(writes, appended));
@@ -177,9 +172,7 @@ impl Batch {
                 self.waiting.push(Waiting::Done(done));
                 self.writes.put(VOTE, record::encode(VOTE, &vote)?);
             }
-            Operation::SaveCommitted { committed } => {
-                self.writes.put(COMMITTED, record::encode(COMMITTED, &committed)?);
-            }
+
             Operation::Truncate { next, done } => {
                 self.waiting.push(Waiting::Done(done));
                 self.writes.delete_range(&entry_key(next)[..], ENTRY_END);

@@ -7,9 +7,8 @@ use std::time::Duration;
 use cairn_common::workers;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// Threads of the runtime, at least and at most. The core must answer heartbeats while the state machine is busy
-/// with a long command; more than two help only when the network is busy at the same time.
-const THREADS: (usize, usize) = (2, 4);
+/// Threads of the runtime, at most. They neither apply nor wait for a disk.
+const THREADS: usize = 4;
 /// Tasks that do not end in this time are left behind.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 /// Niceness of the threads where the process may raise its priority.
@@ -22,7 +21,7 @@ impl GroupRuntime {
     pub(super) fn start() -> io::Result<Self> {
         let mut builder = Builder::new_multi_thread();
         builder
-            .worker_threads(workers::count().clamp(THREADS.0, THREADS.1))
+            .worker_threads(workers::count().min(THREADS))
             .thread_name("raft")
             .enable_all()
             .on_thread_start(raise_priority);

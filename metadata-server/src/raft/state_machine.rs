@@ -25,6 +25,7 @@ use crate::storage::Transaction;
 const RUN_BYTES: usize = 2 << 20;
 
 /// openraft's view of the state.
+#[derive(Clone)]
 pub struct StateMachine {
     store: Arc<StateStore>,
     logic: Arc<dyn StateMachineLogic>,
@@ -40,6 +41,14 @@ impl StateMachine {
         let applied = store.applied()?;
         clock.observe(applied.time);
         Ok(Self { store, logic, clock, applied })
+    }
+
+    /// Applies on another thread: the core must send and answer heartbeats during a long command, or a stall of the disk.
+    async fn apply_apart(&mut self, run: Vec<Item>) -> io::Result<()> {
+        let mut machine = self.clone();
+        let applying = cairn_common::blocking::run(move || machine.apply_run(run).map(|()| machine.applied));
+        self.applied = applying.await.map_err(io::Error::other)??;
+        Ok(())
     }
 
     fn apply_run(&mut self, run: Vec<Item>) -> io::Result<()> {
@@ -111,12 +120,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             run.push(item);
             if bytes >= RUN_BYTES {
-                self.apply_run(std::mem::take(&mut run))?;
+                self.apply_apart(std::mem::take(&mut run)).await?;
                 bytes = 0;
-                tokio::task::yield_now().await;
             }
         }
-        let result = self.apply_run(run);
+        let result = self.apply_apart(run).await;
         if let Err(error) = &result {
             tracing::error!(%error, "the state machine cannot go on; this server stops serving");
         }

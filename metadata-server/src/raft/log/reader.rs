@@ -29,6 +29,15 @@ impl LogReader {
         Self { shared }
     }
 
+    /// Reads on another thread if that may wait for the disk.
+    async fn fetch(&self, start: u64, end: u64, limit_bytes: usize) -> io::Result<Vec<Entry>> {
+        if start >= self.shared.tail.read().first() {
+            return self.read(start, end, limit_bytes);
+        }
+        let reader = Self::new(self.shared.clone());
+        cairn_common::blocking::run(move || reader.read(start, end, limit_bytes)).await.map_err(io::Error::other)?
+    }
+
     fn read(&self, start: u64, end: u64, limit_bytes: usize) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -75,11 +84,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        self.read(start, end, usize::MAX)
+        self.fetch(start, end, usize::MAX).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(start, end, REPLICATION_BYTES)
+        self.fetch(start, end, REPLICATION_BYTES).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -4,9 +4,11 @@
 //! ([`still_wanted`]).
 
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use cairn_common::client::ClientError;
@@ -87,8 +89,27 @@ pub async fn outlive<T: Send + 'static, U: Future<Output = ()> + Send + 'static>
     undo: impl FnOnce(T) -> U + Send + 'static,
 ) -> Result<T, ClientError> {
     let (answer_to, answer) = oneshot::channel();
-    tokio::spawn(answer_within(bound.into(), what, call, |result| answer_to.send(result), undo));
+    begin_here(what, answer_within(bound.into(), what, call, |result| answer_to.send(result), undo));
     answer.await.unwrap_or_else(|_| Err(ClientError::Protocol { reason: format!("{what}: the call has panicked") }))
+}
+
+/// Runs a task on this thread until it has to wait, and from there on the current runtime: a hop onto that and back costs
+/// more than most calls. Answers whether it had to wait.
+pub fn begin_here(what: &'static str, task: impl Future<Output = ()> + Send + 'static) -> bool {
+    let mut task = Box::pin(task);
+    // Whoever would be woken by what happens before it is polled again is polled again all the same.
+    match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(&mut Context::from_waker(Waker::noop())))) {
+        Ok(Poll::Ready(())) => false,
+        Ok(Poll::Pending) => {
+            tokio::spawn(task);
+            true
+        }
+        // A dropped reply is an EIO; a panic here would end the mount.
+        Err(_) => {
+            tracing::error!(operation = what, "a request panicked");
+            false
+        }
+    }
 }
 
 /// To be asked before a call changes something, if it may have waited. A program that has given up may have gone on with

@@ -67,6 +67,11 @@ impl CallerTask {
         if self.0 == 0 {
             return LockCall::Unseen;
         }
+        // Mostly it sleeps already, and a database locks six times for each transaction.
+        let line = std::fs::read_to_string(format!("/proc/{}/syscall", self.0));
+        if let Ok(Seen::Call(call)) = line.as_deref().map(lock_call_of) {
+            return call;
+        }
         let (mut pause, mut waited) = (FIRST_PAUSE, Duration::ZERO);
         while waited < PATIENCE {
             match self.read("syscall").await.as_deref().map(lock_call_of) {

@@ -2,8 +2,6 @@
 //! thread that read the request: a hop onto the runtime and back costs more than most answers.
 
 use std::future::Future;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use cairn_common::client::ClientError;
@@ -12,7 +10,7 @@ use fuser::Errno;
 
 use super::{FuseAdapter, fuse_errno, meters};
 use crate::errno::errno;
-use crate::outlive::{answer_within, keep};
+use crate::outlive::{answer_within, begin_here, keep};
 
 impl FuseAdapter {
     /// Runs `work` to its end; `reply` gets its result, or ETIMEDOUT when the bound is over. `work` is begun on this
@@ -37,20 +35,20 @@ impl FuseAdapter {
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
         undo: impl FnOnce(T) -> U + Send + 'static,
     ) {
+        // It has kilobytes, which each future around it would copy.
+        let work = Box::pin(work);
+        self.begin(
+            operation,
+            answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), undo),
+        );
+    }
+
+    /// The same for work that bounds itself, and replies.
+    pub(super) fn begin(&self, operation: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         // Timers and tasks that it starts are the runtime's.
         let _runtime = self.runtime.enter();
-        let mut call =
-            Box::pin(answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), undo));
-        // Whoever would be woken by what happens before it is polled again is polled again all the same.
-        let first = catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(&mut Context::from_waker(Waker::noop()))));
-        match first {
-            Ok(Poll::Ready(())) => {}
-            Ok(Poll::Pending) => {
-                self.cpu_affinity.waits();
-                self.runtime.spawn(call);
-            }
-            // The dropped reply is an EIO; a panic here would end the mount.
-            Err(_) => tracing::error!(operation, %request, "a request panicked"),
+        if begin_here(operation, work) {
+            self.cpu_affinity.waits();
         }
     }
 
@@ -63,6 +61,7 @@ impl FuseAdapter {
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) {
         self.cpu_affinity.waits();
+        let work = Box::pin(work);
         self.runtime.spawn(answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), keep));
     }
 }

@@ -92,7 +92,7 @@ impl FuseAdapter {
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let (begun, bound) = (Instant::now(), self.core().settings().call_timeout);
         // Not bounded here: the core bounds each attempt, and gives back what comes too late. A wait ends by a signal.
-        self.runtime.spawn(async move {
+        self.begin("setlk", async move {
             let filesystem = serving.ready().await;
             let lock = asked.lock(asked.task.lock_call().await, write);
             let result = if !wait {
@@ -131,7 +131,7 @@ impl FuseAdapter {
             }
             Ok(())
         };
-        self.run_apart("setlk", request, work, |result| reply_empty(reply, result));
+        self.run("setlk", request, work, |result| reply_empty(reply, result));
     }
 
     /// F_GETLK: what is in the way, with its process if that is on this mount, else with 0.

@@ -2,6 +2,7 @@
 //! back, and scrubs: reads every record slowly, so that rot is found before the last good replica is gone.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,7 @@ use cairn_common::ids::Generation;
 use parking_lot::{Condvar, Mutex};
 
 use super::reclaim::Reclaimer;
+use super::reclaim_pace::{Amount, ReclaimPace};
 use super::scrub::Scrub;
 use super::shared::Shared;
 use super::writer::WriteHandle;
@@ -73,6 +75,7 @@ impl Drop for Maintenance {
 }
 
 fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop: &Stop) {
+    let mut pace = ReclaimPace::default();
     let mut scrub = Scrub::new(shared);
     let mut flushed = Instant::now();
     let mut ticked = Instant::now();
@@ -86,9 +89,10 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
         }
         let elapsed = ticked.elapsed().min(Duration::from_secs(1));
         ticked = Instant::now();
+        pace.served(shared.served_bytes.swap(0, Ordering::Relaxed), elapsed, ticked);
         // Before the cluster collects, release 0.1.0 may still open this disk: it expects every segment.
         if shared.index.base() != Generation(0) {
-            give_back(shared, &mut reclaimer.lock(), writer, elapsed);
+            give_back(shared, &mut reclaimer.lock(), writer, &mut pace, elapsed);
         }
         let budget = shared.options.scrub_bytes_per_second as f64 * elapsed.as_secs_f64();
         if budget >= 1.0 && shared.health.failure().is_none() {
@@ -98,7 +102,29 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
 }
 
 /// Gives the space of dead records back for as long as `elapsed` allows for.
-fn give_back(shared: &Shared, reclaimer: &mut Reclaimer, writer: &WriteHandle, elapsed: Duration) {
+fn give_back(
+    shared: &Shared,
+    reclaimer: &mut Reclaimer,
+    writer: &WriteHandle,
+    pace: &mut ReclaimPace,
+    elapsed: Duration,
+) {
+    let (now, free) = (Instant::now(), shared.room().for_puts(false));
+    let live = shared.index.live_bytes();
+    let amount = pace.amount(shared.occupancy.total().saturating_sub(live), live, free, now);
+    let deferred = if amount == Amount::All { None } else { reclaimer.deferrable(shared) };
+    shared.deferred_bytes.store(deferred.unwrap_or(0), Ordering::Relaxed);
+    if let Some(deferred) = deferred {
+        if amount == Amount::OneStep {
+            reclaimer.step(shared);
+            // Holes may yet make it needless.
+            if deferred == 0 {
+                reclaimer.rewriter.run(shared, writer, 1);
+            }
+            pace.stepped(now, now.elapsed());
+        }
+        return;
+    }
     reclaimer.run(shared, SEGMENTS_AT_ONCE);
     let is_nearly_full = shared.room().for_puts(false) < shared.options.segment_bytes;
     let rate = if is_nearly_full { u64::MAX } else { REWRITTEN_BYTES_PER_SECOND };

@@ -32,6 +32,7 @@ pub mod prepared;
 pub mod progress;
 mod reader;
 mod reclaim;
+mod reclaim_pace;
 pub mod record;
 pub mod recovery;
 mod rewrite;

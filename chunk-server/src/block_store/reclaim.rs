@@ -19,6 +19,10 @@ use super::shared::Shared;
 
 /// Unit in which file systems give space back.
 const PAGE_BYTES: u64 = 4096;
+/// One step punches about so much.
+const STEP_BYTES: u64 = 8 << 20;
+/// So many dead records may wait in memory.
+const DEFERRED_MAX: usize = 100_000;
 
 /// The dead records of one disk that still take space.
 #[derive(Debug, Default)]
@@ -35,10 +39,44 @@ impl Reclaimer {
     /// Gives back what can be given back, in at most so many segments. A disk that cannot is failed, unless it is
     /// only full.
     pub(super) fn run(&mut self, shared: &Shared, most: usize) {
+        self.attempt(shared, |own| own.try_run(shared, most));
+    }
+
+    /// Gives a little back.
+    pub(super) fn step(&mut self, shared: &Shared) {
+        self.attempt(shared, |own| {
+            let Some((segment, mut records)) = own.records.pop_first() else { return own.try_run(shared, 0) };
+            records.sort_unstable_by_key(|record| record.offset);
+            let count = records.partition_point(|record| record.offset < records[0].offset + STEP_BYTES);
+            let punched = own.punch(shared, segment, &records[..count]);
+            if punched.is_ok() {
+                records.drain(..count);
+            }
+            if !records.is_empty() {
+                own.records.insert(segment, records);
+            }
+            punched
+        });
+    }
+
+    /// The bytes that holes will give back. None: they should not wait.
+    pub(super) fn deferrable(&mut self, shared: &Shared) -> Option<u64> {
+        self.note(shared.index.take_dead());
+        let may_wait = !self.has_no_holes && self.records.values().map(Vec::len).sum::<usize>() <= DEFERRED_MAX;
+        may_wait.then(|| self.records.values().flatten().map(|record| record.bytes).sum())
+    }
+
+    fn note(&mut self, dead: Vec<DeadRecord>) {
+        for record in dead {
+            self.records.entry(record.segment).or_default().push(record);
+        }
+    }
+
+    fn attempt(&mut self, shared: &Shared, work: impl FnOnce(&mut Self) -> io::Result<()>) {
         if shared.health.failure().is_some() {
             return;
         }
-        match self.try_run(shared, most) {
+        match work(self) {
             Ok(()) => {}
             // It is tried again.
             Err(error) if is_shortage(&error) || error.kind() == io::ErrorKind::StorageFull => {
@@ -57,9 +95,7 @@ impl Reclaimer {
                 break;
             }
         }
-        for record in dead {
-            self.records.entry(record.segment).or_default().push(record);
-        }
+        self.note(dead);
         let mut is_folder_changed = false;
         for segment in abandoned(shared) {
             self.records.remove(&segment);

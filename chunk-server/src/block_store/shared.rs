@@ -1,7 +1,7 @@
 //! What the writer, the readers, the scrub and the reports of one disk share. It owns no thread and
 //! does no IO by itself.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_common::block::BlockId;
@@ -33,6 +33,10 @@ pub(super) struct Shared {
     pub(super) disk_wait: DiskWait,
     pub(super) occupancy: Occupancy,
     pub(super) sync_times: SyncTimes,
+    /// Read and written for others since maintenance has looked.
+    pub(super) served_bytes: AtomicU64,
+    /// Dead, and given back as soon as room is short or programs leave time: as good as free.
+    pub(super) deferred_bytes: AtomicU64,
     index_flushes: IndexFlushes,
     dirty: AtomicBool,
 }
@@ -55,6 +59,8 @@ impl Shared {
             disk_wait: DiskWait::default(),
             occupancy,
             sync_times: SyncTimes::default(),
+            served_bytes: AtomicU64::new(0),
+            deferred_bytes: AtomicU64::new(0),
             index_flushes: IndexFlushes::default(),
             dirty: AtomicBool::new(false),
         }

@@ -6,6 +6,7 @@
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cairn_common::block::BlockId;
@@ -206,6 +207,7 @@ impl DiskStore {
             return nothing;
         }
         let bytes: usize = blocks.iter().map(|block| block.data().len()).sum();
+        self.served(bytes as u64);
         let permits = bytes.div_ceil(PERMIT_BYTES).clamp(1, MAX_QUEUED_BYTES / PERMIT_BYTES);
         // The semaphore is never closed.
         let (Ok(_room), Some(writer)) = (self.queue_room.acquire_many(permits as u32).await, &self.writer) else {
@@ -216,12 +218,18 @@ impl DiskStore {
 
     /// Reads the groups of a block that cover `length` bytes from `offset` on. Blocks on IO.
     pub fn read(&self, block: &BlockId, offset: u32, length: u32) -> ReadOutcome {
+        self.served(length.into());
         reader::read(&self.shared, block, offset, length)
     }
 
     /// A whole replica and its file, for another process to read. Blocks on IO of the index.
     pub fn find(&self, block: &BlockId) -> Option<(Record, OwnedFd)> {
-        if self.failure().is_none() { reader::find(&self.shared, block) } else { None }
+        let found = if self.failure().is_none() { reader::find(&self.shared, block) } else { None };
+        found.inspect(|(record, _)| self.served(record.bytes.into()))
+    }
+
+    fn served(&self, bytes: u64) {
+        self.shared.served_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Whether the block is here, durable, and whole as far as is known. Blocks on IO of the index.
@@ -350,10 +358,11 @@ impl DiskStore {
     /// Its state.
     pub fn report(&self) -> StoreReport {
         let room = self.shared.room();
+        let deferred = self.shared.deferred_bytes.load(Ordering::Relaxed);
         let Counters { blocks, damaged } = self.shared.index.counters();
         StoreReport {
             capacity_bytes: room.total_bytes,
-            free_bytes: room.for_puts(false),
+            free_bytes: (room.for_puts(false) + deferred).min(room.total_bytes),
             reserve_bytes: room.reserve_bytes,
             room_bytes: room.free_bytes,
             file_system: room.file_system,

@@ -1,0 +1,71 @@
+//! When giving space back gives way to programs. Freed ranges cost a disk about as much as written ones, above all where
+//! the file system discards them, and there is no hurry while much is free.
+
+use std::time::{Duration, Instant};
+
+/// Programs that move so many bytes a second want all of the disk.
+const BUSY_BYTES_PER_SECOND: f64 = (32 << 20) as f64;
+/// They count as busy through a pause of this length.
+const LINGER: Duration = Duration::from_secs(1);
+/// Dead bytes may wait while so many times as much is free, and twice as much is live.
+const FREE_FOR_DEAD: u64 = 8;
+/// After a step beside them passes so many times its length.
+const REST: u32 = 60;
+
+/// The pace of one disk.
+#[derive(Debug, Default)]
+pub(super) struct ReclaimPace {
+    busy_until: Option<Instant>,
+    rests_until: Option<Instant>,
+}
+
+/// How much is to be given back now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Amount {
+    Nothing,
+    OneStep,
+    All,
+}
+
+impl ReclaimPace {
+    /// So many bytes were read and written in the time up to now.
+    pub(super) fn served(&mut self, bytes: u64, elapsed: Duration, now: Instant) {
+        if bytes as f64 > BUSY_BYTES_PER_SECOND * elapsed.as_secs_f64() {
+            self.busy_until = Some(now + LINGER);
+        }
+    }
+
+    pub(super) fn amount(&self, dead_bytes: u64, live_bytes: u64, free_bytes: u64, now: Instant) -> Amount {
+        if self.busy_until <= Some(now) || dead_bytes >= (free_bytes / FREE_FOR_DEAD).min(live_bytes / 2) {
+            Amount::All
+        } else if self.rests_until <= Some(now) {
+            Amount::OneStep
+        } else {
+            Amount::Nothing
+        }
+    }
+
+    pub(super) fn stepped(&mut self, begun: Instant, took: Duration) {
+        self.rests_until = Some(begun + took * REST);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_gives_way_only_to_busy_programs_on_a_disk_with_room() {
+        let (mut pace, now, second) = (ReclaimPace::default(), Instant::now(), Duration::from_secs(1));
+        pace.served(1 << 20, second, now);
+        assert_eq!(pace.amount(10, 100, 1000, now), Amount::All);
+        pace.served(100 << 20, second, now);
+        assert_eq!(pace.amount(10, 100, 1000, now), Amount::OneStep);
+        pace.stepped(now, second / 100);
+        assert_eq!(pace.amount(10, 100, 1000, now + second / 2), Amount::Nothing);
+        assert_eq!(pace.amount(10, 100, 50, now + second / 2), Amount::All, "room is short");
+        assert_eq!(pace.amount(10, 15, 1000, now + second / 2), Amount::All, "it is much beside what is stored");
+        assert_eq!(pace.amount(10, 100, 1000, now + second * 3 / 4), Amount::OneStep);
+        assert_eq!(pace.amount(10, 100, 1000, now + second), Amount::All, "they have ended");
+    }
+}

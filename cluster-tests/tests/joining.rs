@@ -146,6 +146,29 @@ impl Machines {
         wait_for("the fourth disk", BOUND, || (disks(self) == Some(4)).then_some(()));
     }
 
+    /// Takes its first disk from a chunk server, by what the refusal says.
+    fn removes_a_disk(&mut self, machine: u8) {
+        let config = self.path(&format!("m{machine}/etc/m{machine}-chunk.toml"));
+        let remove = |disk: &Path| {
+            let mut command = Command::new(program("cairnctl"));
+            let output =
+                command.args(["disk", "remove", "--server"]).arg(&config).arg(disk).output().expect("cairnctl starts");
+            if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+        };
+        let disk = self.path(&format!("m{machine}/var/m{machine}-chunk/disk1"));
+        let refusal = remove(&disk).expect_err("it has data");
+        let drain: Vec<&str> = refusal.split('`').nth(1).expect(&refusal).split(' ').skip(1).collect();
+        assert!(self.administrator(&drain).status.success(), "{refusal}");
+        wait_for("the removal", BOUND, || remove(&disk).ok());
+        assert!(remove(&self.path("new-disk")).expect_err("no other is left").contains("the last disk"));
+        self.stop(&config);
+        fs::remove_dir_all(&disk).expect("remove");
+        self.restart(&config);
+        wait_for("health without it", BOUND, || {
+            self.administrator(&["status", "--check"]).status.success().then_some(())
+        });
+    }
+
     /// The configurations of the first machine name no metadata server but its own.
     fn does_without_the_first_metadata_server(&mut self) {
         self.stop(&self.path("m1/etc/m1-meta.toml"));
@@ -251,5 +274,6 @@ fn machines_join_with_a_token_and_nothing_else() {
     assert_eq!(fs::read(reader.join("file")).expect("read"), vec![7; 300_000]);
     assert!(!reader.join("other").exists());
     fs::write(reader.join("file"), "x").expect_err("it may only read");
+    machines.removes_a_disk(2);
     machines.does_without_the_first_metadata_server();
 }

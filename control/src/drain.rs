@@ -10,8 +10,8 @@ use cairn_common::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 use clap::{Args, Subcommand};
 
 use crate::admin_client::{AdminClient, LOOK_INTERVAL, STATUS_WAIT};
-use crate::disk_add::{AddArguments, run_add};
 use crate::error::ControlError;
+use crate::local_disks::{AddArguments, RemoveArguments, run_add, run_remove};
 use crate::output;
 use crate::progress::Progress;
 use crate::target::Target;
@@ -57,6 +57,8 @@ pub(crate) struct WeightArguments {
 pub(crate) enum DiskCommand {
     /// Give the chunk server of this machine more disks.
     Add(AddArguments),
+    /// Take a drained disk from the chunk server of this machine. Refused while any block needs it.
+    Remove(RemoveArguments),
     /// Have the data of disks moved to others, while they go on serving it. Then they can be taken out.
     Drain {
         #[command(flatten)]
@@ -111,13 +113,12 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
     match command {
         DiskCommand::Drain { target, disks, wait } => {
             if empty(&target.client()?, of(disks), *wait).await? {
-                output::line(
-                    "may be taken out: remove it from `disks` in the server's configuration, and restart the server",
-                );
+                output::line("may be removed with `cairnctl disk remove DIR` on its machine");
             }
             Ok(())
         }
         DiskCommand::Add(arguments) => run_add(arguments),
+        DiskCommand::Remove(arguments) => run_remove(arguments).await,
         DiskCommand::Undrain { target, disks } => fill(&target.client()?, of(disks)).await,
     }
 }

@@ -79,7 +79,7 @@ pub(crate) struct CreateArguments {
     #[command(flatten)]
     target: Target,
     /// What machines become that join with it.
-    #[arg(long = "for", value_name = "WHAT")]
+    #[arg(long = "for", alias = "role", value_name = "WHAT")]
     programs: Programs,
     /// How many machines may join with it.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]

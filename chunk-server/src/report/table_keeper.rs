@@ -106,5 +106,6 @@ fn short(reply: &ChunkControlReply) -> &'static str {
         ChunkControlReply::Table(_) | ChunkControlReply::WholeTable(_) => "Table that cannot be used",
         ChunkControlReply::HeardFrom { .. } => "HeardFrom",
         ChunkControlReply::Revocations { .. } => "Revocations",
+        ChunkControlReply::Removable => "Removable",
     }
 }

@@ -39,6 +39,8 @@ pub enum ChunkControlRequest {
         /// The epoch that the sender has.
         known: TableEpoch,
     },
+    /// Whether the cluster needs a disk of the sender no more; `Invalid` says why it does. Answer: `Removable`.
+    MayRemoveDisk(DiskUuid),
 }
 
 /// A chunk server as it introduces itself.
@@ -161,13 +163,17 @@ pub enum ChunkControlReply {
     },
     /// A newer partition table.
     WholeTable(Box<WholeTable>),
+    /// The disk may go.
+    Removable,
 }
 
 impl Versioned for ChunkControlRequest {
     fn wire_version(&self) -> WireVersion {
         match self {
             Self::Register(_) | Self::Heartbeat(_) | Self::PartitionTable { .. } => WireVersion::V1,
-            Self::HeartbeatFrom { .. } | Self::Revocations | Self::WholeTable { .. } => WireVersion::V2,
+            Self::HeartbeatFrom { .. } | Self::Revocations | Self::WholeTable { .. } | Self::MayRemoveDisk(_) => {
+                WireVersion::V2
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_common::ids::{DiskId, RequestId};
+use cairn_common::ids::{DiskId, DiskUuid, RequestId};
 use cairn_common::partition_table::PartitionTable;
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
@@ -109,6 +109,26 @@ pub(crate) async fn remove(
         }
         other => Err(unexpected(&other)),
     }
+}
+
+/// An error while the cluster needs a disk of this server.
+pub(crate) async fn check_disk_removal(
+    context: &Context,
+    leader: &Leader,
+    server: &str,
+    uuid: DiskUuid,
+) -> Result<(), ServiceError> {
+    let lives = cluster::chunk_servers(&*context.fresh_view().await?).map_err(broken)?;
+    let known =
+        lives.into_iter().filter(|life| life.name == server).flat_map(|life| life.disks).find(|disk| disk.1 == uuid);
+    let Some((disk, _, _)) = known else {
+        return Err(invalid(format!("{server} has not told the cluster of this disk: start it with the disk first")));
+    };
+    let partitions = partitions_of(&*context.partition_table()?, &BTreeSet::from([disk]));
+    if partitions > 0 || !leader.chunk_servers.drained_disks().contains(&disk) {
+        return Err(invalid(format!("it is not drained: call `cairnctl disk drain --wait {disk}` first")));
+    }
+    check_copies(context, leader, &format!("disk {disk}")).await
 }
 
 fn invalid(reason: String) -> ServiceError {

@@ -11,7 +11,7 @@ use super::admission;
 use super::metadata::newer_table;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
-use crate::leader::repair;
+use crate::leader::{drain, repair};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::{access, cluster};
 
@@ -54,6 +54,10 @@ pub(super) async fn handle(
                 },
                 other => other,
             })
+        }
+        ChunkControlRequest::MayRemoveDisk(uuid) => {
+            drain::check_disk_removal(context, &leader, &peer.name, uuid).await?;
+            Ok(ChunkControlReply::Removable)
         }
         ChunkControlRequest::Revocations => {
             let view = context.group.view();

@@ -1,4 +1,4 @@
-//! `cairnctl disk add`, on the machine of a chunk server: gives it more disks. What an administrator has written into the
+//! `cairnctl disk add` and `remove`, on the machine of a chunk server. What an administrator has written into the
 //! configuration stays as it is, comments included.
 
 use std::fs;
@@ -12,7 +12,7 @@ use toml_edit::{Array, DocumentMut, value};
 
 use crate::error::{ControlError, FileContext};
 use crate::machine::{UNITS_READ, give_like, is_run_by_systemd, open_disks, run};
-use crate::output;
+use crate::{disk_removal, output};
 
 /// Ends the names of configurations that `cairnctl join` writes for chunk servers.
 const CHUNK_CONFIG: &str = "-chunk.toml";
@@ -36,12 +36,23 @@ pub(crate) struct AddArguments {
     no_start: bool,
 }
 
+/// `cairnctl disk remove`
+#[derive(Args)]
+pub(crate) struct RemoveArguments {
+    /// The folder of the disk. What is in it is left as it is.
+    #[arg(value_name = "DIR")]
+    folder: PathBuf,
+    /// Configuration of the chunk server, if this machine has several.
+    #[arg(long, value_name = "FILE")]
+    server: Option<PathBuf>,
+    /// Restart nothing.
+    #[arg(long)]
+    no_start: bool,
+}
+
 /// Adds the disks, and has the server use them.
 pub(crate) fn run_add(arguments: &AddArguments) -> Result<(), ControlError> {
-    let file = match &arguments.server {
-        Some(file) => file.clone(),
-        None => only_server(Path::new(UNITS_READ))?,
-    };
+    let file = server_file(arguments.server.as_deref())?;
     let config = config::load(&file)?;
     let mut disks = config.disks()?;
     for folder in &arguments.folders {
@@ -51,19 +62,50 @@ pub(crate) fn run_add(arguments: &AddArguments) -> Result<(), ControlError> {
         give_like(&folder, config.data()?, false)?;
         disks.push(folder);
     }
-    write(&file, &disks)?;
-    output::line(format!("{} has {} disks now", config.name, disks.len()));
-    if arguments.no_start || !file.starts_with(UNITS_READ) || !is_run_by_systemd() {
-        output::line("Restart it: it formats the new ones, and gets more data by itself.");
-        return Ok(());
-    }
-    open_disks(&config.name, &disks)?;
-    run(
-        "systemctl",
-        std::process::Command::new("systemctl").arg("restart").arg(format!("cairn-chunk@{}", config.name)),
-    )?;
-    output::line("It was restarted, and gets more data by itself: `cairnctl status` shows how far it is.");
+    output::line(match change(&file, &config.name, &disks, arguments.no_start)? {
+        true => "It was restarted, and gets more data by itself: `cairnctl status` shows how far it is.",
+        false => "Restart it: it formats the new ones, and gets more data by itself.",
+    });
     Ok(())
+}
+
+/// Has the server go on without a disk, if the cluster can.
+pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
+    let file = server_file(arguments.server.as_deref())?;
+    let config = config::load(&file)?;
+    let mut disks = config.disks()?;
+    let refused = |reason| Err(ControlError::Failed { name: arguments.folder.display().to_string(), reason });
+    // A disk that has failed may not be there.
+    let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let Some(place) = disks.iter().position(|disk| real(disk) == real(&arguments.folder)) else {
+        return refused(format!("it is no disk of {}, which has {disks:?}", config.name));
+    };
+    let folder = disks.remove(place);
+    if disks.is_empty() {
+        return refused("it is the last disk: add another one first, or call `cairnctl node drain`".to_owned());
+    }
+    disk_removal::check(&config, &folder).await?;
+    output::line(match change(&file, &config.name, &disks, arguments.no_start)? {
+        true => "It was restarted: the disk can be unmounted.",
+        false => "Restart it: then the disk can be unmounted.",
+    });
+    Ok(())
+}
+
+/// Gives a server these disks. Answers whether it was restarted.
+fn change(file: &Path, name: &str, disks: &[PathBuf], no_start: bool) -> Result<bool, ControlError> {
+    write(file, disks)?;
+    output::line(format!("{name} has {} disk{} now", disks.len(), if disks.len() == 1 { "" } else { "s" }));
+    if no_start || !file.starts_with(UNITS_READ) || !is_run_by_systemd() {
+        return Ok(false);
+    }
+    open_disks(name, disks)?;
+    run("systemctl", std::process::Command::new("systemctl").arg("restart").arg(format!("cairn-chunk@{name}")))?;
+    Ok(true)
+}
+
+fn server_file(named: Option<&Path>) -> Result<PathBuf, ControlError> {
+    named.map_or_else(|| only_server(Path::new(UNITS_READ)), |file| Ok(file.to_owned()))
 }
 
 /// The configuration of the only chunk server in this folder.

@@ -11,6 +11,7 @@ use cairn_common::ids::PoolId;
 use cairn_common::ids::{
     ChunkNodeId, ClusterId, CommitSequence, DiskId, DiskUuid, Incarnation, InodeId, SessionEpoch, SessionId, TableEpoch,
 };
+use cairn_common::limits::MAX_REPLICAS;
 use cairn_common::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_common::protocol::weights::{FULL_WEIGHT, Weighed};
 
@@ -19,7 +20,7 @@ use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, ROWS_PER_CHUNK, Table,
 use super::ops::partition_chunk;
 use super::read::{self, Direction};
 use super::records::{self, ChunkNode, Cluster, Disk, ReservedInodes, Session};
-use super::{folder_pools, weights};
+use super::weights;
 use crate::storage::{ReadView, StorageError};
 
 /// What a cluster is for its whole life, and the feature level.
@@ -103,7 +104,7 @@ pub fn partition_table(view: &dyn ReadView) -> Result<PartitionTable, StorageErr
     let partitions = cluster.as_ref().map_or(0, |cluster| cluster.partitions);
     let rows = rows_of(view, PoolId::DEFAULT, partitions)?;
     let mut folder_pools = BTreeMap::new();
-    for pool in folder_pools::pools(view)? {
+    for pool in pools(view)? {
         folder_pools.insert(pool, rows_of(view, pool, partitions)?);
     }
     folder_pools.retain(|_, rows| !rows.is_empty());
@@ -312,4 +313,10 @@ pub fn under_replicated_blocks(view: &dyn ReadView) -> Result<u64, StorageError>
 /// Whether `Action::CollectGarbage` has work: propose it until this is false.
 pub fn has_garbage(view: &dyn ReadView) -> Result<bool, StorageError> {
     read::any(view, keys::table_range(Table::Garbage, VOLUME))
+}
+
+/// The folder pools that there are. Without any, every block is where it belongs.
+pub fn pools(view: &dyn ReadView) -> Result<Vec<PoolId>, StorageError> {
+    let bits = read::counter(view, Counter::FolderPools, 0)?;
+    Ok((1..=MAX_REPLICAS).filter(|replicas| bits >> replicas & 1 == 1).map(PoolId::with_replicas).collect())
 }

@@ -4,9 +4,9 @@ use std::ops::ControlFlow;
 
 use cairn_common::extent::{Extent, ExtentContent};
 use cairn_common::ids::{InodeId, PoolId};
-use cairn_common::limits::MAX_REPLICAS;
 
-use super::keys::{self, Counter, KeyFields, Table, VOLUME};
+pub use super::cluster::pools;
+use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
 use super::records::{self, Cluster, Number};
 use super::{access, file_map};
@@ -16,12 +16,6 @@ use crate::storage::{ReadView, StorageError};
 const NAMES_MAX: usize = 64;
 /// Extents or entries that one command looks at. Part of the replicated behaviour.
 pub const CONVERSION_STEP: usize = 1024;
-
-/// The folder pools that there are. Without any, every block is where it belongs.
-pub fn pools(view: &dyn ReadView) -> Result<Vec<PoolId>, StorageError> {
-    let bits = read::counter(view, Counter::FolderPools, 0)?;
-    Ok((1..=MAX_REPLICAS).filter(|replicas| bits >> replicas & 1 == 1).map(PoolId::with_replicas).collect())
-}
 
 /// Folders with a number of replicas of their own.
 pub fn folders(view: &dyn ReadView) -> Result<Vec<(InodeId, u8)>, StorageError> {

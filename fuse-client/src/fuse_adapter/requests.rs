@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use cairn_common::client::ClientError;
@@ -41,9 +41,6 @@ use crate::outlive::end_within;
 
 /// Most bytes that one copy_file_range answers for: a multiple of every block size below 4 GiB.
 const MAX_COPY_BYTES: u32 = 1 << 31;
-
-/// Behind longer writes other threads have more work than the one that answers.
-const SMALL_WRITE_BYTES: usize = 64 << 10;
 
 pub(super) fn inode(number: INodeNo) -> InodeId {
     InodeId(number.0)
@@ -152,7 +149,6 @@ impl fuser::Filesystem for FuseAdapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        self.begun(req);
         let (serving, caller) = (self.serving.clone(), caller(req));
         let changes = AttributeChanges {
             mode: mode.map(|mode| mode & 0o7777),
@@ -208,7 +204,6 @@ impl fuser::Filesystem for FuseAdapter {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.begun(req);
         self.make("mkdir", Caller { umask, ..caller(req) }, parent, child, NewNode::Directory, mode, reply);
     }
 
@@ -218,7 +213,6 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, child: &OsStr, reply: ReplyEmpty) {
-        self.begun(req);
         let (serving, caller) = (self.serving.clone(), caller(req));
         let (parent, child) = (inode(parent), checked!(name(child), reply));
         let work = on_behalf_of(caller.uid, async move { serving.ready().await.unlink(caller, parent, child).await });
@@ -226,7 +220,6 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, child: &OsStr, reply: ReplyEmpty) {
-        self.begun(req);
         let (serving, caller) = (self.serving.clone(), caller(req));
         let (parent, child) = (inode(parent), checked!(name(child), reply));
         let (kernel, removed) = (self.kernel.clone(), child.clone());
@@ -254,7 +247,6 @@ impl fuser::Filesystem for FuseAdapter {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        self.begun(req);
         let (serving, caller) = (self.serving.clone(), caller(req));
         let (from, to) = (checked!(name(child), reply), checked!(name(newname), reply));
         let mode = if flags.is_empty() {
@@ -282,7 +274,6 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        self.begun(req);
         let (serving, caller) = (self.serving.clone(), caller(req));
         let (parent, child) = (inode(newparent), checked!(name(newname), reply));
         let (made, ttls) = (child.clone(), self.cache_ttls());
@@ -331,7 +322,6 @@ impl fuser::Filesystem for FuseAdapter {
         _owner: Owner,
         reply: ReplyCreate,
     ) {
-        self.begun(req);
         let (serving, options) = (self.serving.clone(), open_options(flags));
         let caller = Caller { umask, ..caller(req) };
         let (parent, child) = (inode(parent), checked!(name(child), reply));
@@ -408,10 +398,8 @@ impl fuser::Filesystem for FuseAdapter {
         lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let begun = self.begun(req);
-        if data.len() > SMALL_WRITE_BYTES {
-            self.cpu_affinity.waits();
-        }
+        self.cpu_affinity.waits();
+        let begun = Instant::now();
         let (serving, caller) = (self.serving.clone(), self.writer(req, write_flags));
         let write = KernelWrite {
             inode: inode(ino),
@@ -569,7 +557,6 @@ impl fuser::Filesystem for FuseAdapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        self.begun(req);
         let (serving, caller) = (self.serving.clone(), caller(req));
         let mode = checked!(xattr_mode(flags), reply);
         let (key, value) = (bytes(key), Bytes::copy_from_slice(value));
@@ -597,7 +584,6 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.begun(req);
         let (serving, caller) = (self.serving.clone(), caller(req));
         // As Linux does it: names of this kind are the administrator's.
         let shows_trusted = caller.uid == 0;

@@ -253,7 +253,8 @@ impl Filesystem {
         if let Ok(handle) = self.handle(write.handle) {
             follow_append(&handle, write);
         }
-        let written = self.try_write(caller, write.handle, write.offset, data);
+        // A refusal has pages to drop, which waits.
+        let written = self.try_write(caller, write.handle, write.offset, data).filter(Result::is_ok);
         if written.is_some() && write.past_pages && self.page_cache.was_read_lately(write.inode) {
             // A READ has come beside it, and may have brought older bytes.
             self.page_cache.fills_unleased(write.inode);
@@ -275,6 +276,10 @@ impl Filesystem {
         }
         let waiting = self.page_cache.write_waits(write.inode);
         let written = self.write_and_sync(caller, &write, data).await;
+        if written.is_err() && !write.past_pages && !write.stores_mapping {
+            // Linux has copied the bytes into its pages first, and not every version takes them back.
+            self.page_cache.fills_unleased(write.inode);
+        }
         drop(waiting);
         self.drop_pages_beside_write(write.inode).await;
         written

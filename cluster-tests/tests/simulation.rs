@@ -109,7 +109,8 @@ fn an_empty_disk_that_is_believed_to_be_full_is_found() {
 
 #[test]
 fn a_slow_leader_that_keeps_its_lease_is_found() {
-    is_found("handover-keeps-lease", "200");
+    // One in some two hundred seeds finds it, and any change of timing makes that another one.
+    is_found("handover-keeps-lease", "1000");
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! Each mount's kernel believes what it was told for as long as a lease lasts, and still no call on one
 //! mount ever answers what was true before a call that had returned on the other (P1).
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -94,6 +96,47 @@ fn a_name_that_went_to_another_directory_is_not_believed_there() {
         fs::remove_file(b.join("to/name")).expect("unlink");
         assert!(!a.join("to/name").exists(), "round {round}: a removed name");
     }
+}
+
+/// Mount 2 replaces a file while mount 1, whose kernel has its name, renames it. The new name is made once, so whoever finds
+/// it finds the file that it stands for in the end.
+#[test]
+fn a_renamed_name_never_stands_for_the_file_that_was_replaced_before() {
+    let (_cluster, a, b) = two_mounts();
+    let inode = |path: &Path| fs::metadata(path).ok().map(|found| found.ino());
+    let mut replaced_first = 0;
+    for round in 0..size("CAIRN_ROUNDS", (40, 400)) {
+        // Directories of its own: after such a rename their names get no TTL for a while.
+        let [from, to] = ["from", "to"].map(|folder| format!("{folder}-{round}"));
+        [&from, &to].into_iter().for_each(|folder| fs::create_dir(b.join(folder)).expect("mkdir"));
+        for name in ["name", "next"] {
+            fs::write(b.join(&from).join(name), name).expect("write");
+        }
+        let (old, new) = (a.join(&from).join("name"), a.join(&to).join("name"));
+        let (start, renamed) = (Barrier::new(2), AtomicBool::new(false));
+        let look = || {
+            let looks = std::iter::repeat_with(|| inode(&new)).take_while(|_| !renamed.load(Ordering::Relaxed));
+            looks.flatten().collect::<BTreeSet<u64>>()
+        };
+        let seen: BTreeSet<u64> = std::thread::scope(|scope| {
+            assert!(inode(&a.join(&from).join("next")).is_some() && inode(&old).is_some());
+            let lookers = [(); 3].map(|()| scope.spawn(look));
+            scope.spawn(|| {
+                start.wait();
+                fs::rename(b.join(&from).join("next"), b.join(&from).join("name")).expect("rename on mount 2");
+            });
+            start.wait();
+            let result = fs::rename(&old, &new);
+            std::thread::sleep(Duration::from_millis(5));
+            renamed.store(true, Ordering::Relaxed);
+            result.expect("rename on mount 1");
+            lookers.into_iter().flat_map(|looker| looker.join().expect("a looker")).collect()
+        });
+        let in_the_end = inode(&b.join(&to).join("name")).expect("it was renamed");
+        assert!(seen.iter().all(|seen| *seen == in_the_end), "round {round}: {seen:?} were found for {in_the_end}");
+        replaced_first += usize::from(!b.join(&from).join("name").exists());
+    }
+    eprintln!("in {replaced_first} rounds the file was replaced before it was renamed");
 }
 
 /// Threads on mount 1 keep answers on their way at all times, while mount 2 counts up.

@@ -90,17 +90,4 @@ impl CacheTtls {
         let ttl = self.core().name_ttl(place.0, place.1, stands_for);
         self.kernel.name_ttl(moment, place, stands_for, reader, ttl)
     }
-
-    /// A rename is about to be answered, after which the kernel takes the new name for what it took the old one
-    /// for and, after an exchange, the other way round.
-    pub(super) fn renamed(&self, old: (InodeId, &Name), new: (InodeId, &Name), exchanged: bool) {
-        let moved = self.kernel.take_name(old);
-        let replaced = self.kernel.take_name(new).filter(|_| exchanged);
-        for (cached, from, to) in [(moved, old.0, new), (replaced, new.0, old)] {
-            let Some(cached) = cached else { continue };
-            let moment = self.kernel.moment();
-            let is_covered = !self.core().name_ttl(to.0, to.1, cached.stands_for).is_zero();
-            self.kernel.moves_name(cached, from, to, is_covered.then_some(moment));
-        }
-    }
 }

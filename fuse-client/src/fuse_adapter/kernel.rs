@@ -114,13 +114,15 @@ impl Kernel {
         self.names.get()?.take(place)
     }
 
-    /// A rename is about to move a cached name from the directory `from` to this place. `covered`: leases have allowed
-    /// that since then.
-    pub(super) fn moves_name(&self, cached: NameTtl, from: InodeId, to: (InodeId, &Name), covered: Option<Moment>) {
+    /// A rename is about to move a cached name to this place, which leases have allowed since `moment`. Answers whether
+    /// it may stay cached there.
+    pub(super) fn keeps_moved_name(&self, moment: Moment, to: (InodeId, &Name), cached: NameTtl) -> bool {
+        self.names.get().is_some_and(|names| names.put(moment, to, cached))
+    }
+
+    /// A rename is about to move a cached name from the directory `from` to a place where it may not stay cached.
+    pub(super) fn forget_moved_name(&self, cached: NameTtl, from: InodeId, to: (InodeId, &Name)) {
         let (Some(names), Some(notifier)) = (self.names.get(), self.notifier()) else { return };
-        if covered.is_some_and(|moment| names.put(moment, to, cached)) {
-            return;
-        }
         let readers = names.forget_moved(from, to.0, cached);
         // Answers that are on their way count for nothing: it requests attributes before it uses the name.
         if let Err(error) = notifier.invalidate_attributes(to.0) {

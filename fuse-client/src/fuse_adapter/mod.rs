@@ -25,6 +25,7 @@ pub mod notifier;
 mod readers;
 mod recent_replies;
 pub mod remounts;
+mod renames;
 mod replies;
 mod requests;
 mod space;

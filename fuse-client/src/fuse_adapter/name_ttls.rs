@@ -43,7 +43,8 @@ pub(super) struct Moment(u64);
 pub(super) struct NameTtl {
     /// None: that it does not exist.
     pub(super) stands_for: Option<InodeId>,
-    until: Instant,
+    /// When it ends by itself, at the latest.
+    pub(super) until: Instant,
 }
 
 /// What is to be done when the lease on a directory's names goes.

@@ -247,7 +247,6 @@ impl fuser::Filesystem for FuseAdapter {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let (serving, caller) = (self.serving.clone(), caller(req));
         let (from, to) = (checked!(name(child), reply), checked!(name(newname), reply));
         let mode = if flags.is_empty() {
             RenameMode::Replace
@@ -258,19 +257,7 @@ impl fuser::Filesystem for FuseAdapter {
         } else {
             return reply.error(Errno::EINVAL);
         };
-        let (parent, newparent) = (inode(parent), inode(newparent));
-        let (kernel, ttls) = (self.kernel.clone(), self.cache_ttls());
-        let (old, new) = ((parent, from.clone()), (newparent, to.clone()));
-        let work = on_behalf_of(caller.uid, async move { serving.ready().await.rename(caller, old, new, mode).await });
-        self.run("rename", caller.request, work, move |result| {
-            // Only with this answer the kernel moves the names.
-            if result.is_ok() {
-                let (old, new, exchanges) = ((parent, &from), (newparent, &to), mode == RenameMode::Exchange);
-                kernel.directories.renamed(old, new, exchanges);
-                ttls.renamed(old, new, exchanges);
-            }
-            reply_empty(reply, result);
-        });
+        self.move_name(caller(req), (inode(parent), from), (inode(newparent), to), mode, reply);
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {

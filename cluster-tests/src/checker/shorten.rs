@@ -1,6 +1,8 @@
 //! A violation for people: as little of the history as still has no order. Only what looks can be left
 //! out, and what came later: without a change, the calls that have seen it would be wrong, too.
 
+use std::collections::BTreeMap;
+
 use super::check::check;
 use super::history::{Inode, Operation, Reply};
 
@@ -46,8 +48,23 @@ fn until(history: &[Operation], moment: u64) -> Vec<Operation> {
         .collect()
 }
 
-/// Leaves out what only looks, many at once at first.
+/// The inodes whose numbers a call has told.
+fn told(operation: &Operation) -> Vec<Inode> {
+    match &operation.reply {
+        Reply::Node(inode) => vec![*inode],
+        Reply::Entries(entries) => entries.iter().map(|(_, inode)| *inode).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Leaves out what only looks, many at once at first. Who first told an inode's number stays: mkdir tells none, so without
+/// it all calls in that directory would be wrong, and would hide the fault.
 fn without_looks(mut history: Vec<Operation>) -> Vec<Operation> {
+    let mut first_told = BTreeMap::new();
+    for (inode, end) in history.iter().flat_map(|call| told(call).into_iter().map(|inode| (inode, call.end))) {
+        first_told.entry(inode).and_modify(|first: &mut u64| *first = end.min(*first)).or_insert(end);
+    }
+    let may_go = |call: &Operation| call.call.reads() && told(call).iter().all(|inode| first_told[inode] != call.end);
     let mut at_once = history.len();
     while at_once > 0 {
         let mut from = 0;
@@ -57,7 +74,7 @@ fn without_looks(mut history: Vec<Operation>) -> Vec<Operation> {
             let mut index = 0;
             shorter.retain(|operation| {
                 index += 1;
-                !(from < index && index <= to && operation.call.reads())
+                !(from < index && index <= to && may_go(operation))
             });
             if shorter.len() < history.len() && is_wrong(&shorter) {
                 from = to - (history.len() - shorter.len());

@@ -248,3 +248,16 @@ fn a_violation_is_shortened_to_the_calls_that_contradict_each_other() {
     assert_eq!(short.iter().filter(|operation| operation.call.reads()).count(), 1);
     assert!(shorten(&operations[..30]).is_empty());
 }
+
+#[test]
+fn a_shortened_violation_keeps_the_look_that_gave_a_directory_its_number() {
+    let (directory, name) = (8, || "file".to_owned());
+    let operations = [
+        at(1, 0, 1, Call::MakeDirectory { directory: ROOT, name: "folder".into() }, Reply::Done),
+        at(1, 2, 3, lookup("folder"), Reply::Node(directory)),
+        at(1, 4, 5, Call::Create { directory, name: name(), exclusive: true }, Reply::Node(FILE)),
+        at(2, 6, 7, Call::Lookup { directory, name: name() }, refused()),
+    ];
+    let [short] = &shorten(&operations)[..] else { panic!("one object is wrong") };
+    assert_eq!(short.len(), operations.len(), "{short:?}");
+}

@@ -10,7 +10,7 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, SharedMapping, size};
+use cairn_cluster_tests::harness::{DevCluster, SharedMapping, size, wait_for};
 
 /// A cluster, a folder on it as its two mounts show it.
 fn two_mounts() -> (DevCluster, PathBuf, PathBuf) {
@@ -305,4 +305,23 @@ fn a_file_that_grew_elsewhere_is_read_to_its_end_whenever_that_is() {
             length = 8192;
         }
     }
+}
+
+/// A mount has no leases until its kernel has forgotten all that it was told under the last leader. Of removed files the
+/// kernel knows nothing, which is said again after pauses: these must not add up.
+#[test]
+fn a_mount_that_removes_many_files_is_back_soon_after_another_leader() {
+    let cluster = DevCluster::start();
+    let folder = cluster.mount(1).join("churn");
+    fs::create_dir(&folder).expect("mkdir");
+    let check_ins = || cluster.log("mount1").matches("checks in with another leader").count();
+    let (follower, before) = (cluster.follower(), check_ins());
+    let paths: Vec<PathBuf> = (0..1_000).map(|number| folder.join(number.to_string())).collect();
+    paths.iter().for_each(|path| drop(File::create(path).expect("create")));
+    File::open(&folder).and_then(|folder| folder.sync_all()).expect("fsync");
+    for path in &paths {
+        fs::metadata(path).and_then(|_| fs::remove_file(path)).expect("stat and unlink");
+    }
+    cluster.administer(&["node", "lead", &follower]);
+    wait_for("the mount to check in", Duration::from_secs(5), || (check_ins() > before).then_some(()));
 }

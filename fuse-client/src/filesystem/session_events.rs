@@ -9,6 +9,7 @@ use cairn_common::client::{ClientError, ClientEvent};
 use cairn_common::ids::{DataVersion, InodeId, LeaseGeneration, RequestId};
 use cairn_common::limits::MAX_LEASES_PER_MESSAGE;
 use cairn_common::persistent;
+use futures::future::join_all;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::Filesystem;
@@ -85,13 +86,13 @@ impl Filesystem {
         for (directory, _) in cached.iter().filter(|(_, cached)| cached.names) {
             kernel.invalidate_names(*directory).await;
         }
-        for (inode, cached) in cached {
-            if cached.attributes {
-                kernel.invalidate_attributes(*inode).await;
-            } else if cached.acls {
-                kernel.invalidate_acls(*inode);
-            }
+        for (inode, _) in cached.iter().filter(|(_, cached)| cached.acls && !cached.attributes) {
+            kernel.invalidate_acls(*inode);
         }
+        // All at once: each inode that the kernel has dropped is notified again after pauses, and `rm -r` leaves thousands.
+        let with_attributes = cached.iter().filter(|(_, cached)| cached.attributes);
+        let invalidations: Vec<_> = with_attributes.map(|(inode, _)| kernel.invalidate_attributes(*inode)).collect();
+        join_all(invalidations).await;
     }
 
     async fn reclaim(&self, inodes: Vec<InodeId>) -> Result<(), ClientError> {

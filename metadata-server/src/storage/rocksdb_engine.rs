@@ -21,6 +21,11 @@ use super::{ReadView, StorageError, Visit};
 
 /// Memtable size, in bytes: as much as a restart has to replay at most from the Raft log, roughly.
 const WRITE_BUFFER_BYTES: usize = 64 << 20;
+/// Size of the level that flushes are merged into, in bytes. Each flush has keys of every kind, so a merge rewrites all of
+/// that level; and as they come every 10 s, they are far smaller than the default of 256 MiB is meant for.
+const BASE_LEVEL_BYTES: u64 = 32 << 20;
+/// Size of its table files, in bytes; each deeper level has twice that. A compaction rewrites only those that it overlaps.
+const TABLE_FILE_BYTES: u64 = 8 << 20;
 
 /// State in a RocksDB folder.
 pub struct RocksEngine {
@@ -169,6 +174,9 @@ fn options(cache: &Cache) -> Options {
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(0.02);
     options.set_level_compaction_dynamic_level_bytes(true);
+    options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES);
+    options.set_target_file_size_base(TABLE_FILE_BYTES);
+    options.set_target_file_size_multiplier(2);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_bottommost_compression_type(DBCompressionType::Zstd);
     options.set_max_background_jobs(2);
@@ -244,5 +252,52 @@ impl ReadView for RocksView {
             iterator.prev();
         }
         iterator.status().map_err(|e| read_error(&e))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::{Duration, Instant};
+
+    use rand::rngs::StdRng;
+    use rand::{RngCore, SeedableRng};
+
+    use super::*;
+
+    /// Sizes of the table files by name, when no compaction is left to do.
+    fn settled_tables(engine: &RocksEngine) -> BTreeMap<String, usize> {
+        let (db, begun) = (engine.database.open(), Instant::now());
+        let properties = ["rocksdb.compaction-pending", "rocksdb.num-running-compactions"];
+        while properties.iter().any(|name| db.property_int_value(*name).unwrap() != Some(0)) {
+            assert!(begun.elapsed() < Duration::from_secs(120), "compactions do not end");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        db.live_files().unwrap().into_iter().map(|file| (file.name, file.size)).collect()
+    }
+
+    #[test]
+    fn new_records_do_not_make_it_rewrite_the_old_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(folder.path(), &Cache::new_lru_cache(1 << 20)).unwrap();
+        let (mut dice, mut index) = (StdRng::seed_from_u64(1), 0u64);
+        // As new files do: records of several kinds, each behind the last of its kind.
+        let mut flush = |records: usize| {
+            let mut changes = Changes::new();
+            for kind in (1..=4u8).cycle().take(records) {
+                let mut value = vec![0; 4096];
+                dice.fill_bytes(&mut value);
+                index += 1;
+                changes.insert([&[kind][..], &index.to_be_bytes()].concat().into(), Some(value.into()));
+            }
+            engine.commit(changes, &Mark { index, detail: Bytes::new() }).unwrap();
+            engine.flush().unwrap();
+            settled_tables(&engine)
+        };
+        let before = (0..16).map(|_| flush(3072)).last().unwrap();
+        let after = (0..8).map(|_| flush(1024)).last().unwrap();
+        let kept: usize = after.iter().filter(|(name, _)| before.contains_key(*name)).map(|(_, size)| size).sum();
+        let all: usize = before.values().sum();
+        assert!(kept > all / 3, "{kept} of {all} bytes were left alone");
     }
 }

@@ -68,7 +68,7 @@ pub struct MountSettings {
     pub source: String,
     /// Access times of reads are sent to the cluster after this long.
     pub access_time_delay: Duration,
-    /// Blocks on their way to chunk servers at once.
+    /// Blocks on their way to chunk servers at once; of small ones several times as many.
     pub uploads_at_once: usize,
     /// Verified block data kept for reads, in bytes.
     pub block_cache_bytes: usize,

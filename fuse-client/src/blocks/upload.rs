@@ -107,7 +107,7 @@ impl Upload {
             (state.stored.clone(), state.terms, state.needs_default_pool)
         };
         let put = || async {
-            let _slot = slots.take().await;
+            let _slot = slots.take(self.bytes.len()).await;
             let hash = hash(self.bytes.clone()).await?;
             let (mut block, begun, mut placed) = (BlockId { pool, hash }, Instant::now(), None);
             if pool != PoolId::DEFAULT && !needs_default_pool {

@@ -359,18 +359,24 @@ fn reads(seen: &mut Seen, folder: &Path) {
         File::open(&path).expect("open").read_to_end(&mut text).expect("read");
     });
     changes_of(seen, "a second read", "a", &[&path], || ignore(fs::read(&path).expect("read")));
+    let own = File::open(&path).expect("open");
     old();
-    changes_of(seen, "pread at the end", "a", &[&path], || {
-        ignore(File::open(&path).expect("open").read_at(&mut [0; 10], 5_000).expect("read"));
-    });
-    changes_of(seen, "open without a read", "a", &[&path], || ignore(File::open(&path).expect("open")));
+    changes_of(seen, "pread at the end", "a", &[&path], || ignore(own.read_at(&mut [0; 10], 5_000).expect("read")));
+    old();
+    // Not for reading alone: that counts on a mount, for as long as its kernel may have pages of the file.
+    changes_of(seen, "open without a read", "a", &[&path], || ignore(open(&path, libc::O_RDWR, 0).expect("open")));
+    // The time that was set is still in the mount's memory here, and the read finds the kernel's pages.
+    let writer = File::options().write(true).open(&path).expect("open");
+    old();
+    changes_of(seen, "a read beside a writer", "a", &[&path], || ignore(fs::read(&path).expect("read")));
+    drop(writer);
     changes_of(seen, "listing", "a", &[&directory], || ignore(fs::read_dir(&directory).expect("readdir").count()));
     changes_of(seen, "readlink", "a", &[&pointer], || ignore(fs::read_link(&pointer).expect("readlink")));
     old();
     changes_of(seen, "O_NOATIME", "a", &[&path], || {
         ignore(open(&path, libc::O_RDONLY | libc::O_NOATIME, 0).expect("open").read(&mut [0; 10]).expect("read"));
     });
-    let (own, target) = (File::open(&path).expect("open"), file(folder.join("copy"), b""));
+    let target = file(folder.join("copy"), b"");
     old();
     changes_of(seen, "copy_file_range, the source", "a", &[&path], || {
         ignore(copy(&own, 0, &target, 0, 5_000).expect("copy"))

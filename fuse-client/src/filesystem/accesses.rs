@@ -12,7 +12,7 @@ use cairn_common::protocol::metadata::Mutation;
 use futures::FutureExt;
 
 use super::Filesystem;
-use crate::open_files::FileHandle;
+use crate::open_files::{AccessIsSent, FileHandle};
 
 /// How often it is looked whether some are to be sent.
 const TICK: Duration = Duration::from_millis(100);
@@ -39,12 +39,12 @@ impl Filesystem {
             return false;
         }
         let at = self.leases.clock().time_of_day();
-        let is_news = file.lock().accessed(at);
-        if is_news {
+        let changed = file.lock().accessed(at);
+        if changed == Some(AccessIsSent::ByItself) {
             self.leases.lock().note_access(file.inode, at);
             self.access_times.note();
         }
-        is_news
+        changed.is_some()
     }
 
     /// A program is about to read what the kernel has of a file. To be called before its open is answered: later, the

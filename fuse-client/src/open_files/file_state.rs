@@ -19,6 +19,15 @@ use crate::open_files::PendingChanges;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::extent_map::ExtentMap;
 
+/// How an access time that a read has changed gets to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessIsSent {
+    /// In place of one that a program has set, and that is still in memory.
+    WithPendingChanges,
+    /// With those of other reads.
+    ByItself,
+}
+
 /// A file.
 #[derive(Debug)]
 pub struct FileState {
@@ -304,18 +313,17 @@ impl FileInner {
         self.pending.map_or(shown, |pending| pending.shown(shown))
     }
 
-    /// A program reads it. Answers whether that changes the access time, and the new one is to be sent by itself.
-    pub fn accessed(&mut self, at: Timestamp) -> bool {
-        let Some(known) = self.known.filter(|known| self.shown(*known).access_is_due(at)) else { return false };
+    /// A program reads it. Answers how the new access time gets to the cluster, if that changes it.
+    pub fn accessed(&mut self, at: Timestamp) -> Option<AccessIsSent> {
+        let known = self.known.filter(|known| self.shown(*known).access_is_due(at))?;
         match self.pending.as_mut().and_then(|pending| pending.atime.as_mut()) {
-            // It is sent with these.
             Some(atime) if self.exclusive_lease.owns_memory() => {
                 *atime = at;
-                false
+                Some(AccessIsSent::WithPendingChanges)
             }
             _ => {
                 self.accessed = Some(at.max(known.atime));
-                true
+                Some(AccessIsSent::ByItself)
             }
         }
     }

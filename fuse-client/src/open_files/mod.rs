@@ -11,7 +11,7 @@ pub mod pending_changes;
 pub mod read_pattern;
 pub mod references;
 
-pub use file_state::{FileInner, FileState};
+pub use file_state::{AccessIsSent, FileInner, FileState};
 pub use handles::{FileHandle, HandleTable, KernelPages};
 pub use open_options::OpenOptions;
 pub use pending_changes::PendingChanges;

@@ -69,7 +69,7 @@ pub(crate) const EXCEPTIONS: &[Exception] = &[
         "RENAME_WHITEOUT is for overlayfs, and not offered",
     ),
     differs("far offsets", "bytes at *", "120", FAR),
-    differs("far offsets", "fallocate behind 16 TiB*", "ENOSPC", FAR),
+    differs("far offsets", "fallocate behind 16 TiB*", "ok", FAR),
     differs("far offsets", "read at *", "1", FAR),
     differs("far offsets", "seek to *", "ok", FAR),
     differs("far offsets", "size after *", "true", FAR),

@@ -321,6 +321,8 @@ fn paths(seen: &mut Seen, folder: &Path) {
         done(libc::readlinkat(link.as_raw_fd(), c"".as_ptr(), target.as_mut_ptr().cast(), target.len()) as i64)
     };
     seen.got("its target", length.map(|length| String::from_utf8_lossy(&target[..length as usize]).into_owned()));
+    // Linux does not tell a mount of O_PATH: another descriptor has to keep the file.
+    let _reader = open(at("file"), libc::O_RDONLY, 0).expect("open");
     unlink(at("file")).expect("unlink");
     seen.got("read through /proc under another name", fs::read_to_string(&proc));
     for name in ["by proc", "by empty path"] {

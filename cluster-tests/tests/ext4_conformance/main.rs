@@ -121,7 +121,9 @@ fn system_calls_do_what_they_do_on_ext4() {
     // Its logs tell nothing about a difference.
     drop(cluster);
     eprintln!("{} cases, {seen} observations, {} exceptions", local.len(), EXCEPTIONS.len());
-    assert!(faults.is_empty(), "{} differences:\n{}", faults.len(), faults.join("\n"));
+    #[expect(clippy::print_stdout, reason = "behind the times of all cases, a report that is cut short loses them")]
+    faults.iter().for_each(|fault| println!("{fault}"));
+    assert!(faults.is_empty(), "{} differences, see the standard output", faults.len());
 }
 
 /// The comparison can fail.

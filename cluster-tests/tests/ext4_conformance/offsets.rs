@@ -48,7 +48,8 @@ fn far(seen: &mut Seen, folder: &Path) {
         let own = open(&path, libc::O_RDWR, 0).expect("open");
         seen.is(format!("size of {what}"), own.metadata().expect("stat").len() as i64 == offset);
         seen.code(format!("seek to {what}"), lseek(&own, offset, libc::SEEK_SET));
-        seen.code(format!("fallocate behind {what}"), fallocate(&own, 0, offset, 1 << 40).map(|_| ()));
+        // Not more than there is: ext4 would fill this machine's disk before it refuses.
+        seen.code(format!("fallocate behind {what}"), fallocate(&own, 0, offset, 1 << 20).map(|_| ()));
         drop(own);
         super::sys::unlink(&path).expect("unlink");
     }

@@ -80,8 +80,14 @@ fn new_things(seen: &mut Seen, folder: &Path) {
         changes(seen, what, &[folder], || make(&path));
         let [a, m, c] = times(&path).expect("made");
         seen.is(format!("{what}: all three are equal"), a == m && m == c);
-        let [_, of_folder, _] = times(folder).expect("there");
-        seen.is(format!("{what}: and the folder's"), of_folder == m);
+        // ext4 reads the clock twice, and now and then it ticks in between.
+        let is_the_folders = (0..5).any(|attempt| {
+            let path = in_folder(&format!("{what} {attempt}"));
+            std::thread::sleep(TICK);
+            make(&path);
+            times(folder).expect("there")[1] == times(&path).expect("made")[1]
+        });
+        seen.is(format!("{what}: and the folder's"), is_the_folders);
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
         seen.is(format!("{what}: it is now"), (now.as_secs() as i64 - m.0).abs() <= 2);
     }

@@ -20,6 +20,8 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// Space is given back in so many segments at once.
 const SEGMENTS_AT_ONCE: usize = 64;
+/// What an idle disk with room gives back in a tick. A sync that comes meanwhile waits until that is discarded.
+const PORTION_BYTES: u64 = 32 << 20;
 
 /// Live records are copied out of mostly dead segments at this rate, unless the disk is nearly full.
 const REWRITTEN_BYTES_PER_SECOND: u64 = 64 << 20;
@@ -119,10 +121,16 @@ fn give_back(
     let (now, free) = (Instant::now(), shared.room().for_puts(false));
     let live = shared.index.live_bytes();
     let amount = pace.amount(shared.occupancy.total().saturating_sub(live), live, free, now);
-    let deferred = if amount == Amount::All { None } else { reclaimer.deferrable(shared) };
+    let deferred = match amount {
+        Amount::All => None,
+        Amount::OnePortion => reclaimer.deferrable(shared).filter(|bytes| *bytes > PORTION_BYTES),
+        Amount::OneStep | Amount::Nothing => reclaimer.deferrable(shared),
+    };
     shared.deferred_bytes.store(deferred.unwrap_or(0), Ordering::Relaxed);
     if let Some(deferred) = deferred {
-        if amount == Amount::OneStep {
+        if amount == Amount::OnePortion {
+            reclaimer.portion(shared, PORTION_BYTES);
+        } else if amount == Amount::OneStep {
             reclaimer.step(shared);
             // Holes may yet make it needless.
             if deferred == 0 {

@@ -21,6 +21,8 @@ use super::shared::Shared;
 const PAGE_BYTES: u64 = 4096;
 /// One step punches about so much.
 const STEP_BYTES: u64 = 8 << 20;
+/// Each step costs a sync: where small records lie far apart, a portion ends after so many.
+const STEPS_OF_PORTION: usize = 64;
 /// So many dead records may wait in memory.
 const DEFERRED_MAX: usize = 100_000;
 
@@ -42,21 +44,35 @@ impl Reclaimer {
         self.attempt(shared, |own| own.try_run(shared, most));
     }
 
-    /// Gives a little back.
-    pub(super) fn step(&mut self, shared: &Shared) {
+    /// Gives a little back. Answers the bytes of the records that it has punched.
+    pub(super) fn step(&mut self, shared: &Shared) -> u64 {
+        let mut bytes = 0;
         self.attempt(shared, |own| {
             let Some((segment, mut records)) = own.records.pop_first() else { return own.try_run(shared, 0) };
             records.sort_unstable_by_key(|record| record.offset);
             let count = records.partition_point(|record| record.offset < records[0].offset + STEP_BYTES);
             let punched = own.punch(shared, segment, &records[..count]);
             if punched.is_ok() {
-                records.drain(..count);
+                bytes = records.drain(..count).map(|record| record.bytes).sum();
             }
             if !records.is_empty() {
                 own.records.insert(segment, records);
             }
             punched
         });
+        bytes
+    }
+
+    /// Gives about so many bytes back.
+    pub(super) fn portion(&mut self, shared: &Shared, bytes: u64) {
+        let mut returned = 0;
+        for _ in 0..STEPS_OF_PORTION {
+            let more = self.step(shared);
+            returned += more;
+            if more == 0 || returned >= bytes {
+                return;
+            }
+        }
     }
 
     /// The bytes that holes will give back. None: they should not wait.

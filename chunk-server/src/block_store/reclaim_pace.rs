@@ -10,7 +10,7 @@ const BUSY_BYTES_PER_SECOND: f64 = (32 << 20) as f64;
 const BUSY_WRITES_PER_SECOND: f64 = 64.0;
 /// They count as busy through a pause of this length.
 const LINGER: Duration = Duration::from_secs(1);
-/// Dead bytes may wait while so many times as much is free, and twice as much is live.
+/// Dead bytes may wait while so many times as much is free.
 const FREE_FOR_DEAD: u64 = 8;
 /// After a step beside them passes so many times its length.
 const REST: u32 = 60;
@@ -22,6 +22,8 @@ const LEAST_REST: Duration = Duration::from_secs(1);
 pub(super) struct ReclaimPace {
     busy_until: Option<Instant>,
     rests_until: Option<Instant>,
+    /// What the disk held when last less than a third of it was dead.
+    taken_bytes: u64,
 }
 
 /// How much is to be given back now.
@@ -29,6 +31,8 @@ pub(super) struct ReclaimPace {
 pub(super) enum Amount {
     Nothing,
     OneStep,
+    /// Nobody is busy, but whoever comes must not find the disk at it for seconds.
+    OnePortion,
     All,
 }
 
@@ -47,9 +51,16 @@ impl ReclaimPace {
         }
     }
 
-    pub(super) fn amount(&self, dead_bytes: u64, live_bytes: u64, free_bytes: u64, now: Instant) -> Amount {
-        if self.busy_until <= Some(now) || dead_bytes >= (free_bytes / FREE_FOR_DEAD).min(live_bytes / 2) {
+    pub(super) fn amount(&mut self, dead_bytes: u64, live_bytes: u64, free_bytes: u64, now: Instant) -> Amount {
+        if dead_bytes < live_bytes / 2 {
+            self.taken_bytes = dead_bytes + live_bytes;
+        }
+        // Overwrites must not fill a disk with garbage. A removal, however large, takes no more room than was taken.
+        let grows_by_garbage = dead_bytes + live_bytes > self.taken_bytes;
+        if dead_bytes >= free_bytes / FREE_FOR_DEAD || grows_by_garbage {
             Amount::All
+        } else if self.busy_until <= Some(now) {
+            Amount::OnePortion
         } else if self.rests_until <= Some(now) {
             Amount::OneStep
         } else {
@@ -70,23 +81,35 @@ mod tests {
     fn it_gives_way_only_to_busy_programs_on_a_disk_with_room() {
         let (mut pace, now, second) = (ReclaimPace::default(), Instant::now(), Duration::from_secs(1));
         pace.served(1 << 20, second, now);
-        assert_eq!(pace.amount(10, 100, 1000, now), Amount::All);
+        assert_eq!(pace.amount(10, 100, 1000, now), Amount::OnePortion);
         pace.served(100 << 20, second, now);
         assert_eq!(pace.amount(10, 100, 1000, now), Amount::OneStep);
         pace.stepped(now, second / 100);
         assert_eq!(pace.amount(10, 100, 1000, now + second * 3 / 4), Amount::Nothing);
         assert_eq!(pace.amount(10, 100, 50, now + second / 2), Amount::All, "room is short");
-        assert_eq!(pace.amount(10, 15, 1000, now + second / 2), Amount::All, "it is much beside what is stored");
         pace.served(100 << 20, second, now + second / 2);
         assert_eq!(pace.amount(10, 100, 1000, now + second), Amount::OneStep);
-        assert_eq!(pace.amount(10, 100, 1000, now + second * 3 / 2), Amount::All, "they have ended");
+        assert_eq!(pace.amount(10, 100, 1000, now + second * 3 / 2), Amount::OnePortion, "they have ended");
+    }
+
+    #[test]
+    fn much_garbage_waits_unless_the_disk_grows_by_it() {
+        let (mut pace, now) = (ReclaimPace::default(), Instant::now());
+        pace.served(100 << 20, Duration::from_secs(1), now);
+        assert_eq!(pace.amount(60, 100, 10_000, now), Amount::All, "found like this at a start");
+        assert_eq!(pace.amount(0, 100, 10_000, now), Amount::OneStep);
+        assert_eq!(pace.amount(100, 0, 10_000, now), Amount::OneStep, "all was removed");
+        assert_eq!(pace.amount(80, 20, 10_000, now), Amount::OneStep, "what came back is taken again");
+        assert_eq!(pace.amount(80, 21, 10_000, now), Amount::All, "and more");
+        assert_eq!(pace.amount(45, 100, 10_000, now), Amount::OneStep, "overwrites");
+        assert_eq!(pace.amount(55, 100, 10_000, now), Amount::All, "too many of them");
     }
 
     #[test]
     fn it_gives_way_to_others_that_write_to_the_device() {
         let (mut pace, now, second) = (ReclaimPace::default(), Instant::now(), Duration::from_secs(1));
         pace.device_wrote(10, second, now);
-        assert_eq!(pace.amount(10, 100, 1000, now), Amount::All);
+        assert_eq!(pace.amount(10, 100, 1000, now), Amount::OnePortion);
         pace.device_wrote(200, second, now);
         assert_eq!(pace.amount(10, 100, 1000, now), Amount::OneStep);
     }

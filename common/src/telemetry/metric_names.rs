@@ -115,7 +115,7 @@ metrics! {
     MOUNT_RECALLS = "cairn_mount_recalls_total", Counter, Count, "Leases given back because another mount waited, by kind (shared, exclusive).";
     MOUNT_RECALL_SECONDS = "cairn_mount_recall_seconds", Histogram, Seconds, "Time from a recall to its answer, by kind.";
     MOUNT_REFUSED_OPERATIONS = "cairn_mount_refused_operations_total", Counter, Count, "Changes that the mount had made by itself and the cluster refused: a defect, please report it.";
-    MOUNT_NAME_WAITS = "cairn_mount_name_waits_total", Counter, Count, "Questions held up for up to a second, until the kernel had forgotten names in a directory that a change held.";
+    MOUNT_NAME_WAITS = "cairn_mount_name_waits_total", Counter, Count, "Requests and renames held up for about a second at most, until the kernel had forgotten a name that another mount changed.";
 
     BLOCKS_CONDEMNED = "cairn_blocks_condemned_total", Counter, Count, "Blocks that no file referred to, and that are deleted.";
     BLOCKS_DEAD_BYTES = "cairn_blocks_dead_bytes", Gauge, Bytes, "What deleted blocks still take on all disks.";

@@ -191,7 +191,7 @@ impl Channel {
 
     /// How far a server is, if that is known.
     pub(super) fn distance(&self, server: SocketAddr) -> Option<Duration> {
-        self.transport.round_trip(server)
+        self.transport.shortest_round_trip(server)
     }
 
     /// Whether a server has answered another call since then: it is alive, and leads as far as it knows.

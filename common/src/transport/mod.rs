@@ -140,6 +140,11 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
+    /// How far a server is: the shortest round trip of the last seconds. Load makes the others longer.
+    fn shortest_round_trip(&self, server: SocketAddr) -> Option<Duration> {
+        self.round_trip(server)
+    }
+
     /// For how long file data has moved between this process and a server, or any, in all. Zero if that is not known.
     fn moving(&self, _server: Option<SocketAddr>) -> Duration {
         Duration::ZERO

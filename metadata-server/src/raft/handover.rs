@@ -109,7 +109,7 @@ impl Handover {
 
     /// Whether those who ask would wait much less if this server led. The ways to a majority are its and the leader's.
     fn is_nearer(&self, other: &MetadataMember, theirs: Duration, own: Duration) -> bool {
-        let Some(between) = self.network.transport.round_trip(other.address) else { return false };
+        let Some(between) = self.network.transport.shortest_round_trip(other.address) else { return false };
         let Some((here, there)) = self.callers.distances(other.address, between) else { return false };
         let (now, then) = (here + own, there + theirs);
         now.saturating_sub(then) > GAIN.max(now / GAIN_PART)
@@ -144,7 +144,7 @@ impl Handover {
         };
         let fit = join_all(asked).await.into_iter().flatten().filter(|(fitness, other)| is_better(fitness, other));
         let way = |(fitness, other): &(Fitness, MetadataMember)| {
-            let between = self.network.transport.round_trip(other.address).unwrap_or_default();
+            let between = self.network.transport.shortest_round_trip(other.address).unwrap_or_default();
             let asked_from = self.callers.distances(other.address, between).map_or(Duration::ZERO, |(_, there)| there);
             fitness.to_majority(members).map_or(Duration::MAX, |majority| majority + asked_from)
         };
@@ -224,7 +224,7 @@ fn others(raft: &RaftHandle) -> impl Iterator<Item = MetadataMember> {
 /// How well this server leads, or would.
 pub(super) fn fitness(raft: &RaftHandle, network: &Network) -> Fitness {
     let known = others(raft).filter_map(|member| {
-        let distance = network.transport.round_trip(member.address)?;
+        let distance = network.transport.shortest_round_trip(member.address)?;
         Some((member.node, u32::try_from(distance.as_micros()).unwrap_or(u32::MAX)))
     });
     Fitness { late_permille: network.late_permille.load(Ordering::Relaxed), distances: known.collect() }

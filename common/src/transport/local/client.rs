@@ -158,6 +158,10 @@ impl Transport for LocalTransport {
         self.network.round_trip(server)
     }
 
+    fn shortest_round_trip(&self, server: SocketAddr) -> Option<Duration> {
+        self.network.shortest_round_trip(server)
+    }
+
     fn moving(&self, server: Option<SocketAddr>) -> Duration {
         self.network.moving(server)
     }

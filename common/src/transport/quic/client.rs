@@ -155,6 +155,10 @@ impl Transport for QuicTransport {
         self.observed.round_trip(server)
     }
 
+    fn shortest_round_trip(&self, server: SocketAddr) -> Option<Duration> {
+        self.observed.shortest_round_trip(server)
+    }
+
     fn moving(&self, server: Option<SocketAddr>) -> Duration {
         self.observed.moving.read(server)
     }

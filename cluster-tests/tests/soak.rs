@@ -40,7 +40,14 @@ const ALLOWED: &[(&str, f64)] = &[
 /// server that has little to do fills its tables in memory within hours.
 const STATED: &[(&str, f64)] = &[("meta", 330.0), ("mount", 200.0)];
 
+/// A pool keeps as many threads as its largest burst took, such as that after a leader's pause. Up to so many in a program,
+/// and one for each processor, they are no leak: that adds some with each operation or each mount, and goes beyond.
+const POOLED_THREADS: usize = 64;
+
 fn stated(name: &str) -> f64 {
+    if name.ends_with(" threads") {
+        return (POOLED_THREADS + std::thread::available_parallelism().map_or(1, usize::from)) as f64;
+    }
     let stated = STATED.iter().find(|(program, _)| name.starts_with(program) && name.ends_with(" memory"));
     stated.map_or(0.0, |(_, limit)| *limit)
 }
@@ -229,4 +236,14 @@ fn what_grows_is_found() {
     );
     let found = grown(&(0..60).map(|at| sample(200.0 + 5.0 * f64::from(at))).collect::<Vec<_>>());
     assert!(found.len() == 1 && found[0].starts_with("meta1 memory"), "{found:?}");
+}
+
+#[test]
+fn threads_of_a_burst_are_no_leak() {
+    let run = |threads: fn(u32) -> u32| {
+        let sample = |at| Usage::from([("chunk1 threads".to_owned(), f64::from(threads(at)))]);
+        grown(&(0..60).map(sample).collect::<Vec<_>>())
+    };
+    assert_eq!(run(|at| if at < 40 { 12 } else { 30 }), [""; 0]);
+    assert_eq!(run(|at| 12 + 20 * at).len(), 1);
 }

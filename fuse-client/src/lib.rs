@@ -8,6 +8,7 @@ pub mod background;
 pub mod blocks;
 pub mod chosen_root;
 pub mod errno;
+pub mod extent_page;
 pub mod filesystem;
 pub mod fuse_adapter;
 pub mod kernel_caches;

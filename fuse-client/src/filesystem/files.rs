@@ -14,6 +14,7 @@ use cairn_common::protocol::metadata::{
 use super::synced_writes::SyncScope;
 use super::{Caller, Filesystem};
 use crate::backend::unexpected;
+use crate::extent_page::AllExtents;
 use crate::lease::{Grant, InFlightRequest};
 use crate::open_files::{FileHandle, FileState, KernelPages, OpenOptions, OpenReference};
 
@@ -236,7 +237,7 @@ impl Filesystem {
         inner.merge(opened.attributes);
         inner.registration(mode).registered = true;
         if let Some(extents) = opened.extents {
-            inner.extents.insert(opened.attributes.data_version, 0, u64::MAX, extents);
+            inner.extents.insert_all(opened.attributes.data_version, &AllExtents::complete(extents));
         }
         let recalled = self.leases.lock().exclusive_answered(in_flight, Some(file.inode));
         if mode == OpenMode::Write {

@@ -8,10 +8,11 @@ use cairn_common::client::ClientError;
 use cairn_common::extent::{Extent, ExtentContent};
 use cairn_common::ids::{DataVersion, RequestId};
 use cairn_common::limits::MAX_BLOCK_BYTES;
-use cairn_common::protocol::metadata::{Query, QueryResult};
+use cairn_common::protocol::metadata::Query;
 use futures::future::try_join_all;
 
 use crate::backend::unexpected;
+use crate::extent_page::ExtentPage;
 use crate::filesystem::Filesystem;
 use crate::open_files::{FileHandle, FileState};
 
@@ -147,19 +148,14 @@ impl Filesystem {
         }
         let until = to.max((from / EXTENT_WINDOW + 1) * EXTENT_WINDOW);
         let query = Query::Extents { inode: file.inode, from, to: until };
-        let QueryResult::Extents { extents, complete_to, size, data_version } = self.query(request, query).await?
-        else {
-            return Err(unexpected("a query for extents"));
-        };
-        if complete_to <= from {
-            return Err(unexpected("a query for extents"));
-        }
-        let complete_to = complete_to.min(until);
-        let end = complete_to.min(to);
-        let found = extents.iter().filter_map(|extent| extent.slice(from, end)).collect();
+        let result = self.query(request, query.clone()).await?;
+        let page = ExtentPage::of(&query, &result).filter(|page| !page.covered().is_empty());
+        let page = page.ok_or_else(|| unexpected("a query for extents"))?;
+        let end = page.covered().end.min(to);
+        let found = page.extents().iter().filter_map(|extent| extent.slice(from, end)).collect();
         let mut inner = file.lock();
-        inner.saw_bytes(data_version, size);
-        inner.extents.insert(data_version, from, complete_to, extents);
+        inner.saw_bytes(page.version(), page.file_size());
+        inner.extents.insert_page(&page);
         Ok((found, end))
     }
 
@@ -170,7 +166,7 @@ impl Filesystem {
             return Some(extents);
         }
         let all = self.leases.read_cached(|cache, time| cache.extents(file.inode, version, time))?;
-        inner.extents.insert(version, 0, u64::MAX, all);
+        inner.extents.insert_all(version, &all);
         inner.extents.lookup(version, from, to)
     }
 

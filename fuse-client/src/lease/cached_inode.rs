@@ -11,6 +11,7 @@ use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{Attributes, DirectoryEntry, NodeKind};
 
 use super::listing::{FIRST_COOKIE, LISTING_MAX, Listing, ListingEntries, ListingEntry, WholeListing};
+use crate::extent_page::AllExtents;
 
 /// Extended attributes that are remembered of one inode.
 const XATTRS_MAX: usize = 32;
@@ -40,7 +41,7 @@ pub(super) struct CachedInode {
     /// Of a directory: where `..` leads.
     pub(super) parent: Option<InodeId>,
     /// All extents of a file, of one version.
-    extents: Option<(DataVersion, Vec<Extent>)>,
+    extents: Option<(DataVersion, AllExtents)>,
     names: BTreeMap<Name, Option<InodeId>>,
     /// Names that are not in `names` do not exist.
     complete: bool,
@@ -224,14 +225,14 @@ impl CachedInode {
         self.xattr_names = None;
     }
 
-    pub(super) fn extents(&self) -> Option<(DataVersion, &[Extent])> {
-        self.extents.as_ref().map(|(version, extents)| (*version, &extents[..]))
+    pub(super) fn extents(&self) -> Option<(DataVersion, &AllExtents)> {
+        self.extents.as_ref().map(|(version, extents)| (*version, extents))
     }
 
     /// Answers how many bytes more are held in them.
-    pub(super) fn set_extents(&mut self, version: DataVersion, extents: Vec<Extent>) -> isize {
+    pub(super) fn set_extents(&mut self, version: DataVersion, extents: AllExtents) -> isize {
         let before = self.inline_bytes();
-        self.extents = (extents.len() <= EXTENTS_MAX).then_some((version, extents));
+        self.extents = (extents.as_slice().len() <= EXTENTS_MAX).then_some((version, extents));
         self.inline_bytes() as isize - before as isize
     }
 
@@ -245,6 +246,6 @@ impl CachedInode {
             ExtentContent::Inline(bytes) => bytes.len(),
             _ => 0,
         };
-        self.extents.iter().flat_map(|(_, extents)| extents).map(inline).sum()
+        self.extents.iter().flat_map(|(_, extents)| extents.as_slice()).map(inline).sum()
     }
 }

@@ -1,11 +1,12 @@
 //! What an answer of the cluster says about an inode.
 
 use bytes::Bytes;
-use cairn_common::extent::Extent;
 use cairn_common::ids::{DataVersion, InodeId};
 use cairn_common::name::Name;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{Attributes, DirectoryEntry, NodeKind, Query, QueryResult};
+
+use crate::extent_page::{AllExtents, ExtentPage};
 
 /// One thing that an answer says about one inode.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,8 +69,8 @@ pub enum Fact {
         inode: InodeId,
         /// Their version.
         version: DataVersion,
-        /// Ascending; gaps are holes.
-        extents: Vec<Extent>,
+        /// The extents.
+        extents: AllExtents,
     },
 }
 
@@ -132,10 +133,12 @@ impl Fact {
                 let page = Self::Page { inode: *inode, after: *after, entries: entries.clone(), end };
                 std::iter::once(page).chain(attributes).collect()
             }
-            (
-                Query::Extents { inode, from: 0, .. },
-                Ok(QueryResult::Extents { extents, complete_to: u64::MAX, data_version, .. }),
-            ) => vec![Self::Extents { inode: *inode, version: *data_version, extents: extents.clone() }],
+            (Query::Extents { inode, .. }, Ok(result)) => {
+                let fact = |page: ExtentPage| {
+                    Some(Self::Extents { inode: *inode, version: page.version(), extents: page.into_all()? })
+                };
+                Vec::from_iter(ExtentPage::of(query, result).and_then(fact))
+            }
             _ => Vec::new(),
         }
     }

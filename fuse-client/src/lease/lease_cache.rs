@@ -16,7 +16,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_common::client::LeaseTime;
 use cairn_common::clock::Timestamp;
-use cairn_common::extent::Extent;
 use cairn_common::ids::{CommitSequence, DataVersion, InodeId, LeaseGeneration};
 use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{Attributes, LeaseGrant};
@@ -27,6 +26,7 @@ use super::in_flight_mutations::InFlightMutations;
 use super::in_flight_requests::{InFlightRequest, InFlightRequests};
 use super::listing::{ListingEntries, WholeListing};
 use super::unsent_accesses::UnsentAccesses;
+use crate::extent_page::AllExtents;
 
 /// Kernel caches end so much before the leases that cover them.
 const KERNEL_MARGIN: Duration = Duration::from_millis(10);
@@ -341,9 +341,9 @@ impl LeaseCache {
     }
 
     /// All extents of a file, if they are those of `version`.
-    pub fn extents(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> Option<Vec<Extent>> {
+    pub fn extents(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> Option<AllExtents> {
         let (known, extents) = self.read_cached(inode, time)?.extents()?;
-        (known == version).then(|| extents.to_vec())
+        (known == version).then(|| extents.clone())
     }
 
     /// Behind which cookie a page of entries is to begin that shows this name, or may show it, and the cookie that it
@@ -458,7 +458,7 @@ impl LeaseCache {
 
     /// This mount changed the bytes of a file, through the kernel's pages, and nobody else did. `extents`:
     /// all that the file has now, as far as that is known.
-    pub fn wrote(&mut self, inode: InodeId, before: DataVersion, after: DataVersion, extents: Option<Vec<Extent>>) {
+    pub fn wrote(&mut self, inode: InodeId, before: DataVersion, after: DataVersion, extents: Option<AllExtents>) {
         let Some(cached) = self.inodes.get_mut(&inode) else { return };
         if cached.pages_of == Some(before) {
             cached.pages_of = Some(after);

@@ -15,6 +15,7 @@ use cairn_common::protocol::metadata::{
 };
 
 use super::*;
+use crate::extent_page::AllExtents;
 
 const EPOCH: LeaseGeneration = LeaseGeneration(3);
 const DIRECTORY: InodeId = InodeId(1);
@@ -258,7 +259,7 @@ fn pages_and_extents_follow_local_commits_only() {
     learn(&mut cache, 1, facts(7));
     let extents = |length: usize| {
         let content = ExtentContent::Inline(vec![0; length].into());
-        vec![Extent { offset: 0, length: length as u64, content }]
+        AllExtents::complete(vec![Extent { offset: 0, length: length as u64, content }])
     };
     assert!(!cache.opened(FILE, DataVersion(7), &time()), "whatever pages there are, nobody knows of what version");
     cache.wrote(FILE, DataVersion(7), DataVersion(8), Some(extents(10)));
@@ -279,7 +280,7 @@ fn remembered_bytes_are_bounded() {
         let inode = InodeId(inode);
         learn(&mut cache, 1, vec![Fact::Attributes(attributes(inode, 1))]);
         let content = ExtentContent::Inline(vec![0; 16 << 20].into());
-        let extents = vec![Extent { offset: 0, length: 16 << 20, content }];
+        let extents = AllExtents::complete(vec![Extent { offset: 0, length: 16 << 20, content }]);
         cache.wrote(inode, DataVersion(1), DataVersion(2), Some(extents));
     }
     assert_eq!(cache.len(), 4, "64 MiB");

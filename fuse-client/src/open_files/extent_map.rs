@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use cairn_common::extent::Extent;
 use cairn_common::ids::DataVersion;
 
+use crate::extent_page::{AllExtents, ExtentPage};
+
 /// More extents than this are forgotten.
 const EXTENTS_MAX: usize = 65_536;
 
@@ -29,8 +31,8 @@ impl ExtentMap {
     }
 
     /// All extents of the file, if all are known as of `version` and there are at most so many.
-    pub fn all(&self, version: DataVersion, most: usize) -> Option<Vec<Extent>> {
-        if self.extents.len() > most { None } else { self.lookup(version, 0, u64::MAX) }
+    pub fn all(&self, version: DataVersion, most: usize) -> Option<AllExtents> {
+        if self.extents.len() > most { None } else { self.lookup(version, 0, u64::MAX).map(AllExtents::complete) }
     }
 
     fn covered_to(&self, from: u64) -> u64 {
@@ -40,8 +42,17 @@ impl ExtentMap {
         }
     }
 
-    /// Takes in what the cluster answered for `[from, to)`.
-    pub fn insert(&mut self, version: DataVersion, from: u64, to: u64, extents: Vec<Extent>) {
+    /// Stores the extents of a part of the file.
+    pub fn insert_page(&mut self, page: &ExtentPage) {
+        self.insert(page.version(), page.covered().start, page.covered().end, page.extents());
+    }
+
+    /// Stores the extents of the whole file.
+    pub fn insert_all(&mut self, version: DataVersion, all: &AllExtents) {
+        self.insert(version, 0, u64::MAX, all.as_slice());
+    }
+
+    fn insert(&mut self, version: DataVersion, from: u64, to: u64, extents: &[Extent]) {
         if version < self.version {
             return;
         }
@@ -50,7 +61,7 @@ impl ExtentMap {
         }
         // An extent across the border of two answers comes with both: each counts for its own side.
         self.cut(from, to);
-        let parts = extents.into_iter().filter_map(|extent| extent.slice(from, to));
+        let parts = extents.iter().filter_map(|extent| extent.slice(from, to));
         self.extents.extend(parts.map(|extent| (extent.offset, extent)));
         self.cover(from, to);
     }
@@ -109,29 +120,29 @@ mod tests {
     #[test]
     fn answers_only_what_was_queried_and_only_of_its_version() {
         let mut map = ExtentMap::default();
-        map.insert(DataVersion(5), 0, 100, vec![hole(10, 20)]);
-        map.insert(DataVersion(5), 100, 200, vec![hole(150, 100)]);
+        map.insert(DataVersion(5), 0, 100, &[hole(10, 20)]);
+        map.insert(DataVersion(5), 100, 200, &[hole(150, 100)]);
         assert_eq!(map.lookup(DataVersion(5), 15, 160), Some(vec![hole(15, 15), hole(150, 10)]));
         assert_eq!(map.lookup(DataVersion(5), 150, 201), None, "behind what was queried");
         assert_eq!(map.lookup(DataVersion(6), 0, 10), None);
-        map.insert(DataVersion(6), 0, 10, vec![]);
+        map.insert(DataVersion(6), 0, 10, &[]);
         assert_eq!(map.lookup(DataVersion(5), 0, 10), None, "the older version is gone");
-        map.insert(DataVersion(5), 0, 10, vec![hole(0, 1)]);
+        map.insert(DataVersion(5), 0, 10, &[hole(0, 1)]);
         assert_eq!(map.lookup(DataVersion(6), 0, 10), Some(vec![]), "a late answer changes nothing");
     }
 
     #[test]
     fn an_extent_across_the_border_of_two_answers_is_there_once() {
         let mut map = ExtentMap::default();
-        map.insert(DataVersion(1), 0, 100, vec![hole(50, 100)]);
-        map.insert(DataVersion(1), 100, 200, vec![hole(100, 50)]);
+        map.insert(DataVersion(1), 0, 100, &[hole(50, 100)]);
+        map.insert(DataVersion(1), 100, 200, &[hole(100, 50)]);
         assert_eq!(map.lookup(DataVersion(1), 0, 200), Some(vec![hole(50, 50), hole(100, 50)]));
     }
 
     #[test]
     fn a_local_commit_writes_over_what_was_known() {
         let mut map = ExtentMap::default();
-        map.insert(DataVersion(1), 0, u64::MAX, vec![hole(0, 100), hole(200, 100)]);
+        map.insert(DataVersion(1), 0, u64::MAX, &[hole(0, 100), hole(200, 100)]);
         map.committed(DataVersion(1), DataVersion(2), [hole(40, 20), hole(90, 120), hole(300, 10)]);
         assert_eq!(map.lookup(DataVersion(1), 0, 10), None, "the older version is gone");
         let all = vec![hole(0, 40), hole(40, 20), hole(60, 30), hole(90, 120), hole(210, 90), hole(300, 10)];
@@ -143,7 +154,7 @@ mod tests {
     #[test]
     fn a_local_commit_makes_known_what_it_wrote_and_no_more() {
         let mut map = ExtentMap::default();
-        map.insert(DataVersion(1), 0, 10, vec![]);
+        map.insert(DataVersion(1), 0, 10, &[]);
         map.committed(DataVersion(1), DataVersion(2), [hole(20, 10)]);
         assert_eq!(map.lookup(DataVersion(2), 20, 30), Some(vec![hole(20, 10)]));
         assert_eq!(map.lookup(DataVersion(2), 0, 30), None, "nobody has said what is between");

@@ -34,5 +34,6 @@ pub mod service_notify;
 pub mod short_circuit;
 pub mod telemetry;
 pub mod transport;
+pub mod tunables;
 mod unwritten_ranges;
 pub mod workers;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_common::limits::MAX_LEASES_PER_MESSAGE;
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 
 /// Times the sending. What is to be sent is with the leases.
@@ -22,7 +22,7 @@ impl AccessTimes {
     /// Whether to send so many: they are enough for a message, or have waited for `longest`.
     pub(crate) fn is_due(&self, many: usize, longest: Duration) -> bool {
         let waited = self.waiting_since.lock().is_some_and(|since| since.elapsed() >= longest);
-        many > 0 && (waited || many >= MAX_LEASES_PER_MESSAGE)
+        many > 0 && (waited || many >= tunables().leases_per_message)
     }
 
     /// All that was read before this is sent, or about to be.

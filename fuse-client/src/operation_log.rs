@@ -8,20 +8,14 @@ use std::time::Duration;
 use cairn_common::client::{Changed, ClientError};
 use cairn_common::extent::ExtentContent;
 use cairn_common::ids::InodeId;
-use cairn_common::limits::MAX_OPERATIONS_PER_BATCH;
 use cairn_common::protocol::metadata::{LoggedOperation, Mutation, NewNode};
+use cairn_common::tunables::tunables;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::lease::Delegations;
 
-/// Operations that wait, at most: whoever makes another one waits until some are stored. A recall stores them all.
-const WAITING_MAX: usize = 8192;
-/// From so many on they are stored without anybody asking.
-const WAITING_MANY: usize = 2048;
-/// Size of a batch from which on nothing more is added, in bytes.
-const BATCH_BYTES: usize = 512 << 10;
 /// What an operation takes besides names and file data, in bytes.
 const OPERATION_BYTES: usize = 96;
 
@@ -179,7 +173,7 @@ impl OperationLog {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some((_, waiting)) = state.waiting.front() {
             bytes += size(&waiting.operation.mutation);
-            if batch.len() == MAX_OPERATIONS_PER_BATCH || (bytes > BATCH_BYTES && !batch.is_empty()) {
+            if batch.len() == tunables().operations_per_batch || (bytes > tunables().batch_bytes && !batch.is_empty()) {
                 break;
             }
             batch.extend(state.waiting.pop_front().map(|(_, waiting)| waiting));
@@ -196,7 +190,7 @@ impl LogState {
 
     /// Whether somebody has to wait before another operation is made.
     pub fn is_full(&self) -> bool {
-        self.waiting.len() >= WAITING_MAX
+        self.waiting.len() >= tunables().log_operations
     }
 
     /// The answer to a flush says how these files are now: what is changed before that is known would be forgotten.
@@ -217,7 +211,7 @@ impl LogState {
     /// Whether operations are to be stored although nobody asks: they are many, or older than this.
     pub fn is_due(&self, age: Duration) -> bool {
         let is_old = self.waiting.front().is_some_and(|(since, _)| since.elapsed() >= age);
-        is_old || self.waiting.len() >= WAITING_MANY
+        is_old || self.waiting.len() >= tunables().log_operations_due
     }
 
     /// Number of the newest operation.
@@ -389,12 +383,12 @@ mod tests {
     #[test]
     fn one_batch_goes_out_at_a_time_and_in_order() {
         let log = OperationLog::default();
-        for _ in 0..MAX_OPERATIONS_PER_BATCH + 1 {
+        for _ in 0..tunables().operations_per_batch + 1 {
             log.lock().append(unlink(&[7]));
         }
         assert_eq!(log.lock().append(unlink(&[7, 8])).1, [InodeId(8)]);
         let Next::Send(mut first) = log.next(1) else { panic!("nobody sends") };
-        assert_eq!(first.batch.len(), MAX_OPERATIONS_PER_BATCH);
+        assert_eq!(first.batch.len(), tunables().operations_per_batch);
         assert!(first.newest().iter().all(|is_newest| !is_newest));
         assert!(matches!(log.next(1), Next::Wait));
         assert!(first.stored().is_empty(), "later ones touch the inode");

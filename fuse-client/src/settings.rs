@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_common::limits;
+use cairn_common::tunables::tunables;
 
 use crate::lease::CacheLimits;
 
@@ -111,8 +112,8 @@ impl Default for MountSettings {
             read_ahead_blocks: 2,
             read_release_delay: Duration::from_secs(1),
             write_release_delay: Duration::from_secs(1),
-            idle_registrations_max: 1024,
-            cache: CacheLimits { inodes: 100_000, names: 200_000 },
+            idle_registrations_max: tunables().idle_registrations,
+            cache: CacheLimits { inodes: tunables().cached_inodes, names: tunables().cached_names },
             call_timeout: limits::CALL_TIMEOUT,
             shutdown_timeout: Duration::from_secs(3),
         }

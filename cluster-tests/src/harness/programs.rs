@@ -3,14 +3,15 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Path of a program of this build (`cairnctl`, `cairn-meta`, …), next to the folder of the test.
+/// Path of a program of this build (`cairnctl`, `cairn-meta`, …), next to the folder of the test. `CAIRN_PROGRAMS`
+/// names another directory, to see a test fail on older programs.
 ///
 /// # Panics
 /// If it was not built: the message says how.
 pub fn program(name: &str) -> PathBuf {
     let own = std::env::current_exe().expect("a process knows its program");
     let folder = own.ancestors().nth(2).expect("tests run from target/PROFILE/deps");
-    let path = folder.join(name);
+    let path = std::env::var_os("CAIRN_PROGRAMS").map_or_else(|| folder.to_owned(), PathBuf::from).join(name);
     assert!(path.exists(), "{} is not built; first run: cargo build --release --bins", path.display());
     path
 }

@@ -2,10 +2,8 @@
 //! or the file is gone. Nobody else knows of them, so the cluster is told.
 
 use cairn_common::block::BlockId;
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
-
-/// Blocks beyond so many are forgotten: the cluster finds them by itself, only later.
-const KEPT: usize = 65_536;
 
 /// Those that the cluster has not been told of.
 #[derive(Debug, Default)]
@@ -17,7 +15,7 @@ impl Discards {
     /// Nothing of this mount will refer to the block that was put.
     pub fn add(&self, block: BlockId) {
         let mut blocks = self.blocks.lock();
-        if blocks.len() < KEPT {
+        if blocks.len() < tunables().discards_kept {
             blocks.push(block);
         }
     }

@@ -6,9 +6,9 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::limits::MAX_LEASES_PER_MESSAGE;
 use cairn_common::persistent;
 use cairn_common::protocol::metadata::Mutation;
+use cairn_common::tunables::tunables;
 use futures::FutureExt;
 
 use super::Filesystem;
@@ -73,7 +73,7 @@ impl Filesystem {
         let _sending = self.access_times.sending.lock().await;
         self.access_times.begin_anew();
         loop {
-            let accesses = self.leases.lock().accesses().first(MAX_LEASES_PER_MESSAGE);
+            let accesses = self.leases.lock().accesses().first(tunables().leases_per_message);
             if accesses.is_empty() {
                 return;
             }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
 use cairn_common::protocol::metadata::{Attributes, NodeKind, Query, QueryResult};
+use cairn_common::tunables::tunables;
 
 use super::{Caller, Filesystem};
 use crate::backend::unexpected;
@@ -17,12 +18,8 @@ use crate::lease::{ListingEntries, ListingEntry};
 /// Cookies of `.` and `..`; entries have larger ones.
 const DOT: u64 = 1;
 const DOT_DOT: u64 = 2;
-/// Entries of the first page and of later ones.
-const PAGE: (u32, u32) = (512, 2048);
 /// Entries whose attributes are looked up in one go.
 const LOOKED_UP_AT_ONCE: usize = 128;
-/// A listing whose entries have to be numbered is taken from memory if it is no longer.
-const WHOLE_MAX: usize = 8192;
 
 /// An open directory.
 #[derive(Debug)]
@@ -303,7 +300,7 @@ impl Filesystem {
             let (after, up_to) = (stream.position, stream.up_to);
             let up_to = if up_to == 0 { u64::MAX } else { up_to };
             let plus = D::ATTRIBUTES || std::mem::take(&mut stream.is_looked_at);
-            let page = self.page(caller.request, inode, after, up_to, PAGE.1, plus).await?;
+            let page = self.page(caller.request, inode, after, up_to, tunables().page_entries, plus).await?;
             fresh = page.fresh;
             stream.go_on(page);
         }
@@ -338,16 +335,16 @@ impl Filesystem {
         // What came along is as old as the query. Requested again, for all entries at once.
         if !stream.own_cookies {
             let up_to = if stream.up_to == 0 { u64::MAX } else { stream.up_to };
-            let page = self.fetch_page(request, inode, stream.position, up_to, PAGE.1, true).await?;
+            let page = self.fetch_page(request, inode, stream.position, up_to, tunables().page_entries, true).await?;
             stream.go_on(page);
             return Ok(());
         }
         let (mut after, mut up_to, mut known) = (0, u64::MAX, HashMap::new());
         loop {
-            let page = self.fetch_page(request, inode, after, up_to, PAGE.1, true).await?;
+            let page = self.fetch_page(request, inode, after, up_to, tunables().page_entries, true).await?;
             after = page.entries.last().map_or(after, |entry| entry.cookie);
             known.extend(page.came_along.into_iter().flatten().map(|attributes| (attributes.inode, attributes)));
-            if page.end || known.len() > 2 * WHOLE_MAX {
+            if page.end || known.len() > 2 * tunables().numbered_listing_entries {
                 break;
             }
             up_to = page.up_to;
@@ -358,7 +355,7 @@ impl Filesystem {
 
     /// A listing that begins now, and whether attributes come along that are of now.
     async fn begin(&self, request: RequestId, inode: InodeId, plus: bool) -> Result<(Stream, bool), ClientError> {
-        let entries = self.page(request, inode, 0, u64::MAX, PAGE.0, plus);
+        let entries = self.page(request, inode, 0, u64::MAX, tunables().first_page_entries, plus);
         let (page, parent) = futures::try_join!(entries, self.parent(request, inode))?;
         let Page { entries, came_along, end, up_to, own_cookies, fresh } = page;
         let parent = Some(parent);
@@ -391,7 +388,7 @@ impl Filesystem {
         plus: bool,
     ) -> Result<Page, ClientError> {
         // Own cookies are no place to go on from: none are made for that.
-        let most = if after == 0 { WHOLE_MAX } else { 0 };
+        let most = if after == 0 { tunables().numbered_listing_entries } else { 0 };
         let remembered = self.leases.read_cached(|cache, time| cache.whole_listing(inode, most, time));
         let remembered = remembered.and_then(|whole| {
             let last = whole.entries.last().map_or(DOT_DOT, |entry| entry.cookie);
@@ -420,7 +417,7 @@ impl Filesystem {
         inode: InodeId,
         after: u64,
     ) -> Result<(ListingEntries, Option<u64>), ClientError> {
-        let page = self.page(request, inode, after, u64::MAX, PAGE.1, true).await?;
+        let page = self.page(request, inode, after, u64::MAX, tunables().page_entries, true).await?;
         let next = page.last_cookie().filter(|_| !page.is_last());
         Ok((page.entries, next))
     }

@@ -10,6 +10,7 @@ use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
 use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{Mutation, MutationResult, NodeKind, RenameMode};
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -21,8 +22,8 @@ use crate::lease::{Delegations, ListingEntry};
 const CHANGED: u32 = 3;
 /// If it was worth it so lately, it is again, and for more of them.
 const LATELY: Duration = Duration::from_secs(1);
-/// How many are held at first, and at most. Other mounts may want them.
-const HELD: (usize, usize) = (64, 1024);
+/// The number of inodes that are held at first, because other clients may want them. It grows to a full batch.
+const HELD_AT_FIRST: usize = 64;
 
 /// Names that the cluster has changed for this mount a moment ago.
 #[derive(Debug, Default)]
@@ -69,12 +70,12 @@ impl ChangedNames {
         let lately = changes.held.filter(|(at, _)| at.elapsed() < LATELY);
         if let Some((_, count)) = lately {
             // The program may have come out of the tree that it removes: what is beside that is not taken from others.
-            return Some(if is_held { (count * 4).min(HELD.1) } else { HELD.0 });
+            return Some(if is_held { (count * 4).min(tunables().operations_per_batch) } else { HELD_AT_FIRST });
         }
         let count = changes.directories.touch(directory)?;
         *count += 1;
         // If they are not given, others want them, too: the next attempt comes after twice as many.
-        (*count % CHANGED == 0 && (*count / CHANGED).is_power_of_two()).then_some(HELD.0)
+        (*count % CHANGED == 0 && (*count / CHANGED).is_power_of_two()).then_some(HELD_AT_FIRST)
     }
 
     /// So many were requested, and they were given, or not.
@@ -146,7 +147,10 @@ impl Filesystem {
         if wanted.count() == 0 || (is_wanted_elsewhere && !is_eager) {
             return false;
         }
-        let Some(most) = self.changed_names.add(parent, is_held).or(is_eager.then_some(HELD.0)) else { return false };
+        let Some(most) = self.changed_names.add(parent, is_held).or(is_eager.then_some(HELD_AT_FIRST)) else {
+            return false;
+        };
+        let most = most.min(tunables().operations_per_batch);
         let is_given = match self.find_next_names(request, (parent, name), most, &mut wanted).await {
             Ok(()) => self.hold(request, wanted).await,
             Err(error) => {

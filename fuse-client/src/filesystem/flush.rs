@@ -8,15 +8,14 @@ use std::time::{Duration, Instant};
 use cairn_common::client::ClientError;
 use cairn_common::extent::{Extent, NewExtent};
 use cairn_common::ids::{DataVersion, Generation, RequestId};
-use cairn_common::limits::{INLINE_MAX_BYTES, MAX_EXTENTS_PER_MESSAGE};
 use cairn_common::protocol::metadata::{Attributes, Mutation, MutationResult};
+use cairn_common::tunables::tunables;
 use futures::future::try_join_all;
 
 use super::lost::Lost;
 use crate::backend::unexpected;
 use crate::blocks::upload::{Refusal, Upload};
 use crate::filesystem::Filesystem;
-use crate::lease::EXTENTS_MAX;
 use crate::open_files::dirty_map::Committing;
 use crate::open_files::{FileInner, FileState};
 
@@ -81,13 +80,13 @@ impl Filesystem {
         tokio::task::yield_now().await;
         let (uploads, owed, limit) = {
             let mut inner = file.lock();
-            let inline = inner.size() <= INLINE_MAX_BYTES as u64;
+            let inline = inner.size() <= tunables().inline_bytes as u64;
             let is_filled = inner.pending.is_none() && inner.dirty.is_frozen_but_for_last_window();
             inner.dirty_since = inner.last_block_since.filter(|since| is_filled && since.elapsed() < spared);
             if inner.dirty_since.is_none() {
                 inner.dirty.freeze_all(inline);
             }
-            let limit = if inline { MAX_INLINE_EXTENTS } else { MAX_EXTENTS_PER_MESSAGE };
+            let limit = if inline { MAX_INLINE_EXTENTS } else { tunables().extents_per_message };
             (inner.dirty.uploads(), inner.dirty.frozen(), limit)
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
@@ -143,8 +142,8 @@ impl Filesystem {
         loop {
             let parts = {
                 let inner = file.lock();
-                let inline = inner.size() <= INLINE_MAX_BYTES as u64;
-                let limit = if inline { MAX_INLINE_EXTENTS } else { MAX_EXTENTS_PER_MESSAGE };
+                let inline = inner.size() <= tunables().inline_bytes as u64;
+                let limit = if inline { MAX_INLINE_EXTENTS } else { tunables().extents_per_message };
                 inner.dirty.committable(limit).1
             };
             if parts.is_empty() {
@@ -223,7 +222,7 @@ impl Filesystem {
         // Versions are counted: it was made of what was known, and nothing came in between.
         if let Some(base) = base.filter(|base| base.0 + 1 == after.0) {
             inner.extents.committed(base, after, written);
-            let all = inner.extents.all(after, EXTENTS_MAX);
+            let all = inner.extents.all(after, tunables().cached_extents);
             self.leases.lock().wrote(attributes.inode, base, after, all);
         }
         inner.merge(attributes);

@@ -2,9 +2,9 @@
 //! It holds those that it makes, and others while it makes several names in them and no other mount uses them.
 
 use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::limits::MAX_LEASES_PER_MESSAGE;
 use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{Mutation, MutationResult, NodeKind, Query, QueryResult, RenameMode, TakenFor};
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 
 use super::Filesystem;
@@ -14,10 +14,6 @@ use crate::lease_book::GivingUp;
 
 /// With so many names, made one soon after another, a directory is worth its lease. That costs a change and a listing.
 const MADE: u32 = 3;
-/// Directories with more entries are left to the cluster: a mount that does not know all names has to ask for each.
-const ENTRIES_MAX: u64 = 8192;
-/// Entries of a page.
-const PAGE: u32 = 2048;
 
 /// Names that the cluster has made for this mount a moment ago, by directory.
 #[derive(Debug, Default)]
@@ -45,7 +41,9 @@ impl Filesystem {
             && may_be_held()
             && self.made_names.add(directory)
             && !self.recent_recalls.contains(directory, self.leases.time().now);
-        if is_wanted && self.try_attributes(directory).is_some_and(|known| known.size <= ENTRIES_MAX) {
+        if is_wanted
+            && self.try_attributes(directory).is_some_and(|known| known.size <= tunables().held_directory_entries)
+        {
             self.take_directory(request, directory).await;
         }
     }
@@ -56,7 +54,7 @@ impl Filesystem {
         let is_given = matches!(answer, Ok(MutationResult::Opened { exclusive: true, .. }));
         let mut after = Some(0);
         while let Some(position) = after.filter(|_| is_given) {
-            let page = self.fetch_page(request, directory, position, u64::MAX, PAGE, false).await;
+            let page = self.fetch_page(request, directory, position, u64::MAX, tunables().page_entries, false).await;
             after = page.ok().filter(|page| !page.is_last()).and_then(|page| page.last_cookie());
         }
         self.directory_answered(in_flight, is_given.then_some(directory)).await;
@@ -163,7 +161,7 @@ impl Filesystem {
 
     /// The cluster learns of everything, and gets directories, and what was in them, back.
     pub(super) async fn give_exclusive_up(&self, request: RequestId, leases: GivingUp<'_>) {
-        for inodes in leases.inodes().chunks(MAX_LEASES_PER_MESSAGE) {
+        for inodes in leases.inodes().chunks(tunables().leases_per_message) {
             let given_up = self.submit(request, Mutation::GiveUpExclusive { inodes: inodes.to_vec() });
             if let Err(error) = given_up.await {
                 tracing::warn!(%request, %error, "directories could not be given up");

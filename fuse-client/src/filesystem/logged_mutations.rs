@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use cairn_common::client::{Changed, ClientError, NoCache};
 use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::limits::MAX_INODES_RESERVED;
 use cairn_common::persistent;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{
     ChangeEffects, LoggedOperation, Mutation, MutationResult, OpenMode, Query, QueryResult, TakenFor,
 };
 use cairn_common::telemetry::metric_names::MOUNT_REFUSED_OPERATIONS;
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -23,7 +23,6 @@ use super::synced_writes::SyncScope;
 use crate::lease::{Circumstances, InUse, MutationScope};
 use crate::on_behalf_of::user;
 use crate::open_files::FileState;
-use crate::open_files::dirty_map::SYNCED_INLINE_BYTES;
 use crate::operation_log::{Next, Sending, Waiting};
 
 tokio::task_local! {
@@ -68,10 +67,11 @@ async fn keep_numbers(filesystem: Weak<Filesystem>) {
     loop {
         tokio::time::sleep(TICK).await;
         let Some(filesystem) = filesystem.upgrade() else { return };
-        if !filesystem.log.lock().needs_numbers(u64::from(MAX_INODES_RESERVED) / 2) {
+        if !filesystem.log.lock().needs_numbers(u64::from(tunables().inodes_reserved) / 2) {
             continue;
         }
-        let reserved = filesystem.submit(RequestId::random(), Mutation::ReserveInodes { count: MAX_INODES_RESERVED });
+        let reserved =
+            filesystem.submit(RequestId::random(), Mutation::ReserveInodes { count: tunables().inodes_reserved });
         match reserved.await {
             Ok(MutationResult::InodeNumbers { first, count }) => {
                 filesystem.log.lock().add_numbers(first, count);
@@ -204,7 +204,7 @@ impl Filesystem {
     ) -> Result<(), ClientError> {
         let is_small = {
             let inner = file.lock();
-            inner.dirty.owed_bytes() <= SYNCED_INLINE_BYTES && inner.exclusive_lease.owns_memory()
+            inner.dirty.owed_bytes() <= tunables().synced_inline_bytes && inner.exclusive_lease.owns_memory()
         };
         if !file.is_dirty() || !is_small || !self.log.lock().is_on() {
             return self.flush_file(request, file).await;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use cairn_common::ids::{InodeId, RequestId};
 use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{Query, QueryResult};
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 
 use super::Filesystem;
@@ -15,8 +16,6 @@ use super::recent_directories::RecentDirectories;
 
 /// From this request for a name of a directory on, a page of entries is requested instead.
 const MISSES: u32 = 3;
-/// Entries of a page: some 150 KiB.
-const PAGE: u32 = 1024;
 
 /// Directories of which names were requested a moment ago.
 #[derive(Debug, Default)]
@@ -71,7 +70,13 @@ impl Filesystem {
         if self.neighbours.has_brought(directory, cookie) || self.try_lookup(directory, name).is_some() {
             return;
         }
-        let query = Query::ReadDirectory { inode: directory, after, up_to: u64::MAX, limit: PAGE, attributes: true };
+        let query = Query::ReadDirectory {
+            inode: directory,
+            after,
+            up_to: u64::MAX,
+            limit: tunables().prefetch_page_entries,
+            attributes: true,
+        };
         // Whatever is wrong, the request for the name itself finds out.
         if let Ok(QueryResult::Entries { entries, .. }) = self.query(request, query).await {
             let last = entries.last().map_or(after, |entry| entry.cookie);

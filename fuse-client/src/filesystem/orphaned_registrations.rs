@@ -9,14 +9,13 @@ use std::time::Duration;
 use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, LeaseGeneration, RequestId};
 use cairn_common::protocol::metadata::{OpenMode, Query, QueryResult};
+use cairn_common::tunables::tunables;
 use tokio::sync::OwnedMutexGuard;
 
 use super::Filesystem;
 use crate::backend::unexpected;
 use crate::open_files::OpenReference;
 
-/// Files in one answer.
-const PAGE: u32 = 1024;
 /// Pause between looks whether the leader has heard from this mount.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -67,7 +66,8 @@ impl Filesystem {
     }
 
     async fn open_registrations(&self, after: InodeId) -> Result<Vec<InodeId>, ClientError> {
-        let query = Query::KeptForReaders { session: self.backend.session(), after, limit: PAGE };
+        let query =
+            Query::KeptForReaders { session: self.backend.session(), after, limit: tunables().registrations_page };
         match self.query(RequestId::random(), query).await? {
             QueryResult::Inodes(inodes) => Ok(inodes),
             _ => Err(unexpected("a query for open registrations")),

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use cairn_common::client::ClientError;
 use cairn_common::extent::{Extent, ExtentContent};
 use cairn_common::ids::{DataVersion, RequestId};
-use cairn_common::limits::MAX_BLOCK_BYTES;
 use cairn_common::protocol::metadata::Query;
+use cairn_common::tunables::tunables;
 use futures::future::try_join_all;
 
 use crate::backend::unexpected;
@@ -16,8 +16,6 @@ use crate::extent_page::ExtentPage;
 use crate::filesystem::Filesystem;
 use crate::open_files::{FileHandle, FileState};
 
-/// Extents are queried in windows of this length, in bytes: 64 full blocks each.
-const EXTENT_WINDOW: u64 = 256 << 20;
 /// Reads that end before it are answered without a look at what the program may read next.
 const SMALL_READ_BYTES: u64 = 128 << 10;
 
@@ -146,7 +144,7 @@ impl Filesystem {
         {
             return Ok((extents, to));
         }
-        let until = to.max((from / EXTENT_WINDOW + 1) * EXTENT_WINDOW);
+        let until = to.max((from / tunables().extent_window_bytes + 1) * tunables().extent_window_bytes);
         let query = Query::Extents { inode: file.inode, from, to: until };
         let result = self.query(request, query.clone()).await?;
         let page = ExtentPage::of(&query, &result).filter(|page| !page.covered().is_empty());
@@ -212,7 +210,7 @@ impl Filesystem {
 
     /// Begins to fetch the blocks behind `from`, as far as their extents are known.
     fn read_ahead(self: &Arc<Self>, request: RequestId, file: &Arc<FileState>, from: u64) {
-        let span = u64::from(self.settings.read_ahead_blocks) * MAX_BLOCK_BYTES as u64;
+        let span = u64::from(self.settings.read_ahead_blocks) * tunables().block_bytes;
         let extents = {
             let inner = file.lock();
             let to = (from + span).min(inner.remote_size());

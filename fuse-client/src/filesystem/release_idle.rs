@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::limits::MAX_LEASES_PER_MESSAGE;
 use cairn_common::persistent;
 use cairn_common::protocol::metadata::{Mutation, OpenMode};
+use cairn_common::tunables::tunables;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::filesystem::Filesystem;
@@ -19,8 +19,6 @@ use crate::open_files::FileState;
 const TICK: Duration = Duration::from_millis(25);
 /// Thousands may wait: the time between two looks is so many times what a look takes, and at most this.
 const PAUSE_FOR_LOOK: (u32, Duration) = (30, Duration::from_millis(250));
-/// Most registrations in one change.
-const BATCH: usize = 1024;
 
 type Candidate = (Arc<FileState>, OpenMode, OwnedMutexGuard<()>);
 
@@ -74,7 +72,7 @@ pub(super) async fn release_idle(filesystem: &Filesystem, all: bool) {
         let due = all || crowded || idle_for >= delay;
         let must_wait = mode == OpenMode::Write && (dirty || filesystem.locks.keeps_any(file.inode));
         match file.registering.clone().try_lock_owned() {
-            Ok(guard) if due && !must_wait && batch.len() < BATCH => batch.push((file, mode, guard)),
+            Ok(guard) if due && !must_wait && batch.len() < tunables().release_batch => batch.push((file, mode, guard)),
             _ => later.push((file, mode)),
         }
     }
@@ -138,7 +136,7 @@ async fn release(filesystem: &Filesystem, mut batch: Vec<Candidate>) {
 /// Gives shared leases back, in the background. After an error nothing is remembered about these
 /// inodes any more under this generation: the leader may still take their leases.
 fn return_surplus(filesystem: &Arc<Filesystem>) {
-    let cached = filesystem.leases.lock().surplus_acls(MAX_LEASES_PER_MESSAGE);
+    let cached = filesystem.leases.lock().surplus_acls(tunables().leases_per_message);
     if !cached.is_empty() {
         let kernel = filesystem.kernel();
         cached.into_iter().for_each(|inode| kernel.invalidate_acls(inode));
@@ -146,7 +144,7 @@ fn return_surplus(filesystem: &Arc<Filesystem>) {
     let (generation, inodes) = {
         let mut cache = filesystem.leases.lock();
         let time = filesystem.leases.time();
-        (time.generation, cache.take_surplus(MAX_LEASES_PER_MESSAGE, time.now))
+        (time.generation, cache.take_surplus(tunables().leases_per_message, time.now))
     };
     if inodes.is_empty() {
         return;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use cairn_common::client::{ClientError, ClientEvent};
 use cairn_common::ids::{DataVersion, InodeId, LeaseGeneration, RequestId};
-use cairn_common::limits::MAX_LEASES_PER_MESSAGE;
 use cairn_common::persistent;
+use cairn_common::tunables::tunables;
 use futures::future::join_all;
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -53,7 +53,7 @@ impl Filesystem {
         let open = self.files.open_files();
         let versions: Vec<(Arc<FileState>, Option<DataVersion>)> =
             open.iter().map(|file| (file.clone(), file.lock().version())).collect();
-        for batch in open.chunks(MAX_LEASES_PER_MESSAGE) {
+        for batch in open.chunks(tunables().leases_per_message) {
             let inodes: Vec<InodeId> = batch.iter().map(|file| file.inode).collect();
             while let Err(error) = self.reclaim(inodes.clone()).await {
                 tracing::warn!(%error, "leases of open files are not reclaimed yet");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_common::client::ClientError;
 use cairn_common::extent::NewExtent;
 use cairn_common::ids::{Generation, RequestId};
-use cairn_common::limits::INLINE_MAX_BYTES;
+use cairn_common::tunables::tunables;
 
 use crate::filesystem::Filesystem;
 use crate::open_files::FileState;
@@ -58,7 +58,7 @@ impl Filesystem {
         let extents = {
             let mut inner = file.lock();
             // A small file is in the metadata anyway.
-            let is_large = inner.size() > INLINE_MAX_BYTES as u64;
+            let is_large = inner.size() > tunables().inline_bytes as u64;
             if !is_large || !inner.exclusive_lease.may_buffer(&self.leases.time()) {
                 return None;
             }

@@ -8,10 +8,8 @@ use std::collections::HashMap;
 use cairn_common::clock::{Clock, SystemClock};
 use cairn_common::ids::InodeId;
 use cairn_common::protocol::metadata::{AttributeChanges, Attributes, NodeKind, TimeChange};
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
-
-/// Most inodes whose leases others took that are remembered; beyond it all of them are forgotten.
-const RECALLED_MAX: usize = 4096;
 
 /// Attributes of unlinked inodes.
 #[derive(Debug, Default)]
@@ -44,7 +42,7 @@ impl UnlinkedInodes {
             return;
         }
         let mut recalled = self.recalled.lock();
-        if recalled.len() >= RECALLED_MAX {
+        if recalled.len() >= tunables().recalled_inodes {
             recalled.clear();
         }
         recalled.insert(attributes.inode, attributes);

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use cairn_common::client::{Charge, ClientError};
 use cairn_common::extent::{Extent, NewExtent};
 use cairn_common::ids::{Generation, RequestId};
-use cairn_common::limits::{FILE_MAX_BYTES, INLINE_MAX_BYTES, MAX_BLOCK_BYTES};
+use cairn_common::limits::FILE_MAX_BYTES;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{Mutation, MutationResult};
+use cairn_common::tunables::tunables;
 use futures::future::try_join_all;
 
 use super::{Caller, Filesystem};
@@ -131,7 +132,7 @@ impl Filesystem {
             inner.clear_suid_sgid |= !caller.keeps_suid_sgid;
             if inner.dirty.end().is_some_and(|dirty_end| offset < dirty_end) {
                 inner.last_block_since = None;
-            } else if offset.next_multiple_of(MAX_BLOCK_BYTES as u64) < end {
+            } else if offset.next_multiple_of(tunables().block_bytes) < end {
                 inner.last_block_since = Some(Instant::now());
             }
             inner.dirty.write(offset, data, charge);
@@ -141,10 +142,10 @@ impl Filesystem {
             if let Some(pending) = &mut inner.pending {
                 pending.written(now, caller.keeps_suid_sgid);
             }
-            let mut window = offset / MAX_BLOCK_BYTES as u64 * MAX_BLOCK_BYTES as u64;
+            let mut window = offset / tunables().block_bytes * tunables().block_bytes;
             while window < end {
                 full.extend(inner.dirty.freeze_full_window(window));
-                window += MAX_BLOCK_BYTES as u64;
+                window += tunables().block_bytes;
             }
         }
         self.files.mark_dirty(file);
@@ -242,12 +243,14 @@ fn end_of(offset: u64, bytes: usize) -> Result<u64, ClientError> {
 /// and the reserve is not for it.
 fn pieces(file: &FileState, place: Place, mut data: Bytes) -> Vec<Piece> {
     let (mut offset, inline) = match place {
-        Place::At(offset) => (offset, file.lock().size().max(offset + data.len() as u64) <= INLINE_MAX_BYTES as u64),
-        Place::End => (0, data.len() <= INLINE_MAX_BYTES),
+        Place::At(offset) => {
+            (offset, file.lock().size().max(offset + data.len() as u64) <= tunables().inline_bytes as u64)
+        }
+        Place::End => (0, data.len() <= tunables().inline_bytes),
     };
     let mut pieces = Vec::new();
     while !data.is_empty() {
-        let room = MAX_BLOCK_BYTES - (offset % MAX_BLOCK_BYTES as u64) as usize;
+        let room = (tunables().block_bytes - offset % tunables().block_bytes) as usize;
         let piece = data.split_to(room.min(data.len()));
         let length = piece.len() as u64;
         pieces.push((offset, Upload::new(piece, inline, Charge::default())));

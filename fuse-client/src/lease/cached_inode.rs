@@ -9,16 +9,13 @@ use cairn_common::ids::{CommitSequence, DataVersion, InodeId};
 use cairn_common::limits::POSIX_ACL_MAX_BYTES;
 use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{Attributes, DirectoryEntry, NodeKind};
+use cairn_common::tunables::tunables;
 
-use super::listing::{FIRST_COOKIE, LISTING_MAX, Listing, ListingEntries, ListingEntry, WholeListing};
+use super::listing::{FIRST_COOKIE, Listing, ListingEntries, ListingEntry, WholeListing};
 use crate::extent_page::AllExtents;
 
-/// Extended attributes that are remembered of one inode.
-const XATTRS_MAX: usize = 32;
 /// Longest value of one that is remembered, in bytes: no access control list is longer.
 const XATTR_VALUE_MAX_BYTES: usize = POSIX_ACL_MAX_BYTES;
-/// Extents that are remembered of one file.
-pub const EXTENTS_MAX: usize = 32;
 
 /// What is known of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -144,7 +141,7 @@ impl CachedInode {
     /// has at least. None: no page is likely to.
     pub(super) fn place_of(&self, name: &Name) -> Option<(u64, u64)> {
         let Some(listing) = &self.listing else {
-            let may_be_listed = !self.complete && self.names.len() < LISTING_MAX;
+            let may_be_listed = !self.complete && self.names.len() < tunables().cached_listing_entries;
             return may_be_listed.then_some((0, 0));
         };
         let entries = listing.entries();
@@ -213,7 +210,7 @@ impl CachedInode {
 
     pub(super) fn set_xattr(&mut self, name: Bytes, value: Option<Bytes>) {
         let fits = value.as_ref().is_none_or(|value| value.len() <= XATTR_VALUE_MAX_BYTES);
-        if fits && (self.xattrs.len() < XATTRS_MAX || self.xattrs.contains_key(&name)) {
+        if fits && (self.xattrs.len() < tunables().cached_xattrs || self.xattrs.contains_key(&name)) {
             self.xattrs.insert(name, value);
         } else {
             self.xattrs.remove(&name);
@@ -232,7 +229,7 @@ impl CachedInode {
     /// Answers how many bytes more are held in them.
     pub(super) fn set_extents(&mut self, version: DataVersion, extents: AllExtents) -> isize {
         let before = self.inline_bytes();
-        self.extents = (extents.as_slice().len() <= EXTENTS_MAX).then_some((version, extents));
+        self.extents = (extents.as_slice().len() <= tunables().cached_extents).then_some((version, extents));
         self.inline_bytes() as isize - before as isize
     }
 

@@ -4,11 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairn_common::ids::InodeId;
-
-/// Most leases that are held at once: as many as one message gives back.
-const DELEGATIONS_MAX: usize = cairn_common::limits::MAX_LEASES_PER_MESSAGE;
-/// Most inodes that are known to be unseen. For older ones the cluster is asked.
-const UNSEEN_MAX: usize = 1 << 17;
+use cairn_common::tunables::tunables;
 
 /// The directories, and what is in them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -79,11 +75,11 @@ impl Delegations {
 
     /// Gives the oldest up that are too many, and some more.
     pub fn give_up_surplus(&mut self) -> Vec<InodeId> {
-        if self.directories.len() + self.leased.len() < DELEGATIONS_MAX {
+        if self.directories.len() + self.leased.len() < tunables().held_inodes {
             return Vec::new();
         }
         let mut given_up = BTreeSet::new();
-        while self.directories.len() + self.leased.len() > DELEGATIONS_MAX / 2 {
+        while self.directories.len() + self.leased.len() > tunables().held_inodes / 2 {
             let Some(oldest) = self.in_order.pop_front() else { break };
             if self.directories.remove(&oldest) || self.leased.remove(&oldest) {
                 given_up.insert(oldest);
@@ -108,7 +104,7 @@ impl Delegations {
         if self.unseen.insert(inode, directory).is_none() {
             self.oldest_unseen.push_back(inode);
         }
-        while self.oldest_unseen.len() > UNSEEN_MAX {
+        while self.oldest_unseen.len() > tunables().unseen_inodes {
             if let Some(oldest) = self.oldest_unseen.pop_front() {
                 self.unseen.remove(&oldest);
             }
@@ -125,7 +121,7 @@ impl Delegations {
         self.unseen.remove(&inode);
         self.directories.remove(&inode);
         self.leased.remove(&inode);
-        if self.in_order.len() > 2 * DELEGATIONS_MAX {
+        if self.in_order.len() > 2 * tunables().held_inodes {
             let Self { directories, leased, in_order, .. } = self;
             in_order.retain(|inode| directories.contains(inode) || leased.contains(inode));
         }

@@ -19,6 +19,7 @@ use cairn_common::clock::Timestamp;
 use cairn_common::ids::{CommitSequence, DataVersion, InodeId, LeaseGeneration};
 use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{Attributes, LeaseGrant};
+use cairn_common::tunables::tunables;
 
 use super::cached_inode::{CachedInode, KnownName};
 use super::fact::Fact;
@@ -38,9 +39,6 @@ fn kernel_ttl(time: &LeaseTime) -> Duration {
 
 /// Inodes that are looked at after an answer to find some that can leave.
 const EVICTION_LOOKS: usize = 256;
-
-/// Bytes of small files that are remembered.
-const INLINE_BYTES_MAX: usize = 64 << 20;
 
 /// Bounds of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -607,7 +605,7 @@ impl LeaseCache {
         let mut looked_at = 0;
         while self.inodes.len() > self.limits.inodes
             || self.names_known > self.limits.names
-            || self.inline_bytes > INLINE_BYTES_MAX
+            || self.inline_bytes > tunables().cached_inline_bytes
         {
             // What is kept now is looked at again after the next answer.
             if looked_at == EVICTION_LOOKS {

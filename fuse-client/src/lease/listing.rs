@@ -5,11 +5,10 @@ use std::sync::Arc;
 use cairn_common::ids::InodeId;
 use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{DirectoryEntry, NodeKind};
+use cairn_common::tunables::tunables;
 
 /// Cookie of the first entry behind `.` and `..`.
 pub(super) const FIRST_COOKIE: u64 = 3;
-/// A longer listing is not remembered.
-pub(super) const LISTING_MAX: usize = 1 << 16;
 
 /// An entry of a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -64,7 +63,7 @@ impl Listing {
         if self.end || self.position != after {
             return Some(false);
         }
-        if self.entries.len() + page.len() > LISTING_MAX {
+        if self.entries.len() + page.len() > tunables().cached_listing_entries {
             return None;
         }
         Arc::make_mut(&mut self.entries).extend(page.iter().map(ListingEntry::from));

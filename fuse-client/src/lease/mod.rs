@@ -20,7 +20,7 @@ mod logged_mutation;
 mod tests;
 mod unsent_accesses;
 
-pub use cached_inode::{EXTENTS_MAX, KnownName};
+pub use cached_inode::KnownName;
 pub use delegations::Delegations;
 pub use exclusive_lease::{ExclusiveLease, Grant};
 pub use fact::Fact;

@@ -6,15 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::MAX_LOCKS_PER_SESSION;
 use cairn_common::lock_spans;
 use cairn_common::protocol::locks::{HeldLock, LockKind, LockRange, LockRequest};
+use cairn_common::tunables::tunables;
 use tokio::sync::futures::Notified;
 
 use super::{FileLocks, LockBook, Using};
-
-/// Locks on one file that the cluster is not told of at most: whoever takes the file back waits for them.
-const KEPT_MAX: usize = 64;
 
 /// Who decides on the locks of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -213,9 +210,9 @@ impl Using {
             return Decision::Refused;
         }
         // A change may split one lock into three.
-        let is_too_many = all.len() + 2 > KEPT_MAX
+        let is_too_many = all.len() + 2 > tunables().local_locks_per_file
             || self.book.spans.load(Ordering::Relaxed) + 2
-                > usize::try_from(MAX_LOCKS_PER_SESSION).unwrap_or(usize::MAX);
+                > usize::try_from(tunables().locks_per_session).unwrap_or(usize::MAX);
         if is_too_many {
             return Decision::TellFirst;
         }
@@ -314,9 +311,10 @@ mod tests {
     fn only_so_many_are_kept() {
         let book = kept();
         let one = book.enter(FILE, owner(1));
-        let decisions = (0..KEPT_MAX as u64).map(|at| one.lock_here(&lock(1, 2 * at, 2 * at), 5, false));
+        let decisions =
+            (0..tunables().local_locks_per_file as u64).map(|at| one.lock_here(&lock(1, 2 * at, 2 * at), 5, false));
         let made = decisions.take_while(|decision| *decision == Decision::Made).count();
-        assert!(made < KEPT_MAX && made > KEPT_MAX / 2, "{made}");
+        assert!(made < tunables().local_locks_per_file && made > tunables().local_locks_per_file / 2, "{made}");
         assert!(book.end_keeping(InodeId(8)));
     }
 }

@@ -1,6 +1,6 @@
 //! The bytes of one file that are written but not committed, by byte: a byte that nobody wrote here
 //! is never sent, so two mounts that write different bytes of one page do not overwrite each other.
-//! Segments never cross a multiple of [`MAX_BLOCK_BYTES`]. Every byte is charged to the mount's grant, here or by
+//! Segments never cross a multiple of the block size. Every byte is charged to the mount's grant, here or by
 //! its upload. No IO, no clock, no tasks.
 
 use std::collections::BTreeMap;
@@ -10,21 +10,16 @@ use bytes::{Bytes, BytesMut};
 use cairn_common::client::Charge;
 use cairn_common::extent::NewExtent;
 use cairn_common::ids::Generation;
-use cairn_common::limits::{INLINE_MAX_BYTES, MAX_BLOCK_BYTES};
+use cairn_common::tunables::tunables;
 
 use crate::blocks::upload::{Upload, inline_extent};
 
-const WINDOW: u64 = MAX_BLOCK_BYTES as u64;
-/// Runs shorter than this, in bytes, travel together in one block.
-const PACK_BELOW_BYTES: u64 = 256 << 10;
 /// A write this long at the start of a window will likely fill it: room for all of it is made at once.
 const LIKELY_FULL_BYTES: usize = 128 << 10;
 
 /// What is charged for a segment besides its bytes: about what a record on a disk, and its place in the
 /// index, takes.
 const SEGMENT_COST: u64 = 512;
-/// So many bytes that a program syncs are put into the metadata itself.
-pub const SYNCED_INLINE_BYTES: u64 = 16 << 10;
 
 /// Dirty bytes of a file; the newest write of a byte wins.
 #[derive(Debug, Default)]
@@ -147,21 +142,23 @@ impl DirtyMap {
     pub fn is_frozen_but_for_last_window(&self) -> bool {
         let last = self.segments.last_key_value();
         self.open_segments == 1
-            && last.is_some_and(|(start, segment)| start.is_multiple_of(WINDOW) && matches!(segment, Segment::Open(_)))
+            && last.is_some_and(|(start, segment)| {
+                start.is_multiple_of(tunables().block_bytes) && matches!(segment, Segment::Open(_))
+            })
     }
 
     /// What must be charged before `bytes` bytes are written somewhere. What of it turns out not to be needed is
     /// given back.
     pub fn cost(bytes: usize) -> u64 {
         let bytes = bytes as u64;
-        bytes + (bytes / WINDOW + 2) * SEGMENT_COST
+        bytes + (bytes / tunables().block_bytes + 2) * SEGMENT_COST
     }
 
     /// Takes bytes in, for which at least [`Self::cost`] is charged.
     pub fn write(&mut self, mut offset: u64, mut data: &[u8], charge: Charge) {
         self.charge.absorb(charge);
         while !data.is_empty() {
-            let room = (WINDOW - offset % WINDOW) as usize;
+            let room = (tunables().block_bytes - offset % tunables().block_bytes) as usize;
             let (piece, rest) = data.split_at(room.min(data.len()));
             self.write_in_window(offset, piece);
             offset += piece.len() as u64;
@@ -178,7 +175,8 @@ impl DirtyMap {
     fn write_in_window(&mut self, offset: u64, data: &[u8]) {
         let end = offset + data.len() as u64;
         let touching = self.segments.range(..=offset).next_back().and_then(|(start, segment)| {
-            let joins = start / WINDOW == offset / WINDOW && start + segment.len() >= offset;
+            let joins =
+                start / tunables().block_bytes == offset / tunables().block_bytes && start + segment.len() >= offset;
             (joins && matches!(segment, Segment::Open(_))).then_some(*start)
         });
         if let Some(start) = touching
@@ -195,8 +193,8 @@ impl DirtyMap {
             return;
         }
         self.cut(offset, end);
-        let likely_full = offset.is_multiple_of(WINDOW) && data.len() >= LIKELY_FULL_BYTES;
-        let mut bytes = BytesMut::with_capacity(if likely_full { MAX_BLOCK_BYTES } else { data.len() });
+        let likely_full = offset.is_multiple_of(tunables().block_bytes) && data.len() >= LIKELY_FULL_BYTES;
+        let mut bytes = BytesMut::with_capacity(if likely_full { tunables().block_bytes as usize } else { data.len() });
         bytes.extend_from_slice(data);
         self.insert(offset, Segment::Open(bytes));
     }
@@ -265,8 +263,8 @@ impl DirtyMap {
 
     /// Turns the window at `offset` into an upload if it is full and still open.
     pub fn freeze_full_window(&mut self, offset: u64) -> Option<Arc<Upload>> {
-        let start = offset / WINDOW * WINDOW;
-        let is_full = matches!(self.segments.get(&start), Some(Segment::Open(bytes)) if bytes.len() == MAX_BLOCK_BYTES);
+        let start = offset / tunables().block_bytes * tunables().block_bytes;
+        let is_full = matches!(self.segments.get(&start), Some(Segment::Open(bytes)) if bytes.len() == tunables().block_bytes as usize);
         let Some(Segment::Open(bytes)) = is_full.then(|| self.remove(start)).flatten() else { return None };
         let upload = self.freeze(Run { start, bytes, is_synced: false }, false);
         self.give_back();
@@ -277,14 +275,14 @@ impl DirtyMap {
     /// stay here. Behind the commit comes [`Self::synced`]; there is one at a time.
     pub fn sync_inline(&mut self) -> Option<Vec<(NewExtent, Generation)>> {
         let owed: Vec<(&u64, &Segment)> = self.segments.iter().filter(|(_, segment)| !segment.is_synced()).collect();
-        if self.owed_bytes() > SYNCED_INLINE_BYTES || owed.iter().any(|(_, segment)| segment.is_frozen()) {
+        if self.owed_bytes() > tunables().synced_inline_bytes || owed.iter().any(|(_, segment)| segment.is_frozen()) {
             return None;
         }
         let owed: Vec<u64> = owed.into_iter().map(|(start, _)| *start).collect();
         let mut extents = Vec::new();
         for start in owed {
             let Some(Segment::Open(bytes) | Segment::Synced { bytes, .. }) = self.remove(start) else { continue };
-            let pieces = (start..).step_by(INLINE_MAX_BYTES).zip(bytes.chunks(INLINE_MAX_BYTES));
+            let pieces = (start..).step_by(tunables().inline_bytes).zip(bytes.chunks(tunables().inline_bytes));
             extents.extend(pieces.map(|(offset, piece)| inline_extent(offset, Bytes::copy_from_slice(piece))));
             self.insert(start, Segment::Synced { bytes, is_stored: false });
         }
@@ -308,11 +306,11 @@ impl DirtyMap {
         let mut packed = 0;
         for run in self.take_open_runs() {
             let length = run.bytes.len() as u64;
-            if inline || length >= PACK_BELOW_BYTES {
+            if inline || length >= tunables().pack_below_bytes {
                 self.freeze(run, inline);
                 continue;
             }
-            if packed + length > WINDOW {
+            if packed + length > tunables().block_bytes {
                 self.freeze_packed(std::mem::take(&mut pack));
                 packed = 0;
             }
@@ -333,7 +331,9 @@ impl DirtyMap {
             let is_synced = segment.is_synced();
             let (Segment::Open(bytes) | Segment::Synced { bytes, .. }) = segment else { continue };
             match runs.last_mut() {
-                Some(run) if run.end() == start && run.start / WINDOW == start / WINDOW => {
+                Some(run)
+                    if run.end() == start && run.start / tunables().block_bytes == start / tunables().block_bytes =>
+                {
                     run.bytes.extend_from_slice(&bytes);
                     run.is_synced &= is_synced;
                 }
@@ -502,7 +502,12 @@ mod tests {
     }
 
     fn place() -> impl Strategy<Value = (u64, usize, u8)> {
-        let offset = prop_oneof![0u64..3000, WINDOW - 2000..WINDOW + 2000, Just(0), Just(WINDOW)];
+        let offset = prop_oneof![
+            0u64..3000,
+            tunables().block_bytes - 2000..tunables().block_bytes + 2000,
+            Just(0),
+            Just(tunables().block_bytes)
+        ];
         let length = prop_oneof![4 => 1usize..2000, 1 => Just(1 << 20), 1 => Just(4 << 20)];
         (offset, length, 1u8..)
     }
@@ -510,7 +515,7 @@ mod tests {
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
             6 => place().prop_map(|(offset, length, byte)| Step::Write { offset, length, byte }),
-            1 => (0u64..2).prop_map(|n| Step::FreezeWindow { offset: n * WINDOW + 5 }),
+            1 => (0u64..2).prop_map(|n| Step::FreezeWindow { offset: n * tunables().block_bytes + 5 }),
             1 => Just(Step::Freeze),
             3 => (place(), any::<bool>()).prop_map(|(meanwhile, works)| Step::Sync { meanwhile, works }),
             2 => place().prop_map(|meanwhile| Step::Commit { meanwhile }),
@@ -541,7 +546,7 @@ mod tests {
                     }
                     Step::FreezeWindow { offset } => {
                         if let Some(upload) = map.freeze_full_window(offset) {
-                            prop_assert_eq!(upload.len(), MAX_BLOCK_BYTES);
+                            prop_assert_eq!(upload.len(), tunables().block_bytes as usize);
                         }
                     }
                     Step::Freeze => {

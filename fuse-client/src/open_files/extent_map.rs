@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 
 use cairn_common::extent::Extent;
 use cairn_common::ids::DataVersion;
+use cairn_common::tunables::tunables;
 
 use crate::extent_page::{AllExtents, ExtentPage};
-
-/// More extents than this are forgotten.
-const EXTENTS_MAX: usize = 65_536;
 
 /// Known extents.
 #[derive(Debug, Default)]
@@ -56,7 +54,7 @@ impl ExtentMap {
         if version < self.version {
             return;
         }
-        if version > self.version || self.extents.len() + extents.len() > EXTENTS_MAX {
+        if version > self.version || self.extents.len() + extents.len() > tunables().open_file_extents {
             *self = Self { version, ..Self::default() };
         }
         // An extent across the border of two answers comes with both: each counts for its own side.
@@ -78,7 +76,7 @@ impl ExtentMap {
             self.extents.insert(from, extent);
             self.cover(from, to);
         }
-        if self.extents.len() > EXTENTS_MAX {
+        if self.extents.len() > tunables().open_file_extents {
             *self = Self { version: after, ..Self::default() };
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_common::protocol::ServiceError;
+use cairn_common::tunables::tunables;
 
 use super::backfill::Backfill;
 use super::context::{Context, broken};
@@ -29,8 +30,6 @@ const GARBAGE_INTERVAL: Duration = Duration::from_millis(500);
 const GARBAGE_PAUSE: Duration = Duration::from_millis(10);
 /// After a removal passes at least so many times its length: programs feel it.
 const GARBAGE_REST: u32 = 9;
-/// Records that one proposal removes.
-const GARBAGE_BATCH: u32 = 1000;
 /// Pause after an error that may go away.
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -167,7 +166,7 @@ async fn collect_garbage(context: &Context) {
             cluster::has_garbage(&*view).map_err(broken)
         };
         let collected = match has_garbage {
-            Ok(true) => context.propose(Action::CollectGarbage { limit: GARBAGE_BATCH }).await.map(|_| true),
+            Ok(true) => context.propose(Action::CollectGarbage { limit: tunables().garbage_batch }).await.map(|_| true),
             Ok(false) => Ok(false),
             Err(error) => Err(error),
         };

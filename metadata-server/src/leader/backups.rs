@@ -10,6 +10,7 @@ use cairn_common::codec;
 use cairn_common::ids::{BackupId, RequestId};
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::backups::{BackupHead, BackupPage};
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 
 use super::context::{Context, broken, read_state, unexpected};
@@ -23,8 +24,6 @@ const PAGE_BYTES: usize = 1 << 20;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How often the others are looked at.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Blocks that one command gives up.
-const BATCH_BLOCKS: usize = 1000;
 /// Pause between two of those.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -145,7 +144,7 @@ async fn look(
     let mut after = None;
     loop {
         let shared = context.clone();
-        let released = move || backups::released(&*shared.group.view(), after, BATCH_BLOCKS);
+        let released = move || backups::released(&*shared.group.view(), after, tunables().blocks_per_command);
         let (blocks, last) = read_state(released).await?;
         if !blocks.is_empty() {
             context.propose(Action::ReleaseBlocks { blocks }).await?;

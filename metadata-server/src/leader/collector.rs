@@ -14,6 +14,7 @@ use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_common::protocol::{Service, ServiceError};
 use cairn_common::telemetry::metric_names as names;
 use cairn_common::transport::{TransportError, request};
+use cairn_common::tunables::tunables;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -35,8 +36,6 @@ const CONDEMN_PAUSE: Duration = Duration::from_millis(300);
 const IDLE: Duration = Duration::from_secs(1);
 /// After a step passes at least so many times its length.
 const REST: u32 = 4;
-/// Blocks that one command condemns.
-const BATCH_BLOCKS: usize = 1000;
 /// Batches that one step forgets.
 const CLOSED_PER_STEP: usize = 8;
 /// Every chunk server hears of the newest generation this often.
@@ -102,15 +101,15 @@ async fn condemn_step(
     if context.clock.monotonic() < condemned.next || leader.collection.batches.lock().len() >= OPEN_MAX {
         return Ok(true);
     }
-    let mut blocks = leader.collection.take_discarded(BATCH_BLOCKS);
-    if blocks.len() < BATCH_BLOCKS {
-        let (shared, after, limit) = (context.clone(), condemned.cursor, BATCH_BLOCKS - blocks.len());
+    let mut blocks = leader.collection.take_discarded(tunables().blocks_per_command);
+    if blocks.len() < tunables().blocks_per_command {
+        let (shared, after, limit) = (context.clone(), condemned.cursor, tunables().blocks_per_command - blocks.len());
         let found = read_state(move || condemned::unreferenced(&*shared.group.view(), after, limit)).await?;
         condemned.cursor = if found.len() < limit { None } else { found.last().copied() };
         blocks.extend(found);
     }
     if !blocks.is_empty() {
-        let pause = if blocks.len() < BATCH_BLOCKS { CONDEMN_INTERVAL } else { CONDEMN_PAUSE };
+        let pause = if blocks.len() < tunables().blocks_per_command { CONDEMN_INTERVAL } else { CONDEMN_PAUSE };
         note(&context.propose(Action::CondemnBlocks { blocks }).await?);
         condemned.next = context.clock.monotonic() + pause;
     }

@@ -14,13 +14,14 @@ use cairn_common::partition_table::PartitionTable;
 use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, PutOutcome};
 use cairn_common::protocol::{Service, ServiceError};
 use cairn_common::transport::request;
+use cairn_common::tunables::tunables;
 use futures::StreamExt;
 use futures::future::try_join_all;
 
 use super::context::{Context, broken, read_state};
 use super::leadership::Leader;
 use crate::namespace::command::{Action, ConvertedBlocks};
-use crate::namespace::folder_pools::{self, CONVERSION_STEP};
+use crate::namespace::folder_pools;
 use crate::namespace::{cluster, condemned};
 use crate::storage::{ReadView, StorageError};
 
@@ -94,7 +95,7 @@ struct Step {
 
 impl Step {
     fn read(view: &dyn ReadView, from: InodeId) -> Result<Self, StorageError> {
-        let (mut step, mut left, mut bytes) = (Self::default(), CONVERSION_STEP, 0);
+        let (mut step, mut left, mut bytes) = (Self::default(), tunables().conversion_step, 0);
         for file in folder_pools::queued(view, false, from, FILES_AT_ONCE)? {
             step.files.push(file);
             let Some(misplaced) = folder_pools::misplaced(view, file, &mut left)? else { continue };

@@ -16,6 +16,7 @@ use cairn_common::protocol::block_gc::{HeldBlock, MAX_INVENTORY_PAGE};
 use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_common::protocol::{Service, ServiceError};
 use cairn_common::transport::{TransportError, request};
+use cairn_common::tunables::tunables;
 
 use super::chunk_server_registry::Server;
 use super::context::{Context, broken, read_state};
@@ -35,16 +36,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const SILENT: Duration = Duration::from_secs(10);
 /// Most blocks that are remembered because nothing refers to them; the next rounds find the others.
 const ORPHANS_MAX: usize = 262_144;
-/// Blocks that one command condemns.
-const BATCH_BLOCKS: usize = 1000;
 /// The inventory puts nothing into a repair queue that is as long as this; a later round finds it again.
 const QUEUE_MAX: u64 = 16_384;
 /// A disk has its turn again this soon if the repair queue was too long.
 const AGAIN: Duration = Duration::from_secs(60);
 /// The same if its server did not answer.
 const RETRY: Duration = Duration::from_secs(5);
-/// Blocks that files refer to, read at once.
-const REFERENCED_PAGE: usize = 4096;
 
 /// Looks at disks for as long as this server leads.
 pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
@@ -119,7 +116,7 @@ impl Rounds {
     /// Some blocks that were found so long ago.
     fn take_old(&mut self, age: Duration, now: Duration) -> BTreeMap<BlockId, Vec<DiskId>> {
         let old = self.orphans.iter().filter(|(_, (found, _))| now >= *found + age);
-        let blocks: Vec<BlockId> = old.map(|(block, _)| *block).take(BATCH_BLOCKS).collect();
+        let blocks: Vec<BlockId> = old.map(|(block, _)| *block).take(tunables().blocks_per_command).collect();
         blocks.into_iter().filter_map(|block| Some((block, self.orphans.remove(&block)?.1))).collect()
     }
 }
@@ -262,8 +259,15 @@ pub(crate) fn differences(
     for (run, mut from) in owned_runs(table, disk, (after, upto)) {
         let partitions = table.rows.len() as u32;
         loop {
-            let page = partition_blocks::blocks_of_partitions(view, run.clone(), partitions, from, REFERENCED_PAGE)?;
-            let is_last = page.len() < REFERENCED_PAGE || page.last().copied() >= upto && upto.is_some();
+            let page = partition_blocks::blocks_of_partitions(
+                view,
+                run.clone(),
+                partitions,
+                from,
+                tunables().referenced_blocks_page,
+            )?;
+            let is_last =
+                page.len() < tunables().referenced_blocks_page || page.last().copied() >= upto && upto.is_some();
             for block in page.iter().take_while(|block| upto.is_none_or(|upto| **block <= upto)) {
                 let is_whole = held.get_mut(block).is_some_and(|(is_whole, is_referenced, _)| {
                     *is_referenced = true;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_common::limits::{EXCLUSIVE_LEASE, MAX_LEASES_PER_SESSION, SHARED_LEASE};
+use cairn_common::limits::{EXCLUSIVE_LEASE, SHARED_LEASE};
+use cairn_common::tunables::tunables;
 
 /// Durations and bounds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -37,7 +38,7 @@ impl Default for LeaseRules {
             redeliver: SHARED_LEASE / 4,
             hot_recalls: 4,
             hot_window: Duration::from_millis(100),
-            most_leases: MAX_LEASES_PER_SESSION,
+            most_leases: tunables().leases_per_session,
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_common::ids::{InodeId, LeaseGeneration, SessionId};
 use cairn_common::protocol::metadata::SessionEvent;
+use cairn_common::tunables::tunables;
 
 use super::contention::Contention;
 use super::holders::Holders;
@@ -16,9 +17,6 @@ use super::pending_mutation::{MutationId, PendingMutation};
 use super::recall::Recall;
 use super::rules::LeaseRules;
 use super::session::Session;
-
-/// Recalls in one answer to a poll.
-const MAX_RECALLS: usize = 1024;
 
 /// Something that the caller must do; see [`LeaseTable::drain`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -254,7 +252,7 @@ impl LeaseTable {
     /// The recalls that the session is to be sent now.
     pub fn take_recalls(&mut self, session: SessionId, now: Duration) -> Vec<SessionEvent> {
         let Some(known) = self.sessions.get_mut(&session) else { return Vec::new() };
-        known.recalls.take(now, self.rules.redeliver, MAX_RECALLS)
+        known.recalls.take(now, self.rules.redeliver, tunables().recalls_per_poll)
     }
 
     /// The session has done what a recall asked for. Answers how long that took; None for a ticket

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::MAX_LOCK_WAITS_PER_SESSION;
 use cairn_common::protocol::locks::{HeldLock, LockRequest, LockWait};
+use cairn_common::tunables::tunables;
 
 use crate::storage::StorageError;
 
@@ -62,7 +62,7 @@ impl LockQueue {
             Some(place) => *place,
             None => {
                 let (from, to) = ((ticket.0, 0), (ticket.0, u64::MAX));
-                if self.places.range(from..=to).count() >= MAX_LOCK_WAITS_PER_SESSION {
+                if self.places.range(from..=to).count() >= tunables().lock_waits_per_session {
                     return Ok(LockWait::TooMany);
                 }
                 self.next += 1;

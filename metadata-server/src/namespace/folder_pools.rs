@@ -15,8 +15,6 @@ use crate::storage::{ReadView, StorageError};
 
 /// Names of a file that have a say: each commit looks at them.
 const NAMES_MAX: usize = 64;
-/// Extents or entries that one command looks at. Part of the replicated behaviour.
-pub const CONVERSION_STEP: usize = 1024;
 
 /// Folders with a number of replicas of their own.
 pub fn folders(view: &dyn ReadView) -> Result<Vec<(InodeId, u8)>, StorageError> {

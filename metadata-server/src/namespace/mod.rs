@@ -37,21 +37,17 @@ pub mod weights;
 use cairn_common::ids::InodeId;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{Query, QueryResult};
+use cairn_common::tunables::tunables;
 
 use crate::storage::{ReadView, StorageError, Transaction};
 use command::{Action, Command, Outcome};
 use ops::Conditions;
 use state::State;
 
-/// Most extents that one command removes with a deleted or truncated file; what is beyond becomes
-/// garbage, removed by `CollectGarbage`. Part of the replicated behaviour: a change needs a feature
-/// level.
-const MAX_REMOVALS: usize = 10_000;
-
 /// Carries a command out: what changes goes into `tx`. An error means that the state contradicts
 /// itself or the engine failed; the server must stop and must not use `tx`.
 pub fn apply(tx: &mut Transaction<'_>, command: &Command) -> Result<Outcome, StorageError> {
-    apply_within(tx, command, MAX_REMOVALS)
+    apply_within(tx, command, tunables().removals_per_command)
 }
 
 fn apply_within(tx: &mut Transaction<'_>, command: &Command, max_removals: usize) -> Result<Outcome, StorageError> {

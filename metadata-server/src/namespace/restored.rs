@@ -2,11 +2,12 @@
 
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::{Generation, MetadataNodeId};
+use cairn_common::tunables::tunables;
 
 use super::condemned::watermark;
 use super::keys::Counter;
 use super::state::State;
-use super::{MAX_REMOVALS, backups, cluster, ops, read};
+use super::{backups, cluster, ops, read};
 use crate::storage::{StorageError, Transaction};
 
 /// Numbers that may have been given out since the backup, at most.
@@ -17,7 +18,7 @@ const SERVERS_SINCE: u64 = 10_000;
 /// Nobody has anything open any more, and no number is given out that somebody may have got after the backup. Answers a
 /// number for the first member.
 pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp) -> Result<MetadataNodeId, StorageError> {
-    let state = &mut State::new(tx, now, MAX_REMOVALS)?;
+    let state = &mut State::new(tx, now, tunables().removals_per_command)?;
     for session in cluster::sessions(state.view())? {
         ops::end_session(state, session.session)?;
     }

@@ -1,7 +1,6 @@
 //! What a mount's request must keep to before anything of it is proposed or remembered: lists as long as mounts
 //! make them, numbers that sums have room for. What is left to the state machine to refuse, it refuses.
 
-use cairn_common::limits::{MAX_LEASES_PER_MESSAGE, MAX_OPERATIONS_PER_BATCH};
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::block_gc::MAX_DELETES;
 use cairn_common::protocol::folder_replicas::MAX_POOL_OF_INODES;
@@ -9,6 +8,7 @@ use cairn_common::protocol::locks::LockRequest;
 use cairn_common::protocol::metadata::{MetadataRequest, Mutation};
 use cairn_common::protocol::programs::MAX_PROGRAM_TEXT;
 use cairn_common::protocol::write_reserve::ReserveReport;
+use cairn_common::tunables::tunables;
 
 /// Owners of a block that one commit can say lack it: more than any block has.
 const MISSED_MAX: usize = 64;
@@ -24,7 +24,7 @@ const RESERVE_MAX_BYTES: u64 = 1 << 47;
 pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
     match request {
         MetadataRequest::Mutate { mutation, covered, taken_for, .. } => {
-            at_most("files covered", covered.len(), MAX_LEASES_PER_MESSAGE)?;
+            at_most("files covered", covered.len(), tunables().leases_per_message)?;
             at_most("names taken for directories", taken_for.len(), TAKEN_FOR_MAX)?;
             check_mutation(mutation)
         }
@@ -42,16 +42,16 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
 
 fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
     match mutation {
-        Mutation::GiveUpExclusive { inodes } => at_most("files given up", inodes.len(), MAX_LEASES_PER_MESSAGE),
-        Mutation::Hold { inodes } => at_most("inodes to hold", inodes.len(), MAX_OPERATIONS_PER_BATCH),
-        Mutation::Release { opens } => at_most("opens released", opens.len(), MAX_LEASES_PER_MESSAGE),
-        Mutation::Unlock { owners, .. } => at_most("owners of locks", owners.len(), MAX_LEASES_PER_MESSAGE),
+        Mutation::GiveUpExclusive { inodes } => at_most("files given up", inodes.len(), tunables().leases_per_message),
+        Mutation::Hold { inodes } => at_most("inodes to hold", inodes.len(), tunables().operations_per_batch),
+        Mutation::Release { opens } => at_most("opens released", opens.len(), tunables().leases_per_message),
+        Mutation::Unlock { owners, .. } => at_most("owners of locks", owners.len(), tunables().leases_per_message),
         Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. } => {
             let most = extents.iter().map(|new| new.missed.len()).max().unwrap_or(0);
             at_most("disks that lack a block", most, MISSED_MAX)
         }
         Mutation::Batch { operations } => {
-            at_most("operations", operations.len(), MAX_OPERATIONS_PER_BATCH)?;
+            at_most("operations", operations.len(), tunables().operations_per_batch)?;
             operations.iter().try_for_each(|operation| check_logged(&operation.mutation))
         }
         // The state machine answers as to a program that asks for it.
@@ -115,8 +115,8 @@ mod tests {
             let owner = LockOwner { kind: LockKind::Posix, id: 1 };
             mutate(Mutation::Unlock { inode: InodeId(2), owners: vec![owner; owners], range: LockRange::WHOLE })
         };
-        assert!(check(&unlock(MAX_LEASES_PER_MESSAGE)).is_ok());
-        assert!(matches!(check(&unlock(MAX_LEASES_PER_MESSAGE + 1)), Err(ServiceError::Invalid { .. })));
+        assert!(check(&unlock(tunables().leases_per_message)).is_ok());
+        assert!(matches!(check(&unlock(tunables().leases_per_message + 1)), Err(ServiceError::Invalid { .. })));
     }
 
     #[test]

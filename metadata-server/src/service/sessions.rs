@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use cairn_common::ids::{InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId};
-use cairn_common::limits::{MAX_LEASES_PER_MESSAGE, SESSION_SLOTS};
 use cairn_common::printable::Printable;
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::metadata::{MetadataReply, SessionEvent};
 use cairn_common::protocol::write_reserve::ReserveReport;
 use cairn_common::telemetry::metric_names as names;
 use cairn_common::transport::PeerIdentity;
+use cairn_common::tunables::tunables;
 use tokio::time::Instant;
 
 use super::mutations;
@@ -42,7 +42,7 @@ pub(super) async fn open(
     client.truncate(cut);
     tracing::info!(request = request.0, %client, "opens a session");
     let level = feature_level::in_force(&*context.group.view()).map_err(broken)?;
-    let (name, slots) = (client.clone(), SESSION_SLOTS);
+    let (name, slots) = (client.clone(), tunables().session_slots);
     let action = match level >= ACCESS_LEVEL {
         true => Action::OpenSessionOf { client: name, slots, certificate: peer.name.clone() },
         false => Action::OpenSession { client: name, slots },
@@ -61,7 +61,7 @@ pub(super) async fn open(
             Ok(MetadataReply::Session {
                 session,
                 epoch,
-                slots: SESSION_SLOTS,
+                slots: tunables().session_slots,
                 timeout_ms: context.options.timings.session_timeout.as_millis() as u32,
                 servers: context.group.addresses(),
             })
@@ -164,8 +164,8 @@ pub(super) async fn reclaim(
 
 /// A message about leases names only so many.
 pub(super) fn check_count(inodes: &[InodeId]) -> Result<(), ServiceError> {
-    if inodes.len() > MAX_LEASES_PER_MESSAGE {
-        let reason = format!("{} inodes in one message; at most {MAX_LEASES_PER_MESSAGE}", inodes.len());
+    if inodes.len() > tunables().leases_per_message {
+        let reason = format!("{} inodes in one message; at most {}", inodes.len(), tunables().leases_per_message);
         return Err(ServiceError::Invalid { reason });
     }
     Ok(())

@@ -9,10 +9,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_common::codec;
 use cairn_common::ids::{InodeId, RequestId, SlotId};
-use cairn_common::limits::SESSION_SLOTS;
 use cairn_common::protocol::Service;
 use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, Stamp};
 use cairn_common::transport::{Answer, Call, Transport, TransportError};
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 
 use crate::planted::Planted;
@@ -56,7 +56,7 @@ impl PlantedLog {
             *repeated += 1;
             *repeated
         };
-        let stamp = Stamp { slot: SlotId(SESSION_SLOTS - 1), sequence, ..stamp };
+        let stamp = Stamp { slot: SlotId(tunables().session_slots - 1), sequence, ..stamp };
         let header = encoded(stamp, mutation.clone());
         let again = Call { request: RequestId::random(), header, ..call.clone() };
         let transport = self.transport.clone();

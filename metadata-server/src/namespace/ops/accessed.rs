@@ -2,9 +2,9 @@
 
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::InodeId;
-use cairn_common::limits::MAX_LEASES_PER_MESSAGE;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::MutationResult;
+use cairn_common::tunables::tunables;
 
 use super::set_attributes::stamped;
 use crate::namespace::fault::Fault;
@@ -12,7 +12,7 @@ use crate::namespace::read;
 use crate::namespace::state::State;
 
 pub(super) fn accessed(state: &mut State<'_, '_>, accesses: &[(InodeId, Timestamp)]) -> Result<MutationResult, Fault> {
-    if accesses.len() > MAX_LEASES_PER_MESSAGE {
+    if accesses.len() > tunables().leases_per_message {
         return Err(FsError::Invalid.into());
     }
     for (id, at) in accesses {

@@ -3,10 +3,11 @@
 use cairn_common::clock::Timestamp;
 use cairn_common::extent::{Extent, ExtentContent, NewExtent};
 use cairn_common::ids::{Generation, InodeId, PoolId};
-use cairn_common::limits::{FILE_MAX_BYTES, INLINE_MAX_BYTES, MAX_BLOCK_BYTES, MAX_EXTENTS_PER_MESSAGE};
+use cairn_common::limits::{FILE_MAX_BYTES, MAX_BLOCK_BYTES};
 use cairn_common::name_rules::TICK;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::MutationResult;
+use cairn_common::tunables::tunables;
 
 use super::repair::Owners;
 use super::set_attributes::stamped;
@@ -109,7 +110,7 @@ fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(
 
 /// The extents at their offsets in the file, checked.
 fn placed(new: &[NewExtent], base: u64, knows_pools: bool) -> Result<Vec<Extent>, FsError> {
-    if new.len() > MAX_EXTENTS_PER_MESSAGE {
+    if new.len() > tunables().extents_per_message {
         return Err(FsError::Invalid);
     }
     let mut behind = base;
@@ -132,7 +133,7 @@ fn placed(new: &[NewExtent], base: u64, knows_pools: bool) -> Result<Vec<Extent>
 /// Whether the content has the length that the extent says.
 fn is_sound(extent: &Extent, knows_pools: bool) -> bool {
     match &extent.content {
-        ExtentContent::Inline(bytes) => bytes.len() as u64 == extent.length && bytes.len() <= INLINE_MAX_BYTES,
+        ExtentContent::Inline(bytes) => bytes.len() as u64 == extent.length && bytes.len() <= tunables().inline_bytes,
         ExtentContent::Block(reference) => {
             (reference.block.pool == PoolId::DEFAULT || (knows_pools && reference.block.pool.replicas().is_some()))
                 && reference.block_length as usize <= MAX_BLOCK_BYTES

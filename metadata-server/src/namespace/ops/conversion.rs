@@ -8,11 +8,12 @@ use cairn_common::block::BlockId;
 use cairn_common::extent::{BlockReference, Extent, ExtentContent};
 use cairn_common::ids::{InodeId, PoolId};
 use cairn_common::protocol::metadata::NodeKind;
+use cairn_common::tunables::tunables;
 
 use super::repair::Owners;
 use crate::block_gc::Verdict;
 use crate::namespace::command::ConvertedBlocks;
-use crate::namespace::folder_pools::{self, CONVERSION_STEP, Misplaced, Target};
+use crate::namespace::folder_pools::{self, Misplaced, Target};
 use crate::namespace::keys::{self, KeyFields, Table, VOLUME};
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::{self, Entry, Number, OrderedEntry};
@@ -96,8 +97,8 @@ pub(super) fn written(state: &mut State<'_, '_>, id: InodeId, extents: &[Extent]
 
 /// Puts the next entries of queued directories into the queue in their place.
 pub(crate) fn walk_folders(state: &mut State<'_, '_>) -> Result<(), StorageError> {
-    let mut left = CONVERSION_STEP;
-    for directory in folder_pools::queued(state.view(), true, InodeId(0), CONVERSION_STEP)? {
+    let mut left = tunables().conversion_step;
+    for directory in folder_pools::queued(state.view(), true, InodeId(0), tunables().conversion_step)? {
         let key = keys::conversion(true, directory);
         let from = read::plain::<Number>(state.view(), &key)?.map_or(0, |cookie| cookie.0);
         let range = match directory {
@@ -137,7 +138,7 @@ pub(crate) fn convert_files(
     files: &[InodeId],
     stored: &ConvertedBlocks,
 ) -> Result<(), StorageError> {
-    let (mut left, mut owners) = (CONVERSION_STEP, Owners::default());
+    let (mut left, mut owners) = (tunables().conversion_step, Owners::default());
     for id in files {
         let mut from = None;
         if let Some(Misplaced { pool, extents, rest }) = folder_pools::misplaced(state.view(), *id, &mut left)? {

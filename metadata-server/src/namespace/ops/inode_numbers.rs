@@ -2,9 +2,9 @@
 //! whatever the mount says.
 
 use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::MAX_INODES_RESERVED;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::MutationResult;
+use cairn_common::tunables::tunables;
 
 use crate::namespace::fault::Fault;
 use crate::namespace::feature_level::OPERATION_LOG_LEVEL;
@@ -52,7 +52,7 @@ pub(super) fn reserve(state: &mut State<'_, '_>, session: SessionId, count: u32)
     if !state.is_at_level(OPERATION_LOG_LEVEL)? {
         return Err(FsError::NotSupported.into());
     }
-    if !(1..=MAX_INODES_RESERVED).contains(&count) {
+    if !(1..=tunables().inodes_reserved).contains(&count) {
         return Err(FsError::Invalid.into());
     }
     let last = read::counter(state.view(), Counter::LastInode, InodeId::ROOT.0)?;

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::{MAX_LOCKS_PER_FILE, MAX_LOCKS_PER_SESSION};
 use cairn_common::lock_spans::{self, LockSpan};
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
 use cairn_common::protocol::metadata::MutationResult;
+use cairn_common::tunables::tunables;
 
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::feature_level::OPERATION_LOG_LEVEL;
@@ -50,7 +50,7 @@ pub(super) fn set(
     let more = wanted.len().saturating_sub(own.len());
     if more > 0 {
         let count = read::plain::<Number>(state.view(), &keys::lock_count(session))?.map_or(0, |count| count.0);
-        if count + more as u64 > MAX_LOCKS_PER_SESSION || held.len() + more > MAX_LOCKS_PER_FILE {
+        if count + more as u64 > tunables().locks_per_session || held.len() + more > tunables().locks_per_file {
             return Err(FsError::NoLocks.into());
         }
     }

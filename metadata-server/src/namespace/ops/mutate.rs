@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use cairn_common::codec;
 use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::MAX_OPERATIONS_PER_BATCH;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{LoggedOperation, Mutation, MutationResult, NodeKind, Stamp, TakenFor};
+use cairn_common::tunables::tunables;
 
 use super::commit::{self, Commit};
 use super::create::{self, Create, CreateUnnamed};
@@ -208,7 +208,7 @@ fn batch(
     if !state.is_at_level(OPERATION_LOG_LEVEL)? {
         return Err(FsError::NotSupported.into());
     }
-    if operations.len() > MAX_OPERATIONS_PER_BATCH {
+    if operations.len() > tunables().operations_per_batch {
         return Err(FsError::Invalid.into());
     }
     let (mut stored, mut refused) = (Vec::new(), Vec::new());

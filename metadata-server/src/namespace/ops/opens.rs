@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 
 use cairn_common::extent::{Extent, ExtentContent};
 use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::{INLINE_MAX_BYTES, MAX_OPERATIONS_PER_BATCH};
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{MutationResult, OpenMode};
+use cairn_common::tunables::tunables;
 
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::feature_level::OPERATION_LOG_LEVEL;
@@ -18,9 +18,6 @@ use crate::namespace::records::{Inode, Marker, Number, Open, Orphan, Session};
 use crate::namespace::removal;
 use crate::namespace::state::State;
 use crate::storage::{ReadView, StorageError};
-
-/// Most extents that come along with an open.
-const OPENED_EXTENTS_MAX: usize = 16;
 
 pub(super) fn open(
     state: &mut State<'_, '_>,
@@ -66,7 +63,7 @@ pub(super) fn hold(state: &mut State<'_, '_>, session: SessionId, inodes: &[Inod
     if !state.is_at_level(OPERATION_LOG_LEVEL)? {
         return Err(FsError::NotSupported.into());
     }
-    if inodes.len() > MAX_OPERATIONS_PER_BATCH {
+    if inodes.len() > tunables().operations_per_batch {
         return Err(FsError::Invalid.into());
     }
     let mut held = Vec::new();
@@ -193,7 +190,7 @@ fn few_extents(view: &dyn ReadView, id: InodeId, inode: &Inode) -> Result<Option
         if let ExtentContent::Inline(bytes) = &extent.content {
             inline += bytes.len();
         }
-        if extents.len() == OPENED_EXTENTS_MAX || inline > INLINE_MAX_BYTES {
+        if extents.len() == tunables().opened_extents || inline > tunables().inline_bytes {
             fits = false;
             return ControlFlow::Break(());
         }

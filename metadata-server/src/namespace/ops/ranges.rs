@@ -1,11 +1,12 @@
 //! Changes of a range of a file that bring no bytes: allocation, holes, and copies that share blocks.
-//! Each does no more than [`MAX_EXTENTS_PER_MESSAGE`] extents at once and says how far it came.
+//! Each does no more than `extents_per_message` extents at once and says how far it came.
 
 use cairn_common::extent::Extent;
 use cairn_common::ids::InodeId;
-use cairn_common::limits::{FILE_MAX_BYTES, MAX_EXTENTS_PER_MESSAGE};
+use cairn_common::limits::FILE_MAX_BYTES;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{AllocateMode, MutationResult};
+use cairn_common::tunables::tunables;
 
 use super::{conversion, privileges};
 use crate::namespace::fault::Fault;
@@ -49,7 +50,7 @@ pub(super) fn allocate(
     let to = if keep_size { end.min(inode.size) } else { end };
     let mut done = range.length;
     if range.offset < to {
-        let (id, within, most) = (range.inode, (range.offset, to), MAX_EXTENTS_PER_MESSAGE);
+        let (id, within, most) = (range.inode, (range.offset, to), tunables().extents_per_message);
         let reached = match mode {
             AllocateMode::Fill => file_map::fill(state, id, &mut inode, within, most)?,
             AllocateMode::Zero | AllocateMode::Punch => file_map::clear(state, id, &mut inode, within, most)?,
@@ -88,9 +89,9 @@ pub(super) fn copy(
     }
     let within = (source_offset, source_end);
     let (extents, source_end) =
-        file_map::some_touching(state.view(), source_id, &source, within, MAX_EXTENTS_PER_MESSAGE)?;
+        file_map::some_touching(state.view(), source_id, &source, within, tunables().extents_per_message)?;
     let end = to.offset + (source_end - source_offset);
-    let end = file_map::clear(state, to.inode, &mut inode, (to.offset, end), MAX_EXTENTS_PER_MESSAGE)?;
+    let end = file_map::clear(state, to.inode, &mut inode, (to.offset, end), tunables().extents_per_message)?;
     let source_end = source_offset + (end - to.offset);
     let parts = extents.iter().filter_map(|extent| extent.slice(source_offset, source_end));
     let copies: Vec<Extent> =

@@ -4,16 +4,13 @@ use std::ops::ControlFlow;
 
 use cairn_common::extent::ExtentContent;
 use cairn_common::ids::InodeId;
-use cairn_common::limits::MAX_EXTENTS_PER_MESSAGE;
 use cairn_common::protocol::metadata::QueryResult;
+use cairn_common::tunables::tunables;
 
 use crate::namespace::fault::Fault;
 use crate::namespace::file_map;
 use crate::namespace::read;
 use crate::storage::ReadView;
-
-/// Most inline bytes in one answer, so that it fits a message with all its extents.
-const INLINE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn extents(view: &dyn ReadView, id: InodeId, range: (u64, u64)) -> Result<QueryResult, Fault> {
     let inode = read::file(view, id)?;
@@ -22,7 +19,7 @@ pub(super) fn extents(view: &dyn ReadView, id: InodeId, range: (u64, u64)) -> Re
         if let ExtentContent::Inline(bytes) = &extent.content {
             inline += bytes.len();
         }
-        if extents.len() == MAX_EXTENTS_PER_MESSAGE || inline > INLINE_BYTES_MAX {
+        if extents.len() == tunables().extents_per_message || inline > tunables().extent_page_inline_bytes {
             complete_to = extent.offset;
             return ControlFlow::Break(());
         }

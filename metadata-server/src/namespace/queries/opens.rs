@@ -4,15 +4,13 @@ use std::ops::ControlFlow;
 
 use cairn_common::ids::{InodeId, SessionId};
 use cairn_common::protocol::metadata::QueryResult;
+use cairn_common::tunables::tunables;
 
 use crate::namespace::fault::Fault;
 use crate::namespace::keys::{self, KeyFields};
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::Open;
 use crate::storage::ReadView;
-
-/// Most inodes in one answer.
-const PAGE_MAX: u32 = 4096;
 
 /// Files whose bytes are kept for a session's readers, by number behind `after`.
 pub(super) fn readers(
@@ -25,7 +23,7 @@ pub(super) fn readers(
     let (_, end) = keys::session_opens(session);
     let begin = keys::session_open(session, InodeId(after.0.saturating_add(1)));
     read::scan(view, (begin, end), Direction::Forward, &mut |key, _| {
-        if inodes.len() >= limit.min(PAGE_MAX) as usize {
+        if inodes.len() >= limit.min(tunables().server_page_entries) as usize {
             return Ok(ControlFlow::Break(()));
         }
         let mut fields = KeyFields::of(key);

@@ -7,15 +7,13 @@ use cairn_common::ids::InodeId;
 use cairn_common::name::Name;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{DirectoryEntry, QueryResult};
+use cairn_common::tunables::tunables;
 
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys::{self, KeyFields};
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::{self, OrderedEntry};
 use crate::storage::ReadView;
-
-/// Most entries in one answer.
-const PAGE_MAX: u32 = 4096;
 
 /// The fields of `Query::ReadDirectory`.
 pub(super) struct Page {
@@ -31,7 +29,7 @@ pub(super) fn read_directory(view: &dyn ReadView, page: &Page) -> Result<QueryRe
         return Err(FsError::Invalid.into());
     }
     let directory = read::directory(view, page.inode)?;
-    let limit = page.limit.min(PAGE_MAX) as usize;
+    let limit = page.limit.min(tunables().server_page_entries) as usize;
     let (mut entries, mut end) = (Vec::new(), true);
     let from = keys::entry_order(page.inode, page.after.saturating_add(1));
     let to = keys::end_of(&keys::entry_order(page.inode, page.up_to));

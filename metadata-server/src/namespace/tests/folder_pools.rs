@@ -11,6 +11,7 @@ use cairn_common::partition_table::PartitionRow;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::chunk_control::{RegisteredDisk, Registration};
 use cairn_common::protocol::metadata::{Mutation, NewNode, OpenMode, Query, QueryResult, RenameMode};
+use cairn_common::tunables::tunables;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -18,7 +19,7 @@ use rand::{Rng, SeedableRng};
 use super::machine::{Machine, named};
 use crate::namespace::command::{Action, ConvertedBlocks};
 use crate::namespace::feature_level::FOLDER_POOLS_LEVEL;
-use crate::namespace::folder_pools::{self, CONVERSION_STEP};
+use crate::namespace::folder_pools;
 use crate::namespace::{cluster, condemned, read};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -168,8 +169,10 @@ fn every_file_ends_with_the_replicas_of_its_folder() {
 #[test]
 fn long_files_and_directories_are_converted_in_steps_and_stay_as_they_were() {
     let mut tree = Tree::new();
-    let last = (0..CONVERSION_STEP + 5).fold(ROOT, |_, number| tree.make(ROOT, &number.to_string(), NewNode::File));
-    (0..CONVERSION_STEP as u64 + 5).for_each(|number| tree.write(last, number * 5, PoolId::DEFAULT).unwrap());
+    let last =
+        (0..tunables().conversion_step + 5).fold(ROOT, |_, number| tree.make(ROOT, &number.to_string(), NewNode::File));
+    (0..tunables().conversion_step as u64 + 5)
+        .for_each(|number| tree.write(last, number * 5, PoolId::DEFAULT).unwrap());
     let before = tree.machine.attributes(last);
     tree.set(ROOT, Some(2));
     for replicas in [vec![3], vec![2, 3], vec![2]] {
@@ -230,7 +233,7 @@ fn open_files_without_a_name_leave_a_pool_that_no_folder_asks_for() {
     };
     let unlink = |tree: &mut Tree| tree.machine.mutate(tree.session, Mutation::Unlink { parent, name: named("file") });
     let mut files = Vec::new();
-    for _ in 0..2 * CONVERSION_STEP + 5 {
+    for _ in 0..2 * tunables().conversion_step + 5 {
         files.push(make(&mut tree));
         unlink(&mut tree).unwrap();
     }

@@ -12,13 +12,14 @@ use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{
     Attributes, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult, Stamp,
 };
+use cairn_common::tunables::tunables;
 
 use crate::namespace::command::{Action, Command, Outcome};
 use crate::namespace::keys::{self, KeyFields};
 use crate::namespace::plan::plan;
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::{self, Open};
-use crate::namespace::{MAX_REMOVALS, answer, apply_within, invariants};
+use crate::namespace::{answer, apply_within, invariants};
 use crate::storage::{ReadView, StorageError, Transaction};
 
 /// The base of a test.
@@ -91,8 +92,12 @@ impl Machine {
 
     /// An initialized cluster with so many partitions and replicas.
     pub(crate) fn with(partitions: u32, replicas: u8) -> Self {
-        let mut machine =
-            Self { base: Base::default(), max_removals: MAX_REMOVALS, clock: 1000, sequences: BTreeMap::new() };
+        let mut machine = Self {
+            base: Base::default(),
+            max_removals: tunables().removals_per_command,
+            clock: 1000,
+            sequences: BTreeMap::new(),
+        };
         machine.act(Action::Initialize { cluster: ClusterId(7), partitions, replicas });
         machine
     }

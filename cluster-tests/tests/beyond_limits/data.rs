@@ -1,0 +1,1 @@
+//! File contents beyond the limits on extents, messages and request slots.

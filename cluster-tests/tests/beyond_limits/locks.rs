@@ -1,0 +1,1 @@
+//! File locks under contention, around close, and at the limit of a session.

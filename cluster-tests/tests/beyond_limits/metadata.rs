@@ -1,0 +1,1 @@
+//! The metadata server after large deletions and across a change of leader.

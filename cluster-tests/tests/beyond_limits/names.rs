@@ -1,0 +1,1 @@
+//! Directory listings, and open files that lose their last name.

@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 
 use crate::limits;
 
-/// An upper bound for an encoded extent without its inline data, in bytes, with every replica listed as missing.
+/// An upper bound for an encoded extent without its inline data, in bytes, with eight replicas listed as missing.
 pub const EXTENT_OVERHEAD_BYTES: usize = 128;
 
 /// Declares the fields of [`Tunables`], each with its production value and the range of its small values.
@@ -38,7 +38,7 @@ tunables! {
     // Messages: the client must keep to these, and the server enforces them.
 
     /// The most extents in one commit, one response, or one step of a range operation.
-    extents_per_message: usize = limits::MAX_EXTENTS_PER_MESSAGE, small 4..=8;
+    extents_per_message: usize = limits::MAX_EXTENTS_PER_MESSAGE, small 4..=12;
     /// The most operations in one batch of the operation log, and the most inodes in one request to hold them.
     operations_per_batch: usize = limits::MAX_OPERATIONS_PER_BATCH, small 1..=8;
     /// The most inodes in one message about leases or open files.
@@ -46,7 +46,7 @@ tunables! {
     /// The most inode numbers that one request reserves.
     inodes_reserved: u32 = limits::MAX_INODES_RESERVED, small 2..=32;
     /// The largest inline extent, in bytes. A file no larger than this is stored in the metadata.
-    inline_bytes: usize = limits::INLINE_MAX_BYTES, small 8..=512;
+    inline_bytes: usize = limits::INLINE_MAX_BYTES, small 8..=2048;
     /// The request slots of a session: the most mutations that one client has in flight.
     session_slots: u16 = limits::SESSION_SLOTS, small 2..=4;
 
@@ -83,7 +83,7 @@ tunables! {
     // File data on the client.
 
     /// Files are cut into blocks at multiples of this offset.
-    block_bytes: u64 = limits::MAX_BLOCK_BYTES as u64, small 8192..=16_384;
+    block_bytes: u64 = limits::MAX_BLOCK_BYTES as u64, small 1024..=8192;
     /// Runs of dirty bytes that are shorter than this share a block.
     pack_below_bytes: u64 = 256 << 10, small 16..=2048;
     /// An fsync of at most this many bytes stores them in the metadata.
@@ -131,7 +131,7 @@ tunables! {
     log_operations: usize = 8192, small 2..=16;
     /// The log is sent without delay once this many operations wait.
     log_operations_due: usize = 2048, small 1..=8;
-    /// The largest batch of operations, and the largest commit, in bytes.
+    /// No operation is added to a batch that would grow beyond this many bytes.
     batch_bytes: usize = 512 << 10, small 1024..=8192;
     /// The most registrations of open files that one mutation releases.
     release_batch: usize = 1024, small 1..=3;
@@ -160,9 +160,9 @@ impl Tunables {
         drawn.release_batch = drawn.release_batch.min(drawn.leases_per_message);
         drawn.held_inodes = drawn.held_inodes.min(drawn.leases_per_message);
         drawn.log_operations_due = drawn.log_operations_due.min(drawn.log_operations);
+        drawn.block_bytes = drawn.block_bytes.max(drawn.inline_bytes as u64);
         drawn.pack_below_bytes = drawn.pack_below_bytes.min(drawn.block_bytes);
         drawn.extent_page_inline_bytes = drawn.extent_page_inline_bytes.max(drawn.inline_bytes);
-        drawn.batch_bytes = drawn.batch_bytes.max(drawn.inline_bytes + EXTENT_OVERHEAD_BYTES);
         drawn.local_locks_per_file = drawn.local_locks_per_file.min(drawn.locks_per_file);
         drawn
     }
@@ -192,7 +192,11 @@ impl Tunables {
         assert!(self.inline_bytes as u64 <= self.block_bytes, "an inline file is not cut into blocks");
         assert!(self.extents_per_message >= 2, "a write across the end of a block is one commit");
         assert!(self.inline_bytes <= self.extent_page_inline_bytes, "a page holds at least one extent");
-        assert!(self.inline_bytes + EXTENT_OVERHEAD_BYTES <= self.batch_bytes, "a commit holds at least one extent");
+        let inline_commit_bytes = self.inline_bytes + self.synced_inline_bytes as usize;
+        assert!(
+            inline_commit_bytes + self.extents_per_message * EXTENT_OVERHEAD_BYTES <= limits::MAX_ENTRY_BYTES * 3 / 4,
+            "the largest commit fits into a Raft entry"
+        );
         assert!(2 * self.batch_bytes <= limits::MAX_ENTRY_BYTES, "a batch and its fenced inodes fit into a Raft entry");
         assert!(
             self.extent_page_inline_bytes + self.extents_per_message * EXTENT_OVERHEAD_BYTES

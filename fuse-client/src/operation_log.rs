@@ -9,7 +9,7 @@ use cairn_common::client::{Changed, ClientError};
 use cairn_common::extent::ExtentContent;
 use cairn_common::ids::InodeId;
 use cairn_common::protocol::metadata::{LoggedOperation, Mutation, NewNode};
-use cairn_common::tunables::tunables;
+use cairn_common::tunables::{EXTENT_OVERHEAD_BYTES, tunables};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
@@ -360,7 +360,7 @@ fn size(mutation: &Mutation) -> usize {
                     ExtentContent::Inline(bytes) => bytes.len(),
                     _ => 0,
                 });
-                data.sum::<usize>() + extents.len() * OPERATION_BYTES
+                data.sum::<usize>() + extents.len() * EXTENT_OVERHEAD_BYTES
             }
             Mutation::Release { opens } => opens.len() * 8,
             _ => 0,

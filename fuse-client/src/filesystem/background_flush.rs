@@ -58,7 +58,7 @@ fn no_upload_under_way(file: &FileState) -> bool {
     file.lock().dirty.uploads().iter().all(|upload| upload.is_stored())
 }
 
-enum Scope {
+pub(super) enum Scope {
     /// Everything that is dirty.
     All,
     /// The same, but for a last block that is younger than the flush interval.
@@ -78,7 +78,7 @@ impl Drop for Flushing {
 
 impl Filesystem {
     /// At most one such task a file.
-    fn flush_in_background(self: &Arc<Self>, file: Arc<FileState>, scope: Scope) {
+    pub(super) fn flush_in_background(self: &Arc<Self>, file: Arc<FileState>, scope: Scope) {
         if std::mem::replace(&mut file.lock().flushing, true) {
             return;
         }

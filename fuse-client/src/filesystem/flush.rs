@@ -22,9 +22,6 @@ use crate::open_files::{FileInner, FileState};
 /// Larger blocks are not kept for readers when they are written: whoever streams does not read again soon.
 const REMEMBERED_BLOCK_BYTES: usize = 256 << 10;
 
-/// Largest commit of inline bytes, in extents: the bytes travel in one Raft entry.
-const MAX_INLINE_EXTENTS: usize = 64;
-
 /// An own commit.
 pub(super) struct Named {
     pub(super) attributes: Attributes,
@@ -78,7 +75,7 @@ impl Filesystem {
         }
         // What computes is done on the runtime, and not by the thread that has read a request.
         tokio::task::yield_now().await;
-        let (uploads, owed, limit) = {
+        let (uploads, owed) = {
             let mut inner = file.lock();
             let inline = inner.size() <= tunables().inline_bytes as u64;
             let is_filled = inner.pending.is_none() && inner.dirty.is_frozen_but_for_last_window();
@@ -86,12 +83,13 @@ impl Filesystem {
             if inner.dirty_since.is_none() {
                 inner.dirty.freeze_all(inline);
             }
-            let limit = if inline { MAX_INLINE_EXTENTS } else { tunables().extents_per_message };
-            (inner.dirty.uploads(), inner.dirty.frozen(), limit)
+            (inner.dirty.uploads(), inner.dirty.frozen())
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
         let result = match stored {
-            Ok(_) => match self.commit_frozen(request, file, &owed, limit).await {
+            // All that was frozen, and not only what is still dirty of it: a byte that was written again while its block
+            // was being uploaded is in memory only, and the flush promised the byte before it.
+            Ok(_) => match self.commit_parts(request, file, &owed).await {
                 Ok(()) => self.send_pending(request, file).await,
                 Err(error) => Err(error),
             },
@@ -112,28 +110,16 @@ impl Filesystem {
                 if matches!(error, ClientError::NoSpace { .. }) {
                     self.grant.mark_full(self.leases.time().now);
                 }
-                file.lock().dirty_since.get_or_insert_with(Instant::now);
+                let mut inner = file.lock();
+                inner.dirty.flush_failed();
+                inner.dirty_since.get_or_insert_with(Instant::now);
             }
             error => self.give_up(file, error),
         }
     }
 
-    /// Commits what a flush has frozen. Not only what is still dirty of it: a byte that was written again
-    /// while its block was on the way is in memory only, and the flush promised the one before it.
-    async fn commit_frozen(
-        self: &Arc<Self>,
-        request: RequestId,
-        file: &Arc<FileState>,
-        owed: &[Committing],
-        limit: usize,
-    ) -> Result<(), ClientError> {
-        for parts in owed.chunks(limit) {
-            self.commit_parts(request, file, parts).await?;
-        }
-        Ok(())
-    }
-
-    /// Commits what is stored already, from the file's first dirty byte on; leaves the rest.
+    /// Commits what is stored already, from the file's first dirty byte on, and leaves the rest. If that would put later
+    /// writes ahead of earlier ones, it commits everything.
     pub(crate) async fn commit_stored(
         self: &Arc<Self>,
         request: RequestId,
@@ -142,18 +128,17 @@ impl Filesystem {
         loop {
             let parts = {
                 let inner = file.lock();
-                let inline = inner.size() <= tunables().inline_bytes as u64;
-                let limit = if inline { MAX_INLINE_EXTENTS } else { tunables().extents_per_message };
-                inner.dirty.committable(limit).1
+                inner.dirty.is_ascending().then(|| inner.dirty.committable(tunables().extents_per_message).1)
             };
-            if parts.is_empty() {
-                return Ok(());
+            match parts {
+                None => return self.flush_locked(request, file).await,
+                Some(parts) if parts.is_empty() => return Ok(()),
+                Some(parts) => self.commit_parts(request, file, &parts).await?,
             }
-            self.commit_parts(request, file, &parts).await?;
         }
     }
 
-    /// Commits parts whose blocks are durable.
+    /// Commits parts whose blocks are durable, in one mutation: the dirty map never holds more than fits into one.
     async fn commit_parts(
         self: &Arc<Self>,
         request: RequestId,

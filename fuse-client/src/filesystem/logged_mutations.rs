@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_common::client::{Changed, ClientError, NoCache};
+use cairn_common::extent::ExtentContent;
 use cairn_common::ids::{InodeId, RequestId};
 use cairn_common::persistent;
 use cairn_common::protocol::FsError;
@@ -234,6 +235,7 @@ impl Filesystem {
     /// Sends such a change, behind all that waits.
     pub(super) async fn send_with_log(&self, inode: InodeId, mutation: Mutation) -> Result<Changed, ClientError> {
         let (answer_to, answer) = oneshot::channel();
+        let is_certain = !refers_to_blocks(&mutation);
         let number = {
             let (mut cache, mut log) = (self.leases.lock(), self.log.lock());
             let time = self.leases.clock().time_of_day();
@@ -243,7 +245,8 @@ impl Filesystem {
             first.into_iter().for_each(|inode| cache.pin(inode));
             number
         };
-        let nobody_waits = LOGGED.try_with(|logged| logged.lock().take().map(|logged| logged.send(()))).is_ok();
+        let nobody_waits =
+            is_certain && LOGGED.try_with(|logged| logged.lock().take().map(|logged| logged.send(()))).is_ok();
         if nobody_waits {
             self.log.gather(number).await;
         }
@@ -395,6 +398,12 @@ impl Filesystem {
     pub(super) fn session_is_over(&self) -> ClientError {
         ClientError::SessionFenced { session: self.backend.session() }
     }
+}
+
+/// Whether the server may refuse a commit until its blocks are uploaded again. No name may be logged behind it before then.
+fn refers_to_blocks(mutation: &Mutation) -> bool {
+    let Mutation::CommitStored { extents, .. } = mutation else { return false };
+    extents.iter().any(|new| matches!(new.extent.content, ExtentContent::Block(_)))
 }
 
 /// Changes that a mount may make by itself.

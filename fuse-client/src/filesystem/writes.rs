@@ -15,6 +15,7 @@ use cairn_common::protocol::metadata::{Mutation, MutationResult};
 use cairn_common::tunables::tunables;
 use futures::future::try_join_all;
 
+use super::background_flush::Scope;
 use super::{Caller, Filesystem};
 use crate::backend::unexpected;
 use crate::blocks::upload::{Refusal, Upload};
@@ -77,6 +78,7 @@ impl Filesystem {
             || (!waited && self.acquire_exclusive(request, file).await?);
         if leased {
             self.take_capability(caller, file).await?;
+            self.make_room(request, file, data.len()).await?;
         }
         if leased
             && let Some(charge) = self.charge(data.len()).await?
@@ -85,6 +87,20 @@ impl Filesystem {
             return result;
         }
         self.write_direct(caller, file, place, data).await
+    }
+
+    /// Waits for the changes of the file that are in flight, and flushes it, if it cannot buffer a write otherwise.
+    async fn make_room(
+        self: &Arc<Self>,
+        request: RequestId,
+        file: &Arc<FileState>,
+        bytes: usize,
+    ) -> Result<(), ClientError> {
+        if file.lock().has_room(bytes) {
+            return Ok(());
+        }
+        let _ordering = self.log.hurry(&file.ordering).await;
+        if file.lock().has_room(bytes) { Ok(()) } else { self.flush_for_other(request, file).await }
     }
 
     /// Room for a write of `bytes` bytes in memory; None if there is none to wait for.
@@ -110,9 +126,12 @@ impl Filesystem {
             return Some(Err(error));
         }
         let mut full = Vec::new();
-        {
+        let is_half_full = {
             let mut inner = file.lock();
-            if !inner.exclusive_lease.may_buffer(&self.leases.time()) || !inner.is_without_capability() {
+            if !inner.exclusive_lease.may_buffer(&self.leases.time())
+                || !inner.is_without_capability()
+                || !inner.has_room(data.len())
+            {
                 return None;
             }
             let offset = match place {
@@ -147,8 +166,12 @@ impl Filesystem {
                 full.extend(inner.dirty.freeze_full_window(window));
                 window += tunables().block_bytes;
             }
-        }
+            inner.dirty.is_half_full()
+        };
         self.files.mark_dirty(file);
+        if is_half_full {
+            self.flush_in_background(file.clone(), Scope::All);
+        }
         for upload in full {
             self.upload_in_background(caller.request, file.clone(), upload);
         }

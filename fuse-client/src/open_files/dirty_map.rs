@@ -2,6 +2,10 @@
 //! is never sent, so two mounts that write different bytes of one page do not overwrite each other.
 //! Segments never cross a multiple of the block size. Every byte is charged to the mount's grant, here or by
 //! its upload. No IO, no clock, no tasks.
+//!
+//! The map orders bytes by offset, but a crash must keep a prefix of the writes in time (P3). So the map never holds more
+//! than one commit can carry ([`DirtyMap::has_room`]), and only a file that was written in ascending order is committed in
+//! parts ([`DirtyMap::is_ascending`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +37,8 @@ pub struct DirtyMap {
     open_bytes: u64,
     /// For these; uploads have their own.
     charge: Charge,
+    /// The order of the offsets may differ from the order of the writes.
+    is_reordered: bool,
 }
 
 #[derive(Debug)]
@@ -154,9 +160,32 @@ impl DirtyMap {
         bytes + (bytes / tunables().block_bytes + 2) * SEGMENT_COST
     }
 
+    /// Whether everything still fits into one commit after a write of this length. The write may add a segment in each
+    /// block that it touches, and split an older segment in two.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        let added = (bytes as u64).div_ceil(tunables().block_bytes) as usize + 2;
+        self.is_empty() || self.segments.len() + added <= tunables().extents_per_message
+    }
+
+    /// Whether a flush should begin now, so that the application need not wait for room later.
+    pub fn is_half_full(&self) -> bool {
+        self.segments.len() > tunables().extents_per_message / 2
+    }
+
+    /// Whether the bytes at lower offsets were all written before those at higher offsets.
+    pub fn is_ascending(&self) -> bool {
+        !self.is_reordered
+    }
+
+    /// Records that a flush has left its frozen bytes here. Their order among later writes is not known.
+    pub fn flush_failed(&mut self) {
+        self.is_reordered = true;
+    }
+
     /// Takes bytes in, for which at least [`Self::cost`] is charged.
     pub fn write(&mut self, mut offset: u64, mut data: &[u8], charge: Charge) {
         self.charge.absorb(charge);
+        self.is_reordered |= self.end().is_some_and(|end| offset < end);
         while !data.is_empty() {
             let room = (tunables().block_bytes - offset % tunables().block_bytes) as usize;
             let (piece, rest) = data.split_at(room.min(data.len()));
@@ -275,7 +304,10 @@ impl DirtyMap {
     /// stay here. Behind the commit comes [`Self::synced`]; there is one at a time.
     pub fn sync_inline(&mut self) -> Option<Vec<(NewExtent, Generation)>> {
         let owed: Vec<(&u64, &Segment)> = self.segments.iter().filter(|(_, segment)| !segment.is_synced()).collect();
-        if self.owed_bytes() > tunables().synced_inline_bytes || owed.iter().any(|(_, segment)| segment.is_frozen()) {
+        let pieces: u64 = owed.iter().map(|(_, segment)| segment.len().div_ceil(tunables().inline_bytes as u64)).sum();
+        let fits =
+            self.owed_bytes() <= tunables().synced_inline_bytes && pieces <= tunables().extents_per_message as u64;
+        if !fits || owed.iter().any(|(_, segment)| segment.is_frozen()) {
             return None;
         }
         let owed: Vec<u64> = owed.into_iter().map(|(start, _)| *start).collect();
@@ -302,6 +334,7 @@ impl DirtyMap {
 
     /// Turns all that is not on its way into uploads: one a run, short runs packed into one block.
     pub fn freeze_all(&mut self, inline: bool) {
+        self.is_reordered = false;
         let mut pack: Vec<Run> = Vec::new();
         let mut packed = 0;
         for run in self.take_open_runs() {
@@ -621,6 +654,44 @@ mod tests {
         assert!(map.committable(10).0.is_empty(), "its size would show a hole where bytes were written");
         map.freeze_all(true);
         assert_eq!(map.committable(10).0.len(), 2);
+    }
+
+    #[test]
+    fn the_map_holds_no_more_than_one_commit_carries() {
+        let (mut map, limit) = (DirtyMap::default(), tunables().extents_per_message);
+        let mut written = 0;
+        while map.has_room(1) {
+            assert_eq!(map.is_half_full(), written > limit / 2);
+            write_charged(&mut map, 2 * written as u64, b"x");
+            written += 1;
+        }
+        assert!((limit - 2..=limit).contains(&written), "{written} separate writes");
+    }
+
+    #[test]
+    fn a_sync_is_inline_only_if_its_pieces_fit_into_one_commit() {
+        let pieces = |short_writes: usize| {
+            let mut map = DirtyMap::default();
+            write_charged(&mut map, 0, &vec![1; tunables().inline_bytes + 1]);
+            (0..short_writes as u64).for_each(|number| write_charged(&mut map, (1 << 20) + 2 * number, b"x"));
+            map.sync_inline().map(|extents| extents.len())
+        };
+        let limit = tunables().extents_per_message;
+        assert_eq!((pieces(limit - 2), pieces(limit - 1)), (Some(limit), None));
+    }
+
+    #[test]
+    fn a_write_below_the_end_is_out_of_order_until_all_is_frozen() {
+        let mut map = DirtyMap::default();
+        write_charged(&mut map, 100, b"first");
+        write_charged(&mut map, 105, b"second");
+        assert!(map.is_ascending());
+        write_charged(&mut map, 0, b"third");
+        assert!(!map.is_ascending());
+        map.freeze_all(true);
+        assert!(map.is_ascending());
+        map.flush_failed();
+        assert!(!map.is_ascending());
     }
 
     /// fsync waits for what was written before it, whatever is written while it waits.

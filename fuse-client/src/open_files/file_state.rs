@@ -281,6 +281,11 @@ impl FileInner {
         if self.exclusive_lease.owns_memory() { self.dirty.snapshot(from, to) } else { Vec::new() }
     }
 
+    /// Whether a write of this length may be buffered as far as the state of the file is concerned.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.dirty.has_room(bytes)
+    }
+
     /// Nothing waits to be committed.
     pub fn is_clean(&self) -> bool {
         self.dirty.is_empty() && self.pending.is_none()

@@ -20,7 +20,7 @@ use super::metadata_settings::MetadataClientSettings;
 use super::sender_memory::SenderMemory;
 use super::session::{Changed, ClientEvent, Session, unexpected};
 use super::session_tasks;
-use super::slot_pool::SlotPool;
+use super::slot_pool::{SlotClass, SlotPool};
 use super::table_cache::TableCache;
 use super::write_grant::WriteGrant;
 use crate::block::BlockId;
@@ -230,20 +230,21 @@ impl MetadataClient {
         let session = self.session.clone();
         let (answer_to, answer) = oneshot::channel();
         tokio::spawn(async move {
-            let slot = session.slots.take().await;
+            let slot = session.slots.take(SlotClass::of(&mutation, &*memory)).await;
             let result = session.settle(request, &slot, &mutation, &*memory).await;
             match &result {
                 Ok(_) | Err(ClientError::Fs(_)) => session.slots.settled(slot),
-                // Refused before it was proposed: the number is still free.
+                // It was refused before it was proposed, so the number is still free. A session that has ended sends
+                // nothing more, and those who wait for a slot must get one to learn that.
                 Err(
-                    ClientError::Refused { .. }
+                    ClientError::SessionFenced { .. }
+                    | ClientError::Refused { .. }
                     | ClientError::NoSpace { .. }
                     | ClientError::Protocol { .. }
                     | ClientError::TooOld { .. },
                 ) => session.slots.unused(slot),
                 Err(
                     error @ (ClientError::TimedOut { .. }
-                    | ClientError::SessionFenced { .. }
                     | ClientError::NoReplica { .. }
                     | ClientError::OutOfSequence { .. }),
                 ) => {

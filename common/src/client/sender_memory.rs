@@ -21,6 +21,12 @@ pub trait SenderMemory: Send + Sync + 'static {
     fn user(&self) -> Option<u32> {
         None
     }
+
+    /// Whether the change stores what the sender has buffered under an exclusive lease, which it keeps until the response.
+    /// A recall of that lease waits for such a change, and the change waits for no other client.
+    fn is_write_back(&self) -> bool {
+        false
+    }
 }
 
 /// Of a sender without a cache.

@@ -1,10 +1,43 @@
-//! The slots of a session (NFSv4.1 style). A slot carries one change at a time; its sequence number
-//! makes a retry harmless. A slot comes back only when its change has a definite answer.
+//! The slots of a session (NFSv4.1 style). A slot carries one mutation at a time, and its sequence number makes a retry
+//! harmless. A slot is returned only when its mutation has a definite response.
+//!
+//! A mutation keeps its slot while the server waits for another client to return a lease, and returning a lease takes
+//! mutations as well. If both clients had all of their slots waiting, neither could return anything. So a quarter of the
+//! slots is reserved for mutations that never wait for another client.
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::sender_memory::SenderMemory;
 use crate::ids::SlotId;
+use crate::protocol::metadata::Mutation;
+
+/// Which slots a mutation may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SlotClass {
+    /// It may wait for another client's exclusive lease, so it must leave the reserved slots free.
+    MayWait,
+    /// It waits for no other client's mutations, and may use any slot.
+    NeverWaits,
+}
+
+impl SlotClass {
+    /// The class of a mutation.
+    pub fn of(mutation: &Mutation, sender: &dyn SenderMemory) -> Self {
+        let never_waits = match mutation {
+            // The server recalls nothing for these.
+            Mutation::GiveUpExclusive { .. }
+            | Mutation::Release { .. }
+            | Mutation::Unlock { .. }
+            | Mutation::Accessed { .. }
+            | Mutation::ReserveInodes { .. } => true,
+            // The sender holds what a batch changes until the batch is stored.
+            Mutation::Batch { .. } => true,
+            _ => sender.is_write_back(),
+        };
+        if never_waits { Self::NeverWaits } else { Self::MayWait }
+    }
+}
 
 /// A slot that carries a change.
 #[derive(Debug)]
@@ -13,65 +46,91 @@ pub struct Slot {
     pub id: SlotId,
     /// Sequence number of the change that it carries now.
     pub sequence: u64,
+    class: SlotClass,
 }
 
 /// The free slots.
 #[derive(Debug)]
 pub struct SlotPool {
-    free: Mutex<Vec<Slot>>,
+    /// Each free slot, with the sequence number of its next mutation.
+    free: Mutex<Vec<(SlotId, u64)>>,
     available: Semaphore,
+    /// The number of further mutations of [`SlotClass::MayWait`] that may take a slot.
+    unreserved: Semaphore,
 }
 
 impl SlotPool {
     /// All slots of a new session: the first change of each has sequence 1.
     pub fn new(slots: u16) -> Self {
-        let free = (0..slots).rev().map(|id| Slot { id: SlotId(id), sequence: 1 }).collect();
-        Self { free: Mutex::new(free), available: Semaphore::new(usize::from(slots)) }
+        let free = (0..slots).rev().map(|id| (SlotId(id), 1)).collect();
+        let unreserved = (slots - slots.div_ceil(4)).max(1);
+        Self {
+            free: Mutex::new(free),
+            available: Semaphore::new(slots.into()),
+            unreserved: Semaphore::new(unreserved.into()),
+        }
     }
 
     /// Waits for a free slot. The caller bounds the wait.
-    pub async fn take(&self) -> Slot {
+    pub async fn take(&self, class: SlotClass) -> Slot {
+        // Neither semaphore is ever closed.
+        let unreserved = match class {
+            SlotClass::MayWait => self.unreserved.acquire().await.ok(),
+            SlotClass::NeverWaits => None,
+        };
         loop {
-            // The semaphore is never closed; were it, the loop would go round and find no slot.
             if let Ok(permit) = self.available.acquire().await {
                 permit.forget();
             }
-            if let Some(slot) = self.free.lock().pop() {
-                return slot;
+            if let Some((id, sequence)) = self.free.lock().pop() {
+                unreserved.into_iter().for_each(|permit| permit.forget());
+                return Slot { id, sequence, class };
             }
             tokio::task::yield_now().await;
         }
     }
 
-    /// Gives a slot back whose change has its answer.
+    /// Returns a slot whose change has its response.
     pub fn settled(&self, slot: Slot) {
-        self.free.lock().push(Slot { id: slot.id, sequence: slot.sequence + 1 });
-        self.available.add_permits(1);
+        self.unused(Slot { sequence: slot.sequence + 1, ..slot });
     }
 
-    /// Gives a slot back whose change was refused before it could take effect: the number is used again.
+    /// Returns a slot whose change was refused before it could take effect: the number is used again.
     pub fn unused(&self, slot: Slot) {
-        self.free.lock().push(slot);
+        self.free.lock().push((slot.id, slot.sequence));
         self.available.add_permits(1);
-    }
-
-    /// Slots that are free now.
-    pub fn free_count(&self) -> usize {
-        self.free.lock().len()
+        if slot.class == SlotClass::MayWait {
+            self.unreserved.add_permits(1);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
     #[tokio::test]
     async fn sequence_grows_only_when_settled() {
         let pool = SlotPool::new(1);
-        let slot = pool.take().await;
+        let slot = pool.take(SlotClass::MayWait).await;
         assert_eq!((slot.id, slot.sequence), (SlotId(0), 1));
-        assert!(futures::poll!(Box::pin(pool.take())).is_pending(), "one slot, one change");
+        assert!(pool.take(SlotClass::NeverWaits).now_or_never().is_none(), "one slot, one change");
         pool.settled(slot);
-        assert_eq!(pool.take().await.sequence, 2);
+        assert_eq!(pool.take(SlotClass::MayWait).await.sequence, 2);
+    }
+
+    #[test]
+    fn mutations_that_may_wait_leave_a_quarter_of_the_slots() {
+        let pool = SlotPool::new(8);
+        let take_all = |class| std::iter::from_fn(|| pool.take(class).now_or_never()).collect::<Vec<_>>();
+        let mut waiting = take_all(SlotClass::MayWait);
+        let reserved = take_all(SlotClass::NeverWaits);
+        assert_eq!((waiting.len(), reserved.len()), (6, 2));
+        reserved.into_iter().for_each(|slot| pool.settled(slot));
+        assert!(take_all(SlotClass::MayWait).is_empty(), "the reserved slots stay reserved");
+        pool.settled(waiting.remove(0));
+        assert_eq!(take_all(SlotClass::MayWait).len(), 1);
     }
 }

@@ -59,10 +59,17 @@ impl Filesystem {
             return Ok(result);
         }
         let removed = self.stop_changes_in_removed(request, &mutation, &expected_dentries).await;
-        let shows_others = self.shows_others(&mutation);
+        let (shows_others, is_write_back) = (self.shows_others(&mutation), self.is_write_back(&mutation));
         let (leases, files) = (&self.leases, &self.files);
-        let suspended =
-            Arc::new(SuspendedEntries::begin(leases, files, self.kernel(), &mutation, shows_others, expected_dentries));
+        let suspended = Arc::new(SuspendedEntries::begin(
+            leases,
+            files,
+            self.kernel(),
+            &mutation,
+            shows_others,
+            is_write_back,
+            expected_dentries,
+        ));
         self.names_leave(&mutation, &suspended.inodes());
         suspended.invalidate_kernel(&suspended.inodes()).await;
         let mut settling = None;
@@ -98,6 +105,23 @@ impl Filesystem {
             Box::pin(self.give_exclusive_up(request, directory)).await;
         }
         result
+    }
+
+    /// Whether a mutation stores bytes, attributes or locks that were buffered under a file's exclusive lease. Unbuffered
+    /// writes do not count: the file is clean while they are in flight, so the lease may be returned before they arrive.
+    fn is_write_back(&self, mutation: &Mutation) -> bool {
+        let is_dirty = |inode| {
+            self.files.get(inode).is_some_and(|file| {
+                let inner = file.lock();
+                inner.exclusive_lease.owns_memory() && !inner.is_clean()
+            })
+        };
+        match mutation {
+            Mutation::CommitStored { inode, .. } => is_dirty(*inode),
+            Mutation::SetAttributes { inode, changes } => changes.was_kept_in_memory() && is_dirty(*inode),
+            Mutation::SetLock { lock, .. } => self.locks.keeps_any(lock.inode),
+            _ => false,
+        }
     }
 
     /// Whether other mounts see what it changes as soon as the leader has made it. Not a flush under the

@@ -24,6 +24,8 @@ pub(super) struct SuspendedEntries {
     kernel: Arc<dyn KernelCaches>,
     /// Other mounts see what it changes as soon as the leader has made it.
     shows_others: bool,
+    /// See [`SenderMemory::is_write_back`].
+    is_write_back: bool,
     /// It may take the last name of a file.
     removes: bool,
     expected_dentries: Vec<TakenFor>,
@@ -51,6 +53,7 @@ impl SuspendedEntries {
         kernel: Arc<dyn KernelCaches>,
         mutation: &Mutation,
         shows_others: bool,
+        is_write_back: bool,
         expected_dentries: Vec<TakenFor>,
     ) -> Self {
         let (change, inodes) = {
@@ -65,6 +68,7 @@ impl SuspendedEntries {
             files: files.clone(),
             kernel,
             shows_others,
+            is_write_back,
             removes: matches!(mutation, Mutation::Unlink { .. } | Mutation::Rename { .. }),
             expected_dentries,
             user: user(),
@@ -137,6 +141,10 @@ impl SenderMemory for SuspendedEntries {
 
     fn user(&self) -> Option<u32> {
         self.user
+    }
+
+    fn is_write_back(&self) -> bool {
+        self.is_write_back
     }
 
     async fn suspend(&self, mut inodes: Vec<InodeId>) {

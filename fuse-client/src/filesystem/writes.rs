@@ -35,6 +35,22 @@ enum Place {
 /// A piece of a direct write: its offset in the file (of an append: in the write), and its bytes.
 type Piece = (u64, Arc<Upload>);
 
+/// Keeps a file from buffering anything until it is dropped. Its holder has the file's `ordering` lock.
+struct DirectWrite<'f>(&'f FileState);
+
+impl<'f> DirectWrite<'f> {
+    fn begin(file: &'f FileState) -> Self {
+        file.lock().is_writing_directly = true;
+        Self(file)
+    }
+}
+
+impl Drop for DirectWrite<'_> {
+    fn drop(&mut self) {
+        self.0.lock().is_writing_directly = false;
+    }
+}
+
 impl Filesystem {
     /// Takes a write in without waiting; None if it has to wait.
     pub fn try_write(
@@ -199,8 +215,8 @@ impl Filesystem {
         tokio::task::yield_now().await;
         self.store_pieces(request, file, &pieces).await?;
         let _ordering = self.log.hurry(&file.ordering).await;
-        let _changing = file.changing.lock().await;
-        self.flush_locked(request, file).await?;
+        let _writing = DirectWrite::begin(file);
+        self.flush_for_other(request, file).await?;
         still_wanted("write")?;
         self.commit_direct(caller, file, place, &pieces).await?;
         Ok(length)
@@ -210,7 +226,7 @@ impl Filesystem {
         try_join_all(pieces.iter().map(|(_, upload)| self.store(request, file, upload))).await.map(|_| ())
     }
 
-    /// Commits a direct write, by a caller that holds the file's `changing` lock: an append at the end of the
+    /// Commits a direct write, by a caller that holds the file's `ordering` lock: an append at the end of the
     /// file, wherever that is when the metadata group applies it.
     async fn commit_direct(
         &self,

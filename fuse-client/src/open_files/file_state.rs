@@ -37,7 +37,8 @@ pub struct FileState {
     /// that later ones come later. Taken before `changing`. Not held for flushes that another mount
     /// waits for: two mounts that truncate one file would wait for each other.
     pub ordering: tokio::sync::Mutex<()>,
-    /// Held while bytes are committed, until the answer is definite: one commit at a time.
+    /// Held while buffered bytes are committed, until the answer is definite: one commit at a time. A recall waits for
+    /// it, so its holder must not wait for another client or for an unreserved request slot.
     pub changing: tokio::sync::Mutex<()>,
     /// Held while a registration or the exclusive lease is requested or given back.
     pub registering: Arc<tokio::sync::Mutex<()>>,
@@ -86,6 +87,8 @@ pub struct FileInner {
     pub extents: ExtentMap,
     /// Whether a background task of the write path is at work on this file.
     pub flushing: bool,
+    /// An unbuffered write is in flight. Nothing is buffered meanwhile, because a recall would store it first.
+    pub is_writing_directly: bool,
     /// Failures that lost data, counted; each handle reports what it has not reported.
     pub failures: u64,
     /// The newest of them.
@@ -147,6 +150,7 @@ impl FileState {
                 clear_suid_sgid: false,
                 extents: ExtentMap::default(),
                 flushing: false,
+                is_writing_directly: false,
                 failures: 0,
                 last_failure: None,
                 no_capability: false,
@@ -283,7 +287,7 @@ impl FileInner {
 
     /// Whether a write of this length may be buffered as far as the state of the file is concerned.
     pub fn has_room(&self, bytes: usize) -> bool {
-        self.dirty.has_room(bytes)
+        !self.is_writing_directly && self.dirty.has_room(bytes)
     }
 
     /// Nothing waits to be committed.

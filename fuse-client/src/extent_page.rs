@@ -21,7 +21,7 @@ pub struct ExtentPage {
 pub struct AllExtents(Vec<Extent>);
 
 impl ExtentPage {
-    /// The page that `result` holds, or `None` if it is not a response to a query for extents.
+    /// The page that `result` holds, or `None` if it is not a response to a query for extents or covers nothing.
     pub fn of(query: &Query, result: &QueryResult) -> Option<Self> {
         let (Query::Extents { from, to, .. }, QueryResult::Extents { extents, complete_to, size, data_version }) =
             (query, result)
@@ -31,7 +31,7 @@ impl ExtentPage {
         // The server sends `u64::MAX` when it has reached the end of the requested range, not the end of the file.
         let covered = *from..*complete_to.min(to);
         let extents = extents.iter().filter_map(|extent| extent.slice(covered.start, covered.end)).collect();
-        Some(Self { version: *data_version, file_size: *size, covered, extents })
+        (!covered.is_empty()).then_some(Self { version: *data_version, file_size: *size, covered, extents })
     }
 
     /// The version of the file that the page shows.

@@ -2,6 +2,7 @@
 //! to another pool. No lease covers either: a wrong pool is converted or refused, and a block's bytes are the same
 //! in all.
 
+use std::collections::HashSet;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -10,9 +11,11 @@ use cairn_common::client::ClientError;
 use cairn_common::extent::{Extent, ExtentContent};
 use cairn_common::ids::{PoolId, RequestId};
 use cairn_common::protocol::folder_replicas::MAX_POOL_OF_INODES;
-use cairn_common::protocol::metadata::{Query, QueryResult};
+use cairn_common::protocol::metadata::Query;
 
 use super::Filesystem;
+use crate::backend::unexpected;
+use crate::extent_page::ExtentPage;
 use crate::open_files::extent_map::ExtentMap;
 use crate::open_files::file_state::FileState;
 
@@ -81,13 +84,17 @@ impl Filesystem {
         extents: &[Extent],
     ) -> Result<bool, ClientError> {
         let (Some(first), Some(last)) = (extents.first(), extents.last()) else { return Ok(false) };
-        let query = Query::Extents { inode: file.inode, from: first.offset, to: last.end() };
-        // Not `Self::query`: that may store the operation log, and must not be dropped.
-        let answer = self.backend.query(request, query, false).await?;
-        let Ok(QueryResult::Extents { extents: now, .. }) = answer.result else { return Ok(false) };
-        let is_converted =
-            |old: BlockId| blocks(&now).any(|new| new.hash == old.hash) && blocks(&now).all(|new| new != old);
-        Ok(blocks(extents).any(is_converted))
+        let (mut now, mut from) = (HashSet::new(), first.offset);
+        while from < last.end() {
+            let query = Query::Extents { inode: file.inode, from, to: last.end() };
+            // Not `Self::query`: that may store the operation log, and must not be dropped.
+            let Ok(result) = self.backend.query(request, query.clone(), false).await?.result else { return Ok(false) };
+            let page = ExtentPage::of(&query, &result).ok_or_else(|| unexpected("a query for extents"))?;
+            now.extend(blocks(page.extents()));
+            from = page.covered().end;
+        }
+        let hashes: HashSet<_> = now.iter().map(|block| block.hash).collect();
+        Ok(blocks(extents).any(|old| hashes.contains(&old.hash) && !now.contains(&old)))
     }
 }
 

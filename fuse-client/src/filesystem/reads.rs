@@ -51,6 +51,10 @@ impl Filesystem {
             if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
                 let target = &mut buffer[..(remote_end - offset) as usize];
                 let extents = self.extents(request, file, view.version, (offset, remote_end)).await?;
+                if file.lock().remote_size() < remote_end {
+                    // The file was truncated after its length was read. What is gone must not be returned as zeros.
+                    continue;
+                }
                 let reading = self.read_extents(request, &extents, offset, target, sequential);
                 let Some(read) = self.unless_converted(request, file, &extents, reading).await else { continue };
                 match read {
@@ -147,8 +151,7 @@ impl Filesystem {
         let until = to.max((from / tunables().extent_window_bytes + 1) * tunables().extent_window_bytes);
         let query = Query::Extents { inode: file.inode, from, to: until };
         let result = self.query(request, query.clone()).await?;
-        let page = ExtentPage::of(&query, &result).filter(|page| !page.covered().is_empty());
-        let page = page.ok_or_else(|| unexpected("a query for extents"))?;
+        let page = ExtentPage::of(&query, &result).ok_or_else(|| unexpected("a query for extents"))?;
         let end = page.covered().end.min(to);
         let found = page.extents().iter().filter_map(|extent| extent.slice(from, end)).collect();
         let mut inner = file.lock();

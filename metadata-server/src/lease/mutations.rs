@@ -62,7 +62,9 @@ impl LeaseTable {
                 }
                 self.contention.access(need.inode, change.sender, true, now, &self.rules);
             }
-            change.last_name |= need.last_name;
+            if need.last_name {
+                change.last_names.insert(need.inode, *need);
+            }
             if need.last_name && need.open {
                 change.openers.insert(change.sender);
             }
@@ -79,6 +81,38 @@ impl LeaseTable {
             let matters = known.filter(|(_, on)| on.leased || on.recalls > 0 || (on.open && need.last_name));
             holders.extend(matters.map(|(session, _)| session));
         }
+        self.recall_from(holders, id, change, need, now);
+    }
+
+    /// Records that the session may have these files open although it has no lease on them. A mutation that removes the
+    /// last name of one asks the session first, also if that mutation is already waiting.
+    pub fn record_open(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) {
+        if inodes.is_empty() || !self.sessions.contains_key(&session) {
+            return;
+        }
+        for inode in inodes {
+            self.holders.change(session, *inode, |holding| holding.open = true);
+        }
+        let inodes: BTreeSet<InodeId> = inodes.iter().copied().collect();
+        let mut pending = std::mem::take(&mut self.pending);
+        for (id, change) in &mut pending {
+            let needs: Vec<Need> =
+                change.last_names.values().filter(|need| inodes.contains(&need.inode)).copied().collect();
+            for need in needs {
+                self.recall_from([session], *id, change, &Need { exclusive: None, ..need }, now);
+            }
+        }
+        self.pending = pending;
+    }
+
+    fn recall_from(
+        &mut self,
+        holders: impl IntoIterator<Item = SessionId>,
+        id: MutationId,
+        change: &mut PendingMutation,
+        need: &Need,
+        now: Duration,
+    ) {
         let mut conflict = false;
         for session in holders {
             let own = session == change.sender;
@@ -129,7 +163,7 @@ impl LeaseTable {
             return Readiness::Wait { until };
         }
         let mut keep_open = change.openers.clone();
-        if change.last_name {
+        if !change.last_names.is_empty() {
             keep_open.extend(&self.unchecked);
         }
         Readiness::Ready { keep_open: keep_open.into_iter().collect() }

@@ -50,13 +50,20 @@ pub(super) struct PendingMutation {
     pub(super) fenced: BTreeSet<InodeId>,
     /// Tickets that must be answered, and by whom.
     pub(super) awaits: BTreeMap<u64, SessionId>,
-    pub(super) last_name: bool,
+    /// What it needs of the files whose last name it removes.
+    pub(super) last_names: BTreeMap<InodeId, Need>,
     /// Who said that it has the inode open whose last name goes.
     pub(super) openers: BTreeSet<SessionId>,
 }
 
 impl PendingMutation {
     pub(super) fn new(sender: SessionId) -> Self {
-        Self { sender, fenced: BTreeSet::new(), awaits: BTreeMap::new(), last_name: false, openers: BTreeSet::new() }
+        Self {
+            sender,
+            fenced: BTreeSet::new(),
+            awaits: BTreeMap::new(),
+            last_names: BTreeMap::new(),
+            openers: BTreeSet::new(),
+        }
     }
 }

@@ -142,7 +142,10 @@ pub(super) async fn reclaim(
 ) -> Result<MetadataReply, ServiceError> {
     check_count(&inodes)?;
     let (refused, epoch) = leader.leases.with(|table| {
-        let refused = table.grant(session, &inodes, context.clock.monotonic());
+        let now = context.clock.monotonic();
+        let refused = table.grant(session, &inodes, now);
+        // Once the session has checked in, nothing else shows that it has these files open.
+        table.record_open(session, &refused, now);
         (refused, table.epoch(session))
     });
     let view = context.fresh_view().await?;

@@ -77,3 +77,36 @@ fn an_answer_to_the_leader_before_hits_nothing() {
     begin(&mut new, B, &[changes(X)], 0);
     assert_eq!(new.recall_done(A, ticket, false, ms(1)), None);
 }
+
+/// Reclaims a file whose lease is refused, and checks in.
+fn reclaim_refused(table: &mut LeaseTable, session: SessionId, at: u64) {
+    assert!(!grant(table, session, X, at));
+    table.record_open(session, &[X], ms(at));
+    renew(table, session, at);
+}
+
+#[test]
+fn a_waiting_unlink_asks_a_session_that_reclaims_the_file() {
+    for (is_open, keep_open) in [(true, vec![B]), (false, Vec::new())] {
+        let mut table = new_leader();
+        renew(&mut table, A, 110);
+        let unlink = begin(&mut table, A, &[Need { last_name: true, ..changes(X) }], 110);
+        reclaim_refused(&mut table, B, 120);
+        assert_eq!(table.poll(unlink, ms(120)), wait(120 + SHARED));
+        assert_eq!(answer(&mut table, B, is_open, 130), 1);
+        assert_eq!(table.poll(unlink, ms(130)), Readiness::Ready { keep_open });
+    }
+}
+
+#[test]
+fn a_later_unlink_asks_a_session_that_is_beyond_its_lease_limit() {
+    let mut table = LeaseTable::new(LeaseRules { most_leases: 1, ..LeaseRules::default() }, TERM, ms(100), [A, B]);
+    renew(&mut table, A, 110);
+    assert!(grant(&mut table, B, Y, 120));
+    reclaim_refused(&mut table, B, 120);
+    let write = begin(&mut table, A, &[changes(X)], 130);
+    assert_eq!(table.poll(write, ms(130)), ready(), "there is no lease to recall");
+    let unlink = begin(&mut table, A, &[Need { last_name: true, ..changes(X) }], 130);
+    assert_eq!(answer(&mut table, B, true, 140), 1);
+    assert_eq!(table.poll(unlink, ms(140)), Readiness::Ready { keep_open: vec![B] });
+}

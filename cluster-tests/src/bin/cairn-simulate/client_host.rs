@@ -22,6 +22,7 @@ use crate::network::address_of;
 use crate::planted::Planted;
 use crate::planted_log::PlantedLog;
 use crate::programs::Mounted;
+use crate::reader::Reader;
 use crate::sim_kernel::SimKernel;
 use crate::slow_commits::SlowCommits;
 use crate::worker::Worker;
@@ -81,10 +82,11 @@ pub(crate) async fn run(
         filesystem.set_kernel(kernel.clone());
     }
     let locks = Arc::new(InodeLocks::default());
+    let mounted = Mounted { filesystem: filesystem.clone(), kernel, locks };
     for seed in seeds {
-        let mounted = Mounted { filesystem: filesystem.clone(), kernel: kernel.clone(), locks: locks.clone() };
-        tokio::spawn(Worker::new(mounted, life, workload.clone(), seed).run());
+        tokio::spawn(Worker::new(mounted.clone(), life, workload.clone(), seed).run());
     }
+    tokio::spawn(Reader::new(mounted, workload.clone(), chance).run());
     let _ = fenced.wait_for(|fenced| *fenced).await;
     workload.fenced(life);
     // Its programs still run into errors until somebody starts it anew.

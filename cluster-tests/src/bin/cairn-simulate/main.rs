@@ -24,6 +24,7 @@ mod planted_past;
 mod planted_service;
 mod process;
 mod programs;
+mod reader;
 mod report;
 mod run;
 mod sim_index;

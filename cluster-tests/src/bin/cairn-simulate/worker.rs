@@ -21,7 +21,7 @@ use crate::workload::{CALL_TIMEOUT, MAX_CELLS, Phase, Workload};
 /// Files that a worker keeps open, at most.
 const MAX_OPEN: usize = 6;
 /// Names that files have in a directory.
-const FILE_NAMES: i32 = 4;
+pub(crate) const FILE_NAMES: i32 = 4;
 
 /// A program.
 pub(crate) struct Worker {

@@ -1,0 +1,74 @@
+//! A program that keeps files open for reading while other programs remove and replace them. An open file must stay
+//! readable as long as its session lives. The history cannot show this: the workers close a file after each read, and the
+//! checker accepts that an open by inode number is refused.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_common::client::ClientError;
+use cairn_common::ids::{InodeId, RequestId};
+use cairn_common::name::Name;
+use cairn_mount::open_files::OpenOptions;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use crate::programs::Mounted;
+use crate::worker::FILE_NAMES;
+use crate::workload::{CALL_TIMEOUT, Phase, Workload};
+
+/// The most files that it keeps open: more than fit into one small message about leases.
+const MAX_OPEN: usize = 14;
+
+/// The reader of one client.
+pub(crate) struct Reader {
+    mounted: Mounted,
+    workload: Arc<Workload>,
+    dice: StdRng,
+    open: Vec<(InodeId, u64)>,
+}
+
+impl Reader {
+    pub(crate) fn new(mounted: Mounted, workload: Arc<Workload>, seed: u64) -> Self {
+        Self { mounted, workload, dice: StdRng::seed_from_u64(seed), open: Vec::new() }
+    }
+
+    /// Opens and closes files until the workers begin their inspection.
+    pub(crate) async fn run(mut self) {
+        while self.workload.phase() == Phase::Work {
+            let pause = Duration::from_millis(self.dice.random_range(10..200)) * self.workload.leisure();
+            tokio::time::sleep(pause).await;
+            // That story depends on no query reaching the leader between two looks.
+            if self.workload.watches_names() {
+                continue;
+            }
+            if let Ok(Some(opened)) = tokio::time::timeout(CALL_TIMEOUT, self.open_any()).await {
+                self.open.push(opened);
+            }
+            if self.open.len() > MAX_OPEN {
+                let (inode, handle) = self.open.swap_remove(self.dice.random_range(0..self.open.len()));
+                self.read_and_close(inode, handle).await;
+            }
+        }
+        for (inode, handle) in std::mem::take(&mut self.open) {
+            self.read_and_close(inode, handle).await;
+        }
+    }
+
+    async fn open_any(&mut self) -> Option<(InodeId, u64)> {
+        let directory = InodeId(self.workload.directory(&mut self.dice));
+        let name = Name::new(format!("f{}", self.dice.random_range(0..FILE_NAMES)).into_bytes()).ok()?;
+        let inode = self.mounted.lookup(RequestId::random(), directory, name).await.ok()?;
+        let handle = self.mounted.open(RequestId::random(), inode, OpenOptions::default()).await.ok()?;
+        Some((inode, handle))
+    }
+
+    /// A timeout or the end of the session proves nothing. An error of the file system does.
+    async fn read_and_close(&self, inode: InodeId, handle: u64) {
+        let filesystem = &self.mounted.filesystem;
+        let read = async { filesystem.read(RequestId::random(), &*filesystem.handle(handle)?, 0, 1).await };
+        if let Ok(Err(ClientError::Fs(error))) = tokio::time::timeout(CALL_TIMEOUT, read).await {
+            self.workload.history.broken(format!("open files: inode {inode} is open and cannot be read: {error}"));
+        }
+        self.mounted.release(handle);
+    }
+}

@@ -8,16 +8,15 @@ use std::time::Duration;
 
 use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
+use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{Attributes, NodeKind, Query, QueryResult};
 use cairn_common::tunables::tunables;
 
+use super::directory_offset::{DOT, DOT_DOT, DirectoryOffset};
 use super::{Caller, Filesystem};
 use crate::backend::unexpected;
-use crate::lease::{ListingEntries, ListingEntry};
+use crate::lease::{ListingEntries, ListingEntry, WholeListing, by_name_hash};
 
-/// Cookies of `.` and `..`; entries have larger ones.
-const DOT: u64 = 1;
-const DOT_DOT: u64 = 2;
 /// Entries whose attributes are looked up in one go.
 const LOOKED_UP_AT_ONCE: usize = 128;
 
@@ -37,10 +36,9 @@ struct Stream {
     came_along: Vec<Option<Attributes>>,
     /// Place of the first entry that was not given out.
     next: usize,
-    /// The cookies are this mount's own: all entries were known when the listing began, and are all it
-    /// shows.
-    own_cookies: bool,
-    /// Cookie of the last entry given out.
+    /// The entries are the whole directory, and their cookies are name hashes.
+    is_by_hash: bool,
+    /// The server's cookie of the last entry that was returned. A listing by name hash does not use it.
     position: u64,
     /// No entry is behind these.
     end: bool,
@@ -51,16 +49,14 @@ struct Stream {
     is_looked_at: bool,
 }
 
-/// Entries that follow each other.
+/// A part of a directory, in the order of the server and with its cookies. All of a directory is a [`WholeListing`].
 pub(super) struct Page {
     entries: ListingEntries,
     came_along: Vec<Option<Attributes>>,
-    /// They are the last.
-    end: bool,
+    /// The cookie behind which the next page begins, unless this is the last one.
+    pub(super) next: Option<u64>,
     /// No entry of the listing has a larger cookie.
     up_to: u64,
-    /// They are all there are, with cookies of this mount's own.
-    own_cookies: bool,
     /// The attributes that came along are of now.
     fresh: bool,
 }
@@ -77,7 +73,7 @@ struct EntryReply {
 pub struct ListedEntry<'a> {
     /// The inode.
     pub inode: InodeId,
-    /// Where to go on behind this entry.
+    /// The offset at which the listing continues behind this entry.
     pub cookie: u64,
     /// Its kind.
     pub kind: NodeKind,
@@ -160,37 +156,43 @@ impl<F: Fn(bool) + Sync> Detail for ForKernel<F> {
 }
 
 impl Page {
-    /// Whether no entry is behind these.
-    pub(super) fn is_last(&self) -> bool {
-        self.end
-    }
-
-    /// Where to go on.
-    pub(super) fn last_cookie(&self) -> Option<u64> {
-        self.entries.last().map(|entry| entry.cookie)
+    /// The only page of a directory that is cached completely.
+    fn cached(entries: ListingEntries) -> Self {
+        let up_to = entries.last().map_or(DOT_DOT, |entry| entry.cookie);
+        Self { entries, came_along: Vec::new(), next: None, up_to, fresh: false }
     }
 }
 
 impl Stream {
-    /// Goes to behind this cookie.
-    fn seek(&mut self, position: u64) {
-        if position == self.position {
-            return;
+    /// A listing in the server's order that begins with this page.
+    fn by_cookie(first: Page) -> Self {
+        let mut stream = Self { up_to: first.up_to, ..Self::default() };
+        stream.go_on(first);
+        stream
+    }
+
+    /// A listing of exactly these entries.
+    fn by_hash(entries: ListingEntries) -> Self {
+        Self { entries, is_by_hash: true, end: true, ..Self::default() }
+    }
+
+    /// Moves to a place in the server's order.
+    fn seek_cookie(&mut self, cookie: u64) {
+        if self.is_by_hash || cookie != self.position {
+            *self = Self { position: cookie, up_to: self.up_to, parent: self.parent, ..Self::default() };
         }
-        self.position = position;
-        if self.own_cookies {
-            self.next = self.entries.partition_point(|entry| entry.cookie <= position);
-        } else {
-            // These are of another place.
-            self.entries = ListingEntries::default();
-            (self.next, self.end) = (0, false);
-        }
+    }
+
+    /// The offset behind an entry of this listing.
+    fn offset_behind(&self, entry: &ListingEntry) -> u64 {
+        let place = if self.is_by_hash { DirectoryOffset::NameHash } else { DirectoryOffset::Cookie };
+        place(entry.cookie).encode()
     }
 
     /// Goes on with these entries, which lie behind the position.
     fn go_on(&mut self, page: Page) {
         self.next = page.entries.partition_point(|entry| entry.cookie <= self.position);
-        (self.entries, self.came_along, self.end) = (page.entries, page.came_along, page.end);
+        (self.entries, self.came_along, self.end) = (page.entries, page.came_along, page.next.is_none());
     }
 }
 
@@ -257,7 +259,7 @@ impl Filesystem {
                 taken += 1;
             }
         }
-        stream.seek(if after <= DOT_DOT { 0 } else { after });
+        self.seek_listing(caller.request, inode, &mut stream, DirectoryOffset::decode(after)).await?;
         // The first request of a listing always wants them; a later one, if the program has looked at entries.
         stream.is_looked_at |= D::ATTRIBUTES && after > 0;
         loop {
@@ -275,12 +277,12 @@ impl Filesystem {
                     if D::ATTRIBUTES && attributes.is_none() {
                         break;
                     }
-                    let (inode, cookie, kind) = (entry.inode, entry.cookie, entry.kind);
+                    let (inode, cookie, kind) = (entry.inode, stream.offset_behind(entry), entry.kind);
                     let name = entry.name.as_bytes();
                     if !take(&ListedEntry { inode, cookie, kind, name, attributes, ttl }) {
                         return Ok(());
                     }
-                    stream.position = cookie;
+                    stream.position = entry.cookie;
                     stream.next += 1;
                     taken += 1;
                 }
@@ -306,6 +308,46 @@ impl Filesystem {
         }
     }
 
+    /// Moves a listing to a place, and changes its order to that of the place.
+    async fn seek_listing(
+        &self,
+        request: RequestId,
+        inode: InodeId,
+        stream: &mut Stream,
+        place: DirectoryOffset,
+    ) -> Result<(), ClientError> {
+        match place {
+            DirectoryOffset::Start if stream.is_by_hash => stream.next = 0,
+            DirectoryOffset::Start => stream.seek_cookie(0),
+            DirectoryOffset::Cookie(cookie) => stream.seek_cookie(cookie),
+            DirectoryOffset::NameHash(hash) => {
+                if !stream.is_by_hash {
+                    let entries = self.all_by_name_hash(request, inode).await?;
+                    *stream = Stream { parent: stream.parent, ..Stream::by_hash(entries) };
+                }
+                stream.next = stream.entries.partition_point(|entry| entry.cookie <= hash);
+            }
+        }
+        Ok(())
+    }
+
+    /// The entries for an offset that comes from another listing by name hash. That listing had no two names with the same
+    /// hash, so of two such entries the one with the larger cookie is newer than the offset and may be left out.
+    async fn all_by_name_hash(&self, request: RequestId, inode: InodeId) -> Result<ListingEntries, ClientError> {
+        if let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode) {
+            return Ok(entries);
+        }
+        let (mut all, mut next, mut up_to) = (Vec::new(), Some(0), u64::MAX);
+        while let Some(after) = next {
+            let page = self.page(request, inode, after, up_to, tunables().page_entries, false).await?;
+            all.extend(page.entries.iter().filter(|entry| entry.cookie > after).cloned());
+            (next, up_to) = (page.next, up_to.min(page.up_to));
+        }
+        all = Arc::unwrap_or_clone(by_name_hash(all));
+        all.dedup_by_key(|entry| entry.cookie);
+        Ok(Arc::new(all))
+    }
+
     /// Brings the attributes of the next entry, which no lease covers; `fresh`: they did not come along with the
     /// entries either, because another mount holds the exclusive lease.
     async fn fetch_attributes(
@@ -324,7 +366,7 @@ impl Filesystem {
                     stream.came_along[place] = Some(attributes);
                 }
                 // It is gone meanwhile.
-                Err(ClientError::Fs(_)) => {
+                Err(ClientError::Fs(FsError::Stale | FsError::NotFound)) => {
                     stream.position = cookie;
                     stream.next += 1;
                 }
@@ -333,21 +375,17 @@ impl Filesystem {
             return Ok(());
         }
         // What came along is as old as the query. Requested again, for all entries at once.
-        if !stream.own_cookies {
+        if !stream.is_by_hash {
             let up_to = if stream.up_to == 0 { u64::MAX } else { stream.up_to };
             let page = self.fetch_page(request, inode, stream.position, up_to, tunables().page_entries, true).await?;
             stream.go_on(page);
             return Ok(());
         }
-        let (mut after, mut up_to, mut known) = (0, u64::MAX, HashMap::new());
-        loop {
+        let (mut next, mut up_to, mut known) = (Some(0), u64::MAX, HashMap::new());
+        while let Some(after) = next.filter(|_| known.len() <= 2 * stream.entries.len()) {
             let page = self.fetch_page(request, inode, after, up_to, tunables().page_entries, true).await?;
-            after = page.entries.last().map_or(after, |entry| entry.cookie);
             known.extend(page.came_along.into_iter().flatten().map(|attributes| (attributes.inode, attributes)));
-            if page.end || known.len() > 2 * tunables().numbered_listing_entries {
-                break;
-            }
-            up_to = page.up_to;
+            (next, up_to) = (page.next, up_to.min(page.up_to));
         }
         stream.came_along = stream.entries.iter().map(|entry| known.get(&entry.inode).copied()).collect();
         Ok(())
@@ -355,12 +393,25 @@ impl Filesystem {
 
     /// A listing that begins now, and whether attributes come along that are of now.
     async fn begin(&self, request: RequestId, inode: InodeId, plus: bool) -> Result<(Stream, bool), ClientError> {
-        let entries = self.page(request, inode, 0, u64::MAX, tunables().first_page_entries, plus);
-        let (page, parent) = futures::try_join!(entries, self.parent(request, inode))?;
-        let Page { entries, came_along, end, up_to, own_cookies, fresh } = page;
-        let parent = Some(parent);
-        let is_looked_at = false;
-        Ok((Stream { entries, came_along, next: 0, own_cookies, position: 0, end, up_to, parent, is_looked_at }, fresh))
+        let first = async {
+            match self.cached_listing(inode) {
+                Some(WholeListing::ByNameHash(entries)) => Ok((Stream::by_hash(entries), false)),
+                Some(WholeListing::ByCookie(entries)) => Ok((Stream::by_cookie(Page::cached(entries)), false)),
+                None => {
+                    let page =
+                        self.fetch_page(request, inode, 0, u64::MAX, tunables().first_page_entries, plus).await?;
+                    Ok((Stream::by_cookie(page), plus))
+                }
+            }
+        };
+        let ((stream, fresh), parent) = futures::try_join!(first, self.parent(request, inode))?;
+        Ok((Stream { parent: Some(parent), ..stream }, fresh))
+    }
+
+    /// All entries, if the cache has them.
+    fn cached_listing(&self, inode: InodeId) -> Option<WholeListing> {
+        let most = tunables().numbered_listing_entries;
+        self.leases.read_cached(|cache, time| cache.whole_listing(inode, most, time)).inspect(|_| self.leases.hit())
     }
 
     /// The directory that `..` of a directory stands for.
@@ -377,7 +428,7 @@ impl Filesystem {
         }
     }
 
-    /// Entries behind `after`: from memory, or from the cluster.
+    /// A page with the entries behind `after`. If it comes from the cache, it has the earlier entries, too.
     async fn page(
         &self,
         request: RequestId,
@@ -387,25 +438,14 @@ impl Filesystem {
         limit: u32,
         plus: bool,
     ) -> Result<Page, ClientError> {
-        // Own cookies are no place to go on from: none are made for that.
-        let most = if after == 0 { tunables().numbered_listing_entries } else { 0 };
-        let remembered = self.leases.read_cached(|cache, time| cache.whole_listing(inode, most, time));
-        let remembered = remembered.and_then(|whole| {
-            let last = whole.entries.last().map_or(DOT_DOT, |entry| entry.cookie);
+        let cached = self.leases.read_cached(|cache, time| cache.whole_listing(inode, 0, time));
+        if let Some(WholeListing::ByCookie(entries)) = cached {
+            let page = Page::cached(entries);
             // What is newer than the listing stays out of it.
-            let may_go_on = !whole.own_cookies && last <= up_to;
-            (after == 0 || may_go_on).then(|| Page {
-                entries: whole.entries,
-                came_along: Vec::new(),
-                end: true,
-                up_to: last,
-                own_cookies: whole.own_cookies,
-                fresh: false,
-            })
-        });
-        if let Some(page) = remembered {
-            self.leases.hit();
-            return Ok(page);
+            if page.up_to <= up_to {
+                self.leases.hit();
+                return Ok(page);
+            }
         }
         self.fetch_page(request, inode, after, up_to, limit, plus).await
     }
@@ -416,10 +456,17 @@ impl Filesystem {
         request: RequestId,
         inode: InodeId,
         after: u64,
-    ) -> Result<(ListingEntries, Option<u64>), ClientError> {
+    ) -> Result<(Vec<ListingEntry>, Option<u64>), ClientError> {
+        if after == 0
+            && let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode)
+        {
+            // The order in which a shell expands `*`.
+            let mut entries = Arc::unwrap_or_clone(entries);
+            entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+            return Ok((entries, None));
+        }
         let page = self.page(request, inode, after, u64::MAX, tunables().page_entries, true).await?;
-        let next = page.last_cookie().filter(|_| !page.is_last());
-        Ok((page.entries, next))
+        Ok((page.entries.iter().filter(|entry| entry.cookie > after).cloned().collect(), page.next))
     }
 
     pub(super) async fn fetch_page(
@@ -434,9 +481,10 @@ impl Filesystem {
         let query = Query::ReadDirectory { inode, after, up_to, limit, attributes: plus };
         match self.query(request, query).await? {
             QueryResult::Entries { entries, end, last_cookie } => {
+                let next = (!end).then(|| entries.last().map_or(after, |entry| entry.cookie));
                 let came_along = entries.iter().map(|entry| entry.attributes).collect();
                 let entries = Arc::new(entries.iter().map(ListingEntry::from).collect());
-                Ok(Page { entries, came_along, end, up_to: last_cookie, own_cookies: false, fresh: plus })
+                Ok(Page { entries, came_along, next, up_to: last_cookie, fresh: plus })
             }
             _ => Err(unexpected("a query for entries")),
         }

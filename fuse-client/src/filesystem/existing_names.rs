@@ -3,7 +3,6 @@
 //! itself.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_common::client::ClientError;
@@ -206,7 +205,7 @@ impl Filesystem {
 
     async fn level(&self, request: RequestId, directory: InodeId, after: u64) -> Result<Level, ClientError> {
         let (entries, next_page) = self.entries_behind(request, directory, after).await?;
-        Ok(Level { directory, entries: Arc::unwrap_or_clone(entries).into_iter(), next_page })
+        Ok(Level { directory, entries: entries.into_iter(), next_page })
     }
 
     /// Requests the exclusive leases. Answers whether any has come.
@@ -214,7 +213,8 @@ impl Filesystem {
         let in_flight = self.leases.lock().begin_exclusive_request();
         // The lease on a file in use comes and goes with its opens. Who opens one from here on finds this request.
         wanted.others.retain(|(inode, _)| self.files.get(*inode).is_none());
-        let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode)).collect();
+        let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode));
+        let inodes = inodes.take(tunables().operations_per_batch).collect();
         let held = match Box::pin(self.submit(request, Mutation::Hold { inodes })).await {
             Ok(MutationResult::Held { inodes }) => inodes,
             other => {

@@ -55,7 +55,7 @@ impl Filesystem {
         let mut after = Some(0);
         while let Some(position) = after.filter(|_| is_given) {
             let page = self.fetch_page(request, directory, position, u64::MAX, tunables().page_entries, false).await;
-            after = page.ok().filter(|page| !page.is_last()).and_then(|page| page.last_cookie());
+            after = page.ok().and_then(|page| page.next);
         }
         self.directory_answered(in_flight, is_given.then_some(directory)).await;
     }

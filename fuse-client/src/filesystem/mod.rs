@@ -7,6 +7,7 @@ pub mod attributes;
 mod background_flush;
 mod cluster_calls;
 pub mod directories;
+mod directory_offset;
 mod discard;
 mod existing_names;
 pub mod files;

@@ -152,7 +152,7 @@ fn return_surplus(filesystem: &Arc<Filesystem>) {
     let filesystem = filesystem.clone();
     tokio::spawn(async move {
         match filesystem.backend.return_leases(RequestId::random(), generation, inodes.clone()).await {
-            Ok(()) => filesystem.leases.lock().returned(&inodes),
+            Ok(()) => filesystem.leases.lock().returned(generation, &inodes),
             Err(error) => tracing::debug!(%error, count = inodes.len(), "leases could not be given back"),
         }
     });

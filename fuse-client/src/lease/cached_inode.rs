@@ -11,7 +11,7 @@ use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{Attributes, DirectoryEntry, NodeKind};
 use cairn_common::tunables::tunables;
 
-use super::listing::{FIRST_COOKIE, Listing, ListingEntries, ListingEntry, WholeListing};
+use super::listing::{Listing, ListingEntries, ListingEntry, WholeListing, by_name_hash};
 use crate::extent_page::AllExtents;
 
 /// Longest value of one that is remembered, in bytes: no access control list is longer.
@@ -44,7 +44,7 @@ pub(super) struct CachedInode {
     complete: bool,
     /// Shows what `names` does, if it is complete.
     listing: Option<Listing>,
-    /// What `names` shows, in its order, if it was requested: after a local mutation the names are known, but not
+    /// What `names` shows, by name hash, if it was requested: after a local mutation the names are known, but not
     /// their places in the cluster's order.
     numbered: Option<ListingEntries>,
     /// Version of the pages that the kernel keeps.
@@ -155,10 +155,8 @@ impl CachedInode {
     /// All entries, in the cluster's order or with cookies of their own, if that is known without a look
     /// at other inodes.
     pub(super) fn whole_listing(&self) -> Option<WholeListing> {
-        let listing = self.listing.as_ref().and_then(Listing::whole);
-        let own_cookies = listing.is_none();
-        let entries = listing.or(self.numbered.as_ref())?.clone();
-        Some(WholeListing { entries, own_cookies })
+        let by_cookie = self.listing.as_ref().and_then(Listing::whole).cloned().map(WholeListing::ByCookie);
+        by_cookie.or_else(|| self.numbered.clone().map(WholeListing::ByNameHash))
     }
 
     /// Whether these entries are all, and as they are now.
@@ -175,11 +173,12 @@ impl CachedInode {
         Some(self.names.iter().filter_map(|(name, inode)| Some((name.clone(), (*inode)?))).collect())
     }
 
-    /// Gives names that exist cookies in their order. They must be all of [`Self::all_names`].
-    pub(super) fn number(&mut self, names: Vec<(Name, InodeId)>, kinds: Vec<NodeKind>) -> ListingEntries {
-        let numbered = (FIRST_COOKIE..).zip(names).zip(kinds);
-        let entry = |((cookie, (name, inode)), kind)| ListingEntry { cookie, name, inode, kind };
-        self.numbered.insert(Arc::new(numbered.map(entry).collect())).clone()
+    /// Gives the names of [`Self::all_names`] cookies. Returns `None` if two of them would get the same one.
+    pub(super) fn number(&mut self, names: Vec<(Name, InodeId)>, kinds: Vec<NodeKind>) -> Option<ListingEntries> {
+        let entry = |((name, inode), kind)| ListingEntry { cookie: 0, name, inode, kind };
+        let entries = by_name_hash(names.into_iter().zip(kinds).map(entry).collect());
+        let are_distinct = entries.is_sorted_by(|one, next| one.cookie < next.cookie);
+        are_distinct.then(|| self.numbered.insert(entries).clone())
     }
 
     /// A value, or that there is none.

@@ -363,8 +363,7 @@ impl LeaseCache {
         let names = cached.all_names(most)?;
         // What they are is known from the attributes.
         let kinds: Option<_> = names.iter().map(|(_, inode)| Some(self.attributes(*inode, time)?.kind)).collect();
-        let entries = self.read_cached(directory, time)?.number(names, kinds?);
-        Some(WholeListing { entries, own_cookies: true })
+        self.read_cached(directory, time)?.number(names, kinds?).map(WholeListing::ByNameHash)
     }
 
     /// Of some entries of a directory: attributes, if they are cached, and the TTL of the name and of them; zero: the
@@ -593,10 +592,16 @@ impl LeaseCache {
         taken
     }
 
-    /// The leader has taken them back.
-    pub fn returned(&mut self, inodes: &[InodeId]) {
+    /// The leader has taken back leases that were returned in this epoch. It may have granted one of them again just
+    /// before, so responses to earlier requests do not count for them.
+    pub fn returned(&mut self, epoch: LeaseGeneration, inodes: &[InodeId]) {
+        // In another epoch, the same inodes may be on their way back again.
+        if epoch != self.epoch {
+            return;
+        }
         for inode in inodes {
             self.returning.remove(inode);
+            self.requests.recalled(*inode);
         }
     }
 

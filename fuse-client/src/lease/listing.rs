@@ -7,9 +7,6 @@ use cairn_common::name::Name;
 use cairn_common::protocol::metadata::{DirectoryEntry, NodeKind};
 use cairn_common::tunables::tunables;
 
-/// Cookie of the first entry behind `.` and `..`.
-pub(super) const FIRST_COOKIE: u64 = 3;
-
 /// An entry of a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ListingEntry {
@@ -34,11 +31,28 @@ pub type ListingEntries = Arc<Vec<ListingEntry>>;
 
 /// All entries of a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WholeListing {
-    /// The entries.
-    pub entries: ListingEntries,
-    /// The cookies are places among these entries, and mean nothing to the cluster.
-    pub own_cookies: bool,
+pub enum WholeListing {
+    /// In the order of the server, with its cookies.
+    ByCookie(ListingEntries),
+    /// In the order of [`by_name_hash`]. The server does not understand these cookies.
+    ByNameHash(ListingEntries),
+}
+
+/// The number of different name hashes.
+pub const NAME_HASHES: u64 = 1 << 30;
+
+/// Orders entries by a hash of their names, which becomes their cookie. After a local mutation the client knows the names
+/// of a directory but not the server's cookies. A hash stays valid when other names come and go, and can be computed again
+/// from a listing of the server. Entries with the same hash keep their order.
+pub fn by_name_hash(mut entries: Vec<ListingEntry>) -> ListingEntries {
+    for entry in &mut entries {
+        // FNV-1a, and one more multiplication that carries the last byte into the high bits.
+        let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+        let hash = entry.name.as_bytes().iter().fold(0xcbf2_9ce4_8422_2325, step).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        entry.cookie = hash >> (u64::BITS - NAME_HASHES.ilog2());
+    }
+    entries.sort_by_key(|entry| entry.cookie);
+    Arc::new(entries)
 }
 
 /// The cluster's entries, from the first on, as far as they were read.

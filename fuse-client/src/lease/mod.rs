@@ -26,6 +26,6 @@ pub use exclusive_lease::{ExclusiveLease, Grant};
 pub use fact::Fact;
 pub use in_flight_requests::InFlightRequest;
 pub use lease_cache::{CacheLimits, KernelCached, LeaseCache};
-pub use listing::{ListingEntries, ListingEntry, WholeListing};
+pub use listing::{ListingEntries, ListingEntry, NAME_HASHES, WholeListing, by_name_hash};
 pub use local_mutation::{LocalMutation, MutationScope, NameEffect};
 pub use logged_mutation::{Circumstances, InUse, LoggedMutation};

@@ -211,7 +211,7 @@ fn names_in_a_directory_that_was_made_here_are_all_known() {
     assert_eq!(cache.name(DIRECTORY, &name("new"), &time()), Some(KnownName::Present(new)));
     assert_eq!(cache.name(DIRECTORY, &name("other"), &time()), None);
     assert_eq!(cache.name(new, &name("x"), &time()), Some(KnownName::Absent));
-    let nothing = WholeListing { entries: ListingEntries::default(), own_cookies: false };
+    let nothing = WholeListing::ByCookie(ListingEntries::default());
     assert_eq!(cache.whole_listing(new, 0, &time()), Some(nothing));
     assert_eq!(cache.xattr(new, b"user.x", &time()), Some(None));
     assert_eq!(cache.parent(new, &time()), Some(DIRECTORY));
@@ -225,16 +225,22 @@ fn names_in_a_directory_that_was_made_here_are_all_known() {
     assert_eq!(cache.name(new, &name("y"), &time()), Some(KnownName::Absent));
     assert_eq!(cache.whole_listing(new, 0, &time()), None, "too long");
     let entry = ListingEntry { name: name("x"), inode: FILE, kind: NodeKind::File, cookie: 3 };
-    let x = WholeListing { entries: ListingEntries::new(vec![entry.clone()]), own_cookies: true };
-    assert_eq!(cache.whole_listing(new, 1, &time()), Some(x.clone()), "where it is is not known, but it is all");
+    let x = by_name_hash(vec![entry.clone()]);
+    assert_eq!(
+        cache.whole_listing(new, 1, &time()),
+        Some(WholeListing::ByNameHash(x.clone())),
+        "where it is is not known, but it is all"
+    );
     assert_eq!(cache.whole_listing(DIRECTORY, 9, &time()), None, "not all names are known");
     let ttl = Duration::from_millis(990);
     let listed = |cache: &mut LeaseCache, entries: &ListingEntries| cache.listed(new, entries, 0..1, &time())[0];
-    assert_eq!(listed(&mut cache, &x.entries), (Some(attributes(FILE, 0)), ttl), "each name by itself");
+    assert_eq!(listed(&mut cache, &x), (Some(attributes(FILE, 0)), ttl), "each name by itself");
     let cached = KernelCached { attributes: true, ..KernelCached::default() };
     assert_eq!(cache.recall(FILE, false, time().now), cached, "the kernel has it cached");
-    assert_eq!(listed(&mut cache, &x.entries), (None, Duration::ZERO));
-    let shared = cache.whole_listing(new, 9, &time()).expect("kinds do not change").entries;
+    assert_eq!(listed(&mut cache, &x), (None, Duration::ZERO));
+    let Some(WholeListing::ByNameHash(shared)) = cache.whole_listing(new, 9, &time()) else {
+        panic!("kinds do not change")
+    };
     assert_eq!(listed(&mut cache, &shared), (None, Duration::ZERO));
     learn(&mut cache, 3, facts(1));
     assert_eq!(listed(&mut cache, &shared), (Some(attributes(FILE, 1)), ttl), "all at once");
@@ -246,7 +252,7 @@ fn names_in_a_directory_that_was_made_here_are_all_known() {
     let names = vec![NameEffect::Name(new, name("x"), None)];
     cache.mutation_made(change, &effects(4, vec![new], vec![attributes(new, 2)]), names);
     assert_eq!(listed(&mut cache, &shared).1, Duration::ZERO, "the listing is of before");
-    assert_eq!(cache.whole_listing(new, 9, &time()).expect("it is empty").entries, ListingEntries::default());
+    assert_eq!(cache.whole_listing(new, 9, &time()), Some(WholeListing::ByNameHash(ListingEntries::default())));
     let cached = cache.recall(new, false, time().now);
     assert!(cached.names, "the kernel has names in it cached");
     assert_eq!(cache.whole_listing(new, 9, &time()), None);
@@ -309,9 +315,10 @@ fn a_listing_is_complete_when_its_pages_follow_each_other() {
     learn(&mut cache, 1, page(5, &[6], true));
     assert_eq!(cache.whole_listing(DIRECTORY, 10, &time()), None, "a gap");
     learn(&mut cache, 1, page(4, &[5], true));
-    let WholeListing { entries, own_cookies } = cache.whole_listing(DIRECTORY, 0, &time()).unwrap();
+    let Some(WholeListing::ByCookie(entries)) = cache.whole_listing(DIRECTORY, 0, &time()) else {
+        panic!("the cookies are the cluster's")
+    };
     assert_eq!(entries.iter().map(|entry| entry.cookie).collect::<Vec<_>>(), [3, 4, 5]);
-    assert!(!own_cookies, "they are the cluster's");
     assert_eq!(cache.listed(DIRECTORY, &entries, 0..1, &time())[0].0, None, "entries need leases of their own");
     assert_eq!(cache.name(DIRECTORY, &name("zz"), &time()), Some(KnownName::Absent));
     learn(&mut cache, 1, page(0, &[3, 4], false));
@@ -348,7 +355,13 @@ fn the_cache_is_bounded_and_keeps_what_is_used_or_open() {
     let gone = surplus[0];
     learn(&mut cache, 2, vec![Fact::Attributes(attributes(gone, 1))]);
     assert!(cache.attributes(gone, &time()).is_none(), "the leader may forget the lease any moment");
-    cache.returned(&surplus);
+    cache.returned(LeaseGeneration(2), &surplus);
+    learn(&mut cache, 2, vec![Fact::Attributes(attributes(gone, 1))]);
+    assert!(cache.attributes(gone, &time()).is_none(), "that was the response to a return in an earlier epoch");
+    let overtaken = cache.begin_request();
+    cache.returned(EPOCH, &surplus);
+    cache.answered(overtaken, Some(&granted()), CommitSequence(2), vec![Fact::Attributes(attributes(gone, 1))]);
+    assert!(cache.attributes(gone, &time()).is_none(), "the leader may have granted it before it took it back");
     learn(&mut cache, 2, vec![Fact::Attributes(attributes(gone, 1))]);
     assert!(cache.attributes(gone, &time()).is_some());
 }

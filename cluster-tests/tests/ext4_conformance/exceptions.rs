@@ -32,7 +32,6 @@ const fn differs(case: &'static str, what: &'static str, mounted: &'static str, 
 }
 
 const RANGE: &str = "a mount keeps every time, ext4 those of 1901 to 2446";
-const MARK: &str = "the FUSE protocol leaves sgid where the group may not execute";
 const FAR: &str = "a file may have 8 EiB - 1, on ext4 16 TiB";
 const DIRECT: &str = "O_DIRECT needs no alignment";
 const LARGE: &str = "ext4 has no room for a large value, a mount takes 64 KiB";
@@ -46,10 +45,6 @@ pub(crate) const EXCEPTIONS: &[Exception] = &[
     differs("times far away", "before 1901, kept", "Some(((-8589934592, 7), (-8589934592, 7)))", RANGE),
     differs("moved on one mount, used on the other", "dot dot at once", "old", "Linux asks nobody about `..`"),
     differs("access times of reads", "pread at the end", "-", "Linux's FUSE answers a read behind the end itself"),
-    differs("suid and sgid are taken away", "* by the owner, 2767", "102767", MARK),
-    differs("suid and sgid are taken away", "* by the owner, 6767", "102767", MARK),
-    differs("suid and sgid are taken away", "* by another, 2767", "102767", MARK),
-    differs("suid and sgid are taken away", "* by another, 6767", "102767", MARK),
     differs(
         "rename flags",
         "WHITEOUT, to directory/inner",

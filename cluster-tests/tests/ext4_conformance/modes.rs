@@ -29,7 +29,7 @@ fn give(path: impl AsRef<Path>, user: User) {
     chown(path, i64::from(user.uid), i64::from(user.gid)).expect("chown");
 }
 
-const MODES: [u32; 5] = [0o6777, 0o6767, 0o2777, 0o2767, 0o4777];
+const MODES: [u32; 6] = [0o6777, 0o6767, 0o2777, 0o2767, 0o2666, 0o4777];
 
 fn bits_go(seen: &mut Seen, folder: &Path) {
     ignore(file(folder.join("source"), &[2; 100]));
@@ -121,6 +121,16 @@ fn bits_and_chown(seen: &mut Seen, folder: &Path) {
             seen.code(format!("chgrp by the owner, {bits:o}"), chown("club", -1, i64::from(CLUB)));
             seen.is(format!("after chgrp by the owner, {bits:o}"), owner("club"));
         });
+        for (what, gid) in [("chgrp", i64::from(ALICE.gid)), ("chown of nothing", -1)] {
+            for (who, user) in [("the owner outside the group", ALICE), ("the owner in the group", ALICE_OF_CLUB)] {
+                chown(folder.join("club"), -1, i64::from(CLUB)).expect("chown");
+                chmod(folder.join("club"), bits).expect("chmod");
+                as_user(seen, folder, user, |seen| {
+                    seen.code(format!("{what} by {who}, {bits:o}"), chown("club", -1, gid));
+                    seen.is(format!("after {what} by {who}, {bits:o}"), owner("club"));
+                });
+            }
+        }
     }
 }
 

@@ -30,6 +30,7 @@ mod recent_directories;
 mod release_idle;
 pub mod seek;
 pub mod session_events;
+mod setgid;
 pub mod shutdown;
 pub mod succession;
 mod suspended_entries;

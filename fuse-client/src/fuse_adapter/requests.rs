@@ -162,11 +162,17 @@ impl fuser::Filesystem for FuseAdapter {
         };
         // Of nothing: Linux has found that fallocate, copy_file_range or a chown to nobody takes the bits away.
         let changes = AttributeChanges { clear_suid_sgid: kill_suid_gid || changes == Default::default(), ..changes };
-        let work =
-            on_behalf_of(
-                caller.uid,
-                async move { serving.ready().await.set_attributes(caller, inode(ino), changes).await },
-            );
+        // With a new length the flag means that the caller lacks CAP_FSETID. With a new owner it is always set.
+        let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && size.is_none());
+        let task = CallerTask::of(req.pid());
+        let work = on_behalf_of(caller.uid, async move {
+            let filesystem = serving.ready().await;
+            if !keeps_suid_sgid {
+                Box::pin(filesystem.clear_setgid(Caller { keeps_suid_sgid, ..caller }, inode(ino), groups_of(task)))
+                    .await?;
+            }
+            filesystem.set_attributes(caller, inode(ino), changes).await
+        });
         self.run("setattr", caller.request, work, |result| reply_attr(reply, Duration::ZERO, result));
     }
 
@@ -399,11 +405,21 @@ impl fuser::Filesystem for FuseAdapter {
             synchronous: flags.0 & libc::O_DSYNC != 0,
         };
         // Room in the buffer: answered here, without a hop onto the runtime.
-        if let Some(result) = self.core().try_write_for_kernel(caller, &write, data) {
+        let core = self.core();
+        if (write.stores_mapping || !core.may_lose_setgid(caller, write.inode))
+            && let Some(result) = core.try_write_for_kernel(caller, &write, data)
+        {
             return reply_written(reply, finish("write", caller.request, begun, result));
         }
-        let data = Bytes::copy_from_slice(data);
-        let work = async move { serving.ready().await.write_for_kernel(caller, write, data).await };
+        let (data, task) = (Bytes::copy_from_slice(data), CallerTask::of(req.pid()));
+        let work = async move {
+            let (filesystem, inode, stores_mapping) = (serving.ready().await, write.inode, write.stores_mapping);
+            let written = filesystem.write_for_kernel(caller, write, data).await?;
+            if !stores_mapping {
+                filesystem.clear_setgid_after_change(caller, inode, groups_of(task)).await?;
+            }
+            Ok(written)
+        };
         self.run("write", caller.request, work, |result| reply_written(reply, result));
     }
 
@@ -662,7 +678,7 @@ impl fuser::Filesystem for FuseAdapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (serving, caller) = (self.serving.clone(), caller(req));
+        let (serving, caller, task) = (self.serving.clone(), caller(req), CallerTask::of(req.pid()));
         let (mode, keep_size) = match allocate_mode(mode) {
             Some(mode) => mode,
             None => return reply.error(Errno::EOPNOTSUPP),
@@ -670,7 +686,8 @@ impl fuser::Filesystem for FuseAdapter {
         let work = async move {
             let filesystem = serving.ready().await;
             let handle = filesystem.handle(fh.0)?;
-            filesystem.allocate(caller, &handle, (offset, length), mode, keep_size).await
+            filesystem.allocate(caller, &handle, (offset, length), mode, keep_size).await?;
+            filesystem.clear_setgid_after_change(caller, handle.file().inode, groups_of(task)).await
         };
         self.run("fallocate", caller.request, work, |result| reply_empty(reply, result));
     }
@@ -688,7 +705,7 @@ impl fuser::Filesystem for FuseAdapter {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        let (serving, caller) = (self.serving.clone(), caller(req));
+        let (serving, caller, task) = (self.serving.clone(), caller(req), CallerTask::of(req.pid()));
         // The answer has no room for more; programs go on from there.
         let length = len.min(u64::from(MAX_COPY_BYTES));
         let work = async move {
@@ -698,7 +715,9 @@ impl fuser::Filesystem for FuseAdapter {
                 // No program hears of it: the kernel reads and writes instead.
                 return Err(FsError::NotSupported.into());
             }
-            filesystem.copy_range(caller, (&source, offset_in), (&to, offset_out), length).await
+            let copied = filesystem.copy_range(caller, (&source, offset_in), (&to, offset_out), length).await?;
+            filesystem.clear_setgid_after_change(caller, to.file().inode, groups_of(task)).await?;
+            Ok(copied)
         };
         self.run("copy_file_range", caller.request, work, |result| match result {
             Ok(copied) => reply.written(copied as u32),

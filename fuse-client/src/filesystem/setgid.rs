@@ -1,0 +1,73 @@
+//! The setgid bit of a file that its group cannot execute. Linux clears it when a user outside that group changes the file's
+//! data or owner. The metadata server does not know the groups of a user and clears only the bit of executable files
+//! ([`cairn_common::mode::after_write`]), so the client clears this one with a separate change of mode.
+
+use std::sync::Arc;
+
+use cairn_common::client::ClientError;
+use cairn_common::ids::InodeId;
+use cairn_common::mode::{SETGID, after_write};
+use cairn_common::protocol::FsError;
+use cairn_common::protocol::metadata::{AttributeChanges, Attributes, Mutation, NodeKind};
+
+use super::acls::CallerGroups;
+use super::{Caller, Filesystem};
+
+/// Whether only the caller's supplementary groups or capabilities can save the bit.
+fn is_at_stake(caller: Caller, file: &Attributes) -> bool {
+    file.kind != NodeKind::Directory && after_write(file.mode) & SETGID != 0 && file.gid != caller.gid
+}
+
+impl Filesystem {
+    /// Whether a change of an open file may clear the bit, by the last known attributes. They are current under the
+    /// exclusive lease, and just after a change that went to the server.
+    pub fn may_lose_setgid(&self, caller: Caller, inode: InodeId) -> bool {
+        if caller.keeps_suid_sgid {
+            return false;
+        }
+        let Some(file) = self.files.get(inode) else { return false };
+        let inner = file.lock();
+        inner.known.is_some_and(|known| is_at_stake(caller, &inner.shown(known)))
+    }
+
+    /// [`Self::clear_setgid`] for an open file whose data the caller has just changed. It usually needs no query.
+    pub async fn clear_setgid_after_change(
+        self: &Arc<Self>,
+        caller: Caller,
+        inode: InodeId,
+        groups: impl Future<Output = CallerGroups> + Send,
+    ) -> Result<(), ClientError> {
+        if self.may_lose_setgid(caller, inode) {
+            Box::pin(self.clear_setgid(caller, inode, groups)).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Clears the bit unless the caller may keep it. `groups` is awaited only if that depends on it.
+    pub async fn clear_setgid(
+        self: &Arc<Self>,
+        caller: Caller,
+        inode: InodeId,
+        groups: impl Future<Output = CallerGroups> + Send,
+    ) -> Result<(), ClientError> {
+        if caller.keeps_suid_sgid {
+            return Ok(());
+        }
+        let file = self.attributes(caller.request, inode).await?;
+        if !is_at_stake(caller, &file) {
+            return Ok(());
+        }
+        let groups = groups.await;
+        if groups.keeps_setgid || groups.supplementary.contains(&file.gid) {
+            return Ok(());
+        }
+        let changes = AttributeChanges { mode: Some(after_write(file.mode) & !SETGID), ..AttributeChanges::default() };
+        match self.change_attributes(caller.request, inode, Mutation::SetAttributes { inode, changes }).await {
+            // The client's grant may allow it to write a file but not to change its mode. The bit gives no rights, so the
+            // operation continues. An inode that is gone has no bit to clear.
+            Ok(_) | Err(ClientError::Refused { .. } | ClientError::Fs(FsError::Stale)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -66,7 +66,7 @@ impl Filesystem {
         let held = exclusive.then(|| self.stop_logged_mutations(inode)).filter(|held| !held.inodes().is_empty());
         self.log.lock().held.seen(inode);
         if let Some(before) = before {
-            self.unlinked.recalled(before);
+            self.remember_recalled(before);
         }
         self.mark_capability_stale(inode);
         if let Some(file) = self.files.get(inode).filter(|_| exclusive) {

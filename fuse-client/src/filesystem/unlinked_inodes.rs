@@ -4,6 +4,7 @@
 //! mount.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use cairn_common::clock::{Clock, SystemClock};
 use cairn_common::ids::InodeId;
@@ -11,12 +12,36 @@ use cairn_common::protocol::metadata::{AttributeChanges, Attributes, NodeKind, T
 use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 
+use super::Filesystem;
+
 /// Attributes of unlinked inodes.
 #[derive(Debug, Default)]
 pub(crate) struct UnlinkedInodes {
     attributes: Mutex<HashMap<InodeId, Attributes>>,
     /// What another mount changes, or removes, as it was before.
     recalled: Mutex<HashMap<InodeId, Attributes>>,
+}
+
+impl Filesystem {
+    /// Another client is about to change or remove the inode that has these attributes. The cluster keeps open files, and
+    /// this client keeps the attributes of everything else until the kernel forgets the inode.
+    pub(super) fn remember_recalled(self: &Arc<Self>, attributes: Attributes) {
+        if attributes.kind == NodeKind::File {
+            return;
+        }
+        let inode = attributes.inode;
+        let mut recalled = self.unlinked.recalled.lock();
+        if recalled.insert(inode, attributes).is_some() || recalled.len() <= tunables().recalled_inodes {
+            return;
+        }
+        // The kernel never forgets an inode that it does not have, so such entries would accumulate.
+        let filesystem = self.clone();
+        tokio::spawn(async move {
+            if !filesystem.kernel().knows(inode).await {
+                filesystem.unlinked.recalled.lock().remove(&inode);
+            }
+        });
+    }
 }
 
 impl UnlinkedInodes {
@@ -34,18 +59,6 @@ impl UnlinkedInodes {
         let gone = Attributes { links: 0, ctime: SystemClock.wall(), ..attributes };
         self.attributes.lock().insert(gone.inode, gone);
         gone
-    }
-
-    /// Another mount is about to change or remove what has these attributes. Files that are open the cluster keeps.
-    pub(crate) fn recalled(&self, attributes: Attributes) {
-        if attributes.kind == NodeKind::File {
-            return;
-        }
-        let mut recalled = self.recalled.lock();
-        if recalled.len() >= tunables().recalled_inodes {
-            recalled.clear();
-        }
-        recalled.insert(attributes.inode, attributes);
     }
 
     /// The cluster does not have it any more: its attributes, if they are known.

@@ -19,6 +19,14 @@ use crate::open_files::OpenReference;
 /// Pause between looks whether the leader has heard from this mount.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// Some of the files that the cluster keeps open for this client's readers. The server may return fewer than were requested,
+/// so only an empty response shows that there are no more.
+struct RegistrationPage {
+    inodes: Vec<InodeId>,
+    /// The page says nothing about inodes with a larger number.
+    complete_to: InodeId,
+}
+
 impl Filesystem {
     /// Takes over what was registered before the leader heard from this mount again.
     pub(super) async fn take_over_orphaned_registrations(self: Arc<Self>, generation: LeaseGeneration) {
@@ -40,20 +48,22 @@ impl Filesystem {
     async fn find_orphaned_registrations(self: &Arc<Self>) -> Result<usize, ClientError> {
         let (mut after, mut count) = (InodeId(0), 0);
         loop {
-            let page = self.open_registrations(after).await?;
-            let Some(last) = page.last().copied() else { return Ok(count) };
-            let unknown: Vec<_> = page.into_iter().filter_map(|inode| self.hold_if_unregistered(inode)).collect();
+            let Some(page) = self.open_registrations(after).await? else { return Ok(count) };
+            let unknown: Vec<_> = page.inodes.iter().filter_map(|inode| self.hold_if_unregistered(*inode)).collect();
+            let mut complete_to = page.complete_to;
             if !unknown.is_empty() {
                 // Now that nobody here registers or releases them: some may have been released since the first query.
-                let still = self.open_registrations(after).await?;
+                let Some(still) = self.open_registrations(after).await? else { return Ok(count) };
                 for (reference, _registering) in
-                    unknown.iter().filter(|(reference, _)| still.contains(&reference.file().inode))
+                    unknown.iter().filter(|(reference, _)| still.inodes.contains(&reference.file().inode))
                 {
                     reference.file().lock().registration(OpenMode::Read).registered = true;
                     count += 1;
                 }
+                // New registrations may have pushed some of them to the next page.
+                complete_to = complete_to.min(still.complete_to);
             }
-            after = last;
+            after = complete_to;
         }
     }
 
@@ -65,11 +75,14 @@ impl Filesystem {
         (!is_known).then_some((reference, registering))
     }
 
-    async fn open_registrations(&self, after: InodeId) -> Result<Vec<InodeId>, ClientError> {
+    /// The page behind `after`, or `None` if there are no more.
+    async fn open_registrations(&self, after: InodeId) -> Result<Option<RegistrationPage>, ClientError> {
         let query =
             Query::KeptForReaders { session: self.backend.session(), after, limit: tunables().registrations_page };
         match self.query(RequestId::random(), query).await? {
-            QueryResult::Inodes(inodes) => Ok(inodes),
+            QueryResult::Inodes(inodes) => {
+                Ok(inodes.last().copied().map(|complete_to| RegistrationPage { inodes, complete_to }))
+            }
             _ => Err(unexpected("a query for open registrations")),
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_cluster_tests::memory_cluster::{
-    MemoryCluster, caller, create, mount, name, read, read_only, read_write, sync, until, write,
+    MemoryCluster, caller, create, impatient, mount, mount_as, name, read, read_only, read_write, sync, until, write,
 };
 use cairn_common::client::ClientError;
 use cairn_common::ids::InodeId;
@@ -14,6 +14,7 @@ use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::XattrMode;
 use cairn_mount::open_files::OpenOptions;
 use cairn_mount::outlive::outlive;
+use cairn_mount::settings::MountSettings;
 use futures::FutureExt;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -55,6 +56,29 @@ async fn what_was_removed_while_a_mount_was_silent_goes_when_it_answers_again() 
     assert_eq!(read(&a.filesystem, handle).await, b"bytes");
     a.filesystem.release(handle);
     until("the other goes with its close", || !exists(files[1])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_is_opened_under_the_exclusive_lease_stays_when_that_ends() {
+    let cluster = MemoryCluster::start().await;
+    let settings = MountSettings { write_release_delay: Duration::from_secs(2), ..impatient(false) };
+    let (a, b) = (mount_as(&cluster, settings).await, mount(&cluster).await.filesystem);
+    let (inode, writer) = create(&a.filesystem, "file").await;
+    let (marker, marker_writer) = create(&a.filesystem, "marker").await;
+    write(&a.filesystem, writer, 0, b"bytes").await;
+    sync(&a.filesystem, writer).await.unwrap();
+    a.filesystem.release(writer);
+    a.filesystem.release(marker_writer);
+    // The exclusive lease outlasts the leader, and the shared one does not.
+    let before = a.leases.checked_in();
+    cluster.change_leader().await;
+    until("it checks in", || a.leases.checked_in() != before && a.leases.read().shared_valid()).await;
+    let reader = a.filesystem.open(caller(), inode, read_only()).await.unwrap();
+    until("idle writers are released", || cluster.exclusive_holder(marker).is_none()).await;
+    b.unlink(caller(), ROOT, name("file")).await.unwrap();
+    assert_eq!(read(&a.filesystem, reader).await, b"bytes");
+    a.filesystem.release(reader);
+    until("the file goes with its close", || cluster.find(inode).is_none()).await;
 }
 
 // On one thread: no answer can be there before the open waits for it.

@@ -13,7 +13,7 @@ use cairn_common::tunables::tunables;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::filesystem::Filesystem;
-use crate::open_files::FileState;
+use crate::open_files::{FileInner, FileState};
 
 /// How often idle registrations are looked at.
 const TICK: Duration = Duration::from_millis(25);
@@ -53,13 +53,13 @@ pub(super) async fn release_idle(filesystem: &Filesystem, all: bool) {
             OpenMode::Read => settings.read_release_delay,
             OpenMode::Write => settings.write_release_delay,
         };
-        let (used, registered, idle_for, dirty) = {
+        let (used, registered, idle_for, is_needed) = {
             let mut inner = file.lock();
-            let dirty = !inner.is_clean();
+            let is_needed = !inner.is_clean() || has_unknown_reader(filesystem, file.inode, &mut inner);
             let registration = inner.registration(mode);
             registration.queued = false;
             let idle_for = registration.idle_since.map_or(Duration::ZERO, |since| since.elapsed());
-            (registration.references > 0, registration.registered, idle_for, dirty)
+            (registration.references > 0, registration.registered, idle_for, is_needed)
         };
         if used {
             // Its next last user puts it here again.
@@ -70,7 +70,7 @@ pub(super) async fn release_idle(filesystem: &Filesystem, all: bool) {
             continue;
         }
         let due = all || crowded || idle_for >= delay;
-        let must_wait = mode == OpenMode::Write && (dirty || filesystem.locks.keeps_any(file.inode));
+        let must_wait = mode == OpenMode::Write && (is_needed || filesystem.locks.keeps_any(file.inode));
         match file.registering.clone().try_lock_owned() {
             Ok(guard) if due && !must_wait && batch.len() < tunables().release_batch => batch.push((file, mode, guard)),
             _ => later.push((file, mode)),
@@ -85,10 +85,11 @@ pub(super) async fn release_idle(filesystem: &Filesystem, all: bool) {
     batch.retain(|(file, mode, _)| {
         let mut inner = file.lock();
         let clean = *mode == OpenMode::Read || inner.is_clean();
+        let is_needed = *mode == OpenMode::Write && has_unknown_reader(filesystem, file.inode, &mut inner);
         let registration = inner.registration(*mode);
         let mut released = clean && registration.references == 0 && registration.registered;
-        if released && *mode == OpenMode::Write && !filesystem.locks.end_keeping(file.inode) {
-            // Somebody has just locked it through a descriptor for reading.
+        if released && *mode == OpenMode::Write && (is_needed || !filesystem.locks.end_keeping(file.inode)) {
+            // Somebody has just opened it for reading, or locked it through a descriptor for reading.
             (released, registration.queued) = (false, true);
             locked.push((file.clone(), *mode));
         }
@@ -105,6 +106,13 @@ pub(super) async fn release_idle(filesystem: &Filesystem, all: bool) {
     if !batch.is_empty() {
         release(filesystem, batch).await;
     }
+}
+
+/// Whether the file is open for reading with neither a registration nor a shared lease. It can be opened that way under
+/// the exclusive lease, and then only the registration for writing keeps it from being deleted by another client.
+fn has_unknown_reader(filesystem: &Filesystem, inode: InodeId, inner: &mut FileInner) -> bool {
+    let reading = inner.registration(OpenMode::Read);
+    reading.references > 0 && !reading.registered && filesystem.leases.lock().remembered(inode).is_none()
 }
 
 async fn release(filesystem: &Filesystem, mut batch: Vec<Candidate>) {

@@ -239,7 +239,7 @@ fn answer(
     let (granted, epoch) = fence.finish(context, written, progress);
     let view = context.group.view();
     if sent.is_batch() {
-        let changed = not_held(&fence, &*view, session, changed, &granted)?;
+        let changed = not_held(context, &fence, &*view, session, changed, &granted)?;
         let effects =
             ChangeEffects { sequence: cluster::commit_sequence(&*view)?, changed, held: Vec::new(), generation: epoch };
         return Ok(MetadataReply::Mutated { result, effects });
@@ -274,6 +274,7 @@ fn answer(
 /// will ever show them. Nobody else can have taken one exclusively since: the way there leads through directories that
 /// the sender holds, and gives up only behind this answer.
 fn not_held(
+    context: &Context,
     fence: &MutationFence,
     view: &dyn ReadView,
     session: SessionId,
@@ -289,7 +290,11 @@ fn not_held(
             not_held.push(inode);
         }
     }
-    fence.leader().leases.with(|table| table.give_back(session, &gone));
+    fence.leader().leases.with(|table| {
+        table.give_back(session, &gone);
+        // The sender has treated the files that it created as leased, and may have opened them for reading.
+        table.record_open(session, &not_held, context.clock.monotonic());
+    });
     not_held.extend(gone);
     Ok(not_held)
 }

@@ -79,6 +79,12 @@ tunables! {
     blocks_per_command: usize = 1000, small 1..=4;
     /// The most referenced blocks that the inventory reads at once.
     referenced_blocks_page: usize = 4096, small 2..=8;
+    /// The most tombstones in a row that a scan steps over before it looks for a range that is known to be empty.
+    skipped_tombstones: usize = 32, small 1..=3;
+    /// The most empty key ranges that a database or a transaction remembers, at about 200 bytes each.
+    empty_ranges: usize = 16_384, small 1..=8;
+    /// A transaction of the state machine takes no further log entry once it has changed this many keys.
+    transaction_keys: usize = 16_384, small 1..=32;
 
     // File data on the client.
 

@@ -53,6 +53,7 @@ metrics! {
 
     NAMESPACE_COMMANDS = "cairn_namespace_commands_total", Counter, Count, "Commands applied, by operation and outcome (ok, error, refused).";
     NAMESPACE_APPLY_SECONDS = "cairn_namespace_apply_seconds", Histogram, Seconds, "Time to apply one entry.";
+    NAMESPACE_SLOWEST_COMMAND_SECONDS = "cairn_namespace_slowest_command_seconds", Gauge, Seconds, "Longest time that one command has kept apply busy since the server started, by operation.";
     NAMESPACE_INODES = "cairn_namespace_inodes", Gauge, Count, "Inodes in the file system.";
     SESSIONS = "cairn_sessions", Gauge, Count, "Sessions of mounts that are open.";
     SESSIONS_EXPIRED = "cairn_sessions_expired_total", Counter, Count, "Sessions that were ended for silence.";

@@ -33,6 +33,8 @@ pub(crate) fn visit(
     (from, to): (u64, u64),
     visit: &mut dyn FnMut(Extent) -> ControlFlow<()>,
 ) -> Result<(), StorageError> {
+    // Only hidden extents lie beyond the end of the file, and there may be very many.
+    let to = to.min(inode.size);
     if from >= to || inode.allocated == 0 {
         return Ok(());
     }
@@ -202,7 +204,10 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
     }
     let most = match inode.trim {
         // The older trim lies behind this one: the newer says all.
-        Some(trim) if size <= trim.from => 0,
+        Some(trim) if size <= trim.from => {
+            hide(state, id, inode, size);
+            return Ok(());
+        }
         // One trim is all that an inode can have, so the few extents written since then go at once.
         Some(_) => usize::MAX,
         None => state.removals_left,
@@ -212,9 +217,8 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
         cut.push(extent);
         if cut.len() > most { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    if cut.len() > most || (most == 0 && inode.trim.is_some()) {
-        inode.trim = Some(Trim { from: size, before: state.sequence });
-        state.put(keys::garbage(id), &Garbage { cursor: size });
+    if cut.len() > most {
+        hide(state, id, inode, size);
         return Ok(());
     }
     state.removals_left = state.removals_left.saturating_sub(cut.len());
@@ -222,6 +226,12 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
         remove(state, id, inode, extent)?;
     }
     Ok(())
+}
+
+/// Hides the extents from an offset on, and queues them for the garbage collection.
+fn hide(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, from: u64) {
+    inode.trim = Some(Trim { from, before: state.sequence });
+    state.put(keys::garbage(id), &Garbage { cursor: from });
 }
 
 /// Makes `[from, to)` a hole, as far as at most `most` extents reach; answers how far that is. The caller

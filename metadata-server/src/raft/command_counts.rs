@@ -38,7 +38,8 @@ fn outcome_word(outcome: &Outcome) -> &'static str {
     }
 }
 
-fn operation(action: &Action) -> &'static str {
+/// The value of the label `operation`.
+pub(super) fn operation(action: &Action) -> &'static str {
     match action {
         Action::Initialize { .. } => "initialize",
         Action::OpenSession { .. } | Action::OpenSessionOf { .. } => "open_session",

@@ -24,6 +24,11 @@ pub(super) fn applied(took: Duration, counts: &CommandCounts) {
     }
 }
 
+/// A command has taken longer than any earlier one of its operation.
+pub(super) fn slowest_command(operation: &'static str, took: Duration) {
+    gauge!(names::NAMESPACE_SLOWEST_COMMAND_SECONDS, "operation" => operation).set(took);
+}
+
 /// How far a member's wall clock is ahead of this one's, in seconds; None if it does not say.
 pub(super) fn clock_skew(peer: &str, ahead: Option<f64>) {
     gauge!(names::CLOCK_SKEW_SECONDS, "peer" => peer.to_owned()).set(ahead.unwrap_or(f64::NAN));

@@ -33,6 +33,7 @@ pub mod recovery;
 pub mod restore;
 mod runtime;
 pub mod service;
+mod slowest_commands;
 pub mod snapshot_folder;
 mod snapshot_inbox;
 mod snapshot_sender;

@@ -8,14 +8,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use cairn_common::clock::HybridClock;
+use cairn_common::tunables::tunables;
 use futures::{Stream, StreamExt};
 use openraft::entry::RaftEntry;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
+use parking_lot::Mutex;
 
 use super::command_counts::CommandCounts;
 use super::logic::StateMachineLogic;
 use super::metrics;
+use super::slowest_commands::{CommandTimes, SlowestCommands};
 use super::snapshot_folder::SnapshotFolder;
 use super::state_store::{Applied, StateStore};
 use super::types::{Entry, LogId, OutcomeBatch, SnapshotMeta, StoredMembership, TypeConfig};
@@ -31,6 +34,7 @@ pub struct StateMachine {
     logic: Arc<dyn StateMachineLogic>,
     clock: Arc<HybridClock>,
     applied: Applied,
+    slowest: Arc<Mutex<SlowestCommands>>,
 }
 
 type Item = (Entry, Option<ApplyResponder<TypeConfig>>);
@@ -40,7 +44,7 @@ impl StateMachine {
     pub fn new(store: Arc<StateStore>, logic: Arc<dyn StateMachineLogic>, clock: Arc<HybridClock>) -> io::Result<Self> {
         let applied = store.applied()?;
         clock.observe(applied.time);
-        Ok(Self { store, logic, clock, applied })
+        Ok(Self { store, logic, clock, applied, slowest: Arc::default() })
     }
 
     /// Applies on another thread: the core must send and answer heartbeats during a long command, or a stall of the disk.
@@ -52,14 +56,26 @@ impl StateMachine {
     }
 
     fn apply_run(&mut self, run: Vec<Item>) -> io::Result<()> {
-        let Some((last, _)) = run.last() else { return Ok(()) };
+        let mut entries = run.into_iter();
+        while entries.len() > 0 {
+            self.apply_transaction(&mut entries)?;
+        }
+        Ok(())
+    }
+
+    /// Applies entries until there are none left or the transaction is large: a short command can delete thousands of keys.
+    fn apply_transaction(&mut self, entries: &mut impl Iterator<Item = Item>) -> io::Result<()> {
         let start = Instant::now();
-        let mut applied = Applied { last: Some(last.log_id()), ..self.applied.clone() };
+        let mut applied = self.applied.clone();
         let engine = self.store.engine();
         let view = engine.view();
         let mut tx = Transaction::new(&*view);
         let (mut answers, mut counts) = (Vec::new(), CommandCounts::default());
-        for (entry, responder) in run {
+        let mut times = CommandTimes::default();
+        while tx.changed_keys() < tunables().transaction_keys
+            && let Some((entry, responder)) = entries.next()
+        {
+            applied.last = Some(entry.log_id());
             let mut outcomes = OutcomeBatch::default();
             match &entry.payload {
                 EntryPayload::Blank => {}
@@ -71,7 +87,9 @@ impl StateMachine {
                     outcomes.0.reserve(commands.len());
                     for command in commands {
                         applied.time = applied.time.max(command.time);
+                        let (begun, keys_before) = (Instant::now(), tx.changed_keys());
                         let outcome = self.logic.apply(&mut tx, command).map_err(io::Error::other)?;
+                        times.add(&command.action, begun.elapsed(), tx.changed_keys().saturating_sub(keys_before));
                         counts.add(&command.action, &outcome);
                         outcomes.0.push(outcome);
                     }
@@ -88,7 +106,9 @@ impl StateMachine {
         drop(view);
         // The engine holds writes back when its disk does not keep up.
         let waiting = self.store.disk_wait().begin();
+        let committing = Instant::now();
         engine.commit(changes, &applied.mark()?).map_err(io::Error::other)?;
+        self.slowest.lock().record(&times, committing.elapsed(), metrics::slowest_command);
         drop(waiting);
         self.applied = applied;
         metrics::applied(start.elapsed(), &counts);

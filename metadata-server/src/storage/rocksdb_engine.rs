@@ -3,20 +3,26 @@
 //! in order, so a crash leaves a prefix of the batches. Only [`StorageEngine::flush`], a checkpoint
 //! and RocksDB's own flushes (each syncs its table file and the manifest) make state durable.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_common::limits::{DATABASE_LOG_FILE_BYTES, DATABASE_LOG_FILES, DATABASE_MANIFEST_BYTES};
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRawIterator, Env, Options, ReadOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, Env, ErrorKind, Options, ReadOptions,
     SnapshotWithThreadMode, WriteBatch, WriteOptions,
 };
 
+use super::empty_ranges::Split;
 use super::engine::{Changes, MARK_KEY, Mark, OpenEngine, StorageEngine, refuse_reserved};
+use super::scan_range::{ScanRange, successor};
+use super::shared_empty_ranges::SharedEmptyRanges;
+use super::skipping_scan::{self, Pass, Tombstoned};
 use super::{ReadView, StorageError, Visit};
 
 /// Memtable size, in bytes: as much as a restart has to replay at most from the Raft log, roughly.
@@ -26,6 +32,9 @@ const WRITE_BUFFER_BYTES: usize = 64 << 20;
 const BASE_LEVEL_BYTES: u64 = 32 << 20;
 /// Size of its table files, in bytes; each deeper level has twice that. A compaction rewrites only those that it overlaps.
 const TABLE_FILE_BYTES: u64 = 8 << 20;
+/// A table file is compacted without delay if half of this many consecutive keys are tombstones. The cache of empty ranges
+/// is bounded and does not survive a restart, so the tombstones themselves must not stay.
+const TOMBSTONE_WINDOW_KEYS: usize = 16_384;
 
 /// State in a RocksDB folder.
 pub struct RocksEngine {
@@ -40,6 +49,7 @@ struct Database {
     db: Option<DB>,
     folder: PathBuf,
     retired: AtomicBool,
+    empty_ranges: SharedEmptyRanges,
 }
 
 impl RocksEngine {
@@ -51,7 +61,9 @@ impl RocksEngine {
         let last = last.map(|bytes| Mark::decode(&bytes)).transpose()?;
         // Without a write-ahead log all that is found was flushed.
         let durable = AtomicU64::new(last.as_ref().map_or(0, |mark| mark.index));
-        let database = Database { db: Some(db), folder: folder.to_owned(), retired: AtomicBool::new(false) };
+        let empty_ranges = SharedEmptyRanges::new(tunables().empty_ranges);
+        let database =
+            Database { db: Some(db), folder: folder.to_owned(), retired: AtomicBool::new(false), empty_ranges };
         Ok(Self { database: Arc::new(database), last: Mutex::new(last), durable })
     }
 
@@ -75,20 +87,33 @@ impl StorageEngine for RocksEngine {
 
     fn commit(&self, changes: Changes, mark: &Mark) -> Result<(), StorageError> {
         refuse_reserved(&changes)?;
-        let mut batch = WriteBatch::default();
-        for (key, change) in &changes {
+        let deleted_runs = deleted_runs(&changes);
+        let (mut batch, mut put) = (WriteBatch::default(), Vec::new());
+        for (key, change) in changes {
             match change {
-                Some(value) => batch.put(key, value),
+                Some(value) => {
+                    batch.put(&key, value);
+                    put.push(key);
+                }
                 None => batch.delete(key),
             }
         }
+        // The mark is a key like any other for a scan that includes it.
+        put.insert(0, Bytes::from_static(MARK_KEY));
         batch.put(MARK_KEY, mark.encode());
         let mut without_log = WriteOptions::default();
         without_log.disable_wal(true);
         // The lock orders commits and makes `last` what the database holds.
         let mut last = self.last.lock();
+        self.database.empty_ranges.before_put(self.database.open().latest_sequence_number() + 1, put);
         self.database.open().write_opt(batch, &without_log).map_err(|e| self.database.error(&e))?;
         *last = Some(mark.clone());
+        drop(last);
+        // Otherwise the first scan would step over everything that many large commits have deleted.
+        if !deleted_runs.is_empty() {
+            let view = RocksView::new(self.database.clone());
+            deleted_runs.into_iter().try_for_each(|run| view.record_if_empty(run))?;
+        }
         Ok(())
     }
 
@@ -147,6 +172,23 @@ impl Drop for Database {
     }
 }
 
+/// The key ranges of consecutive deletes, in pieces of equal count that overlap by one key.
+fn deleted_runs(changes: &Changes) -> Vec<ScanRange> {
+    let (mut runs, mut current) = (Vec::new(), None);
+    for (key, change) in changes {
+        current = match (change, current) {
+            (Some(_), _) => None,
+            (None, None) => Some((key, 1)),
+            (None, Some((first, count))) if count < tunables().skipped_tombstones => Some((first, count + 1)),
+            (None, Some((first, _))) => {
+                runs.push(ScanRange::new(first, &successor(key), false));
+                Some((key, 1))
+            }
+        };
+    }
+    runs
+}
+
 fn context(folder: &Path, error: &rocksdb::Error) -> StorageError {
     StorageError::Engine(format!("{}: {error}", folder.display()))
 }
@@ -179,6 +221,7 @@ fn options(cache: &Cache) -> Options {
     options.set_target_file_size_multiplier(2);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_bottommost_compression_type(DBCompressionType::Zstd);
+    options.add_compact_on_deletion_collector_factory(TOMBSTONE_WINDOW_KEYS, TOMBSTONE_WINDOW_KEYS / 2, 0.0);
     options.set_max_background_jobs(2);
     options.set_bytes_per_sync(1 << 20);
     options.set_keep_log_file_num(DATABASE_LOG_FILES);
@@ -191,7 +234,7 @@ fn options(cache: &Cache) -> Options {
 struct RocksView {
     // Declared before the database: released first.
     snapshot: SnapshotWithThreadMode<'static, DB>,
-    _database: Arc<Database>,
+    database: Arc<Database>,
 }
 
 impl RocksView {
@@ -199,16 +242,59 @@ impl RocksView {
         let db: *const DB = database.open();
         // SAFETY: the `DB` lives inside the `Arc<Database>` that this view holds: it neither moves
         // (the value of an `Arc` has a stable address and nobody has `&mut` to it before its drop) nor
-        // ends before `_database` does, and `snapshot` is declared, hence dropped, before `_database`.
+        // ends before `database` does, and `snapshot` is declared, hence dropped, before `database`.
         let db: &'static DB = unsafe { &*db };
-        Self { snapshot: SnapshotWithThreadMode::new(db), _database: database }
+        Self { snapshot: SnapshotWithThreadMode::new(db), database }
     }
 
-    fn iterate(&self, from: &[u8], to: &[u8]) -> DBRawIterator<'_> {
+    /// Records a range of deleted keys as empty, unless other keys lie between them.
+    fn record_if_empty(&self, range: ScanRange) -> Result<(), StorageError> {
+        // RocksDB also counts the values that the tombstones hide, and older tombstones between them.
+        let most_skipped = 8 * (tunables().skipped_tombstones + 1);
+        let mut is_empty = true;
+        let pass = self.pass(&range, Some(most_skipped), &mut |_, _| {
+            is_empty = false;
+            ControlFlow::Break(())
+        })?;
+        if is_empty && pass == Pass::Finished {
+            self.found_empty(range);
+        }
+        Ok(())
+    }
+}
+
+impl Tombstoned for RocksView {
+    fn pass(&self, range: &ScanRange, most_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError> {
         let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(from);
-        options.set_iterate_upper_bound(to);
-        self.snapshot.raw_iterator_opt(options)
+        options.set_iterate_lower_bound(&range.from[..]);
+        options.set_iterate_upper_bound(&range.to[..]);
+        // Zero means no limit.
+        options.set_max_skippable_internal_keys(most_skipped.unwrap_or(0) as u64);
+        let mut iterator = self.snapshot.raw_iterator_opt(options);
+        if range.reverse {
+            iterator.seek_to_last()
+        } else {
+            iterator.seek_to_first()
+        }
+        while let Some((key, value)) = iterator.item() {
+            if visit(key, value).is_break() {
+                return Ok(Pass::Finished);
+            }
+            if range.reverse { iterator.prev() } else { iterator.next() }
+        }
+        match iterator.status() {
+            Ok(()) => Ok(Pass::Finished),
+            Err(error) if most_skipped.is_some() && error.kind() == ErrorKind::Incomplete => Ok(Pass::GaveUp),
+            Err(error) => Err(read_error(&error)),
+        }
+    }
+
+    fn split(&self, range: &ScanRange) -> Option<Split> {
+        self.database.empty_ranges.split(range, self.snapshot.sequence_number())
+    }
+
+    fn found_empty(&self, range: ScanRange) {
+        self.database.empty_ranges.found_empty(range, self.snapshot.sequence_number());
     }
 }
 
@@ -225,33 +311,11 @@ impl ReadView for RocksView {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        if from >= to {
-            return Ok(());
-        }
-        let mut iterator = self.iterate(from, to);
-        iterator.seek_to_first();
-        while let Some((key, value)) = iterator.item() {
-            if visit(key, value).is_break() {
-                return Ok(());
-            }
-            iterator.next();
-        }
-        iterator.status().map_err(|e| read_error(&e))
+        skipping_scan::scan(self, ScanRange::new(from, to, false), visit)
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        if from >= to {
-            return Ok(());
-        }
-        let mut iterator = self.iterate(from, to);
-        iterator.seek_to_last();
-        while let Some((key, value)) = iterator.item() {
-            if visit(key, value).is_break() {
-                return Ok(());
-            }
-            iterator.prev();
-        }
-        iterator.status().map_err(|e| read_error(&e))
+        skipping_scan::scan(self, ScanRange::new(from, to, true), visit)
     }
 }
 
@@ -299,5 +363,22 @@ mod tests {
         let kept: usize = after.iter().filter(|(name, _)| before.contains_key(*name)).map(|(_, size)| size).sum();
         let all: usize = before.values().sum();
         assert!(kept > all / 3, "{kept} of {all} bytes were left alone");
+    }
+
+    #[test]
+    fn many_tombstones_are_compacted_away_after_one_flush() {
+        let folder = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(folder.path(), &Cache::new_lru_cache(1 << 20)).unwrap();
+        for (index, value) in [(1, Some(Bytes::from_static(b"x"))), (2, None)] {
+            let keys = (0..TOMBSTONE_WINDOW_KEYS).map(|number| Bytes::from(format!("key {number}")));
+            let changes = keys.map(|key| (key, value.clone())).collect();
+            engine.commit(changes, &Mark { index, detail: Bytes::new() }).unwrap();
+            engine.flush().unwrap();
+        }
+        let begun = Instant::now();
+        while engine.database.open().live_files().unwrap().iter().any(|file| file.num_deletions > 0) {
+            assert!(begun.elapsed() < Duration::from_secs(60), "the tombstones stay");
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 }

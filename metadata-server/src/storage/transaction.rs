@@ -5,8 +5,12 @@ use std::collections::HashMap;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
+use cairn_common::tunables::tunables;
 
+use super::empty_ranges::{EmptyRanges, Split};
 use super::engine::Changes;
+use super::scan_range::ScanRange;
+use super::skipping_scan::{self, Pass, Tombstoned};
 use super::{ReadView, StorageError, Visit};
 
 /// An overlay of puts (`Some`) and deletes (`None`) over a base view.
@@ -19,6 +23,8 @@ pub struct Transaction<'base> {
     /// What the base answered. Thousands of changes in one transaction ask for the same records again and again, and most
     /// of these are not there: an engine has to look for them in every file.
     known: RefCell<HashMap<Box<[u8]>, Option<Bytes>>>,
+    /// Ranges that scans have found empty. A transaction has only its current version, which is number 0.
+    empty_ranges: RefCell<EmptyRanges>,
 }
 
 /// A moment to which a transaction can go back.
@@ -28,7 +34,20 @@ pub struct Savepoint(usize);
 impl<'base> Transaction<'base> {
     /// Nothing changed yet.
     pub fn new(base: &'base dyn ReadView) -> Self {
-        Self { base, changes: Changes::new(), replaced: Vec::new(), savepoints: 0, known: RefCell::default() }
+        let empty_ranges = RefCell::new(EmptyRanges::new(tunables().empty_ranges));
+        Self {
+            base,
+            changes: Changes::new(),
+            replaced: Vec::new(),
+            savepoints: 0,
+            known: RefCell::default(),
+            empty_ranges,
+        }
+    }
+
+    /// How many keys it has put or deleted.
+    pub fn changed_keys(&self) -> usize {
+        self.changes.len()
     }
 
     /// Puts a key.
@@ -42,6 +61,9 @@ impl<'base> Transaction<'base> {
     }
 
     fn change(&mut self, key: Bytes, change: Option<Bytes>) {
+        if change.is_some() {
+            self.empty_ranges.get_mut().exclude(&key);
+        }
         if self.savepoints == 0 {
             self.changes.insert(key, change);
         } else {
@@ -67,6 +89,7 @@ impl<'base> Transaction<'base> {
     /// Undoes what was changed since.
     pub fn roll_back(&mut self, Savepoint(length): Savepoint) {
         for (key, replaced) in self.replaced.drain(length..).rev() {
+            self.empty_ranges.get_mut().exclude(&key);
             match replaced {
                 Some(change) => self.changes.insert(key, change),
                 None => self.changes.remove(&key),
@@ -80,50 +103,80 @@ impl<'base> Transaction<'base> {
         self.changes
     }
 
-    fn merge(&self, from: &[u8], to: &[u8], reverse: bool, visit: Visit<'_>) -> Result<(), StorageError> {
-        if from >= to {
-            return Ok(());
+    /// The changes in a range, in the order of the scan.
+    fn changes_in<'t>(&'t self, range: &ScanRange) -> impl Iterator<Item = (&'t Bytes, &'t Option<Bytes>)> + use<'t> {
+        let bounds = (Bound::Included(&range.from[..]), Bound::Excluded(&range.to[..]));
+        let (mut changes, reverse) = (self.changes.range::<[u8], _>(bounds), range.reverse);
+        std::iter::from_fn(move || if reverse { changes.next_back() } else { changes.next() })
+    }
+
+    /// Visits the base and the changes together. Breaks if the visitor does, or after too many deletes in a row.
+    fn merge(
+        &self,
+        range: &ScanRange,
+        most_skipped: Option<usize>,
+        visit: Visit<'_>,
+    ) -> Result<ControlFlow<Pass>, StorageError> {
+        if range.is_empty() {
+            return Ok(ControlFlow::Continue(()));
         }
-        let bounds = (Bound::Included(from), Bound::Excluded(to));
-        let mut range = self.changes.range::<[u8], _>(bounds);
-        let mut next = move || if reverse { range.next_back() } else { range.next() };
-        let mut pending = next();
-        let before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
-        let mut broke = false;
-        let mut on_base = |key: &[u8], value: &[u8]| {
-            while let Some((changed, put)) = pending {
-                if before(key, changed) {
-                    break;
-                }
-                pending = next();
-                if let Some(put) = put
-                    && visit(changed, put).is_break()
-                {
-                    broke = true;
-                    return ControlFlow::Break(());
-                }
+        let mut skipped = 0;
+        let mut step = |key: &[u8], value: Option<&[u8]>| {
+            skipped = if value.is_some() { 0 } else { skipped + 1 };
+            match value {
+                Some(value) => visit(key, value).map_break(|()| Pass::Finished),
+                None if most_skipped.is_some_and(|most| skipped > most) => ControlFlow::Break(Pass::GaveUp),
+                None => ControlFlow::Continue(()),
+            }
+        };
+        let mut changes = self.changes_in(range).peekable();
+        let mut merge_key = |key: &[u8], value: &[u8]| {
+            let is_reached = |changed: &[u8]| if range.reverse { changed >= key } else { changed <= key };
+            while let Some((changed, put)) = changes.next_if(|(changed, _)| is_reached(changed)) {
+                step(changed, put.as_deref())?;
                 if changed == key {
                     return ControlFlow::Continue(());
                 }
             }
-            let flow = visit(key, value);
-            broke = flow.is_break();
-            flow
+            step(key, Some(value))
         };
-        if reverse {
-            self.base.scan_reverse(from, to, &mut on_base)?;
+        let mut flow = ControlFlow::Continue(());
+        let mut on_base = |key: &[u8], value: &[u8]| {
+            flow = merge_key(key, value);
+            flow.map_break(drop)
+        };
+        if range.reverse {
+            self.base.scan_reverse(&range.from, &range.to, &mut on_base)?;
         } else {
-            self.base.scan(from, to, &mut on_base)?;
+            self.base.scan(&range.from, &range.to, &mut on_base)?;
         }
-        while !broke && let Some((changed, put)) = pending {
-            if let Some(put) = put
-                && visit(changed, put).is_break()
-            {
-                break;
-            }
-            pending = next();
+        if flow.is_break() {
+            return Ok(flow);
         }
-        Ok(())
+        Ok(changes.try_for_each(|(changed, put)| step(changed, put.as_deref())))
+    }
+}
+
+impl Tombstoned for Transaction<'_> {
+    fn pass(&self, range: &ScanRange, most_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError> {
+        // Many scans stop at their first key. If this transaction has put one nearby, the base is at first not read beyond it.
+        let nearby = self.changes_in(range).take(tunables().skipped_tombstones).find(|(_, put)| put.is_some());
+        let flow = match nearby {
+            None => self.merge(range, most_skipped, visit)?,
+            Some((key, _)) => match self.merge(&range.through_key(key), most_skipped, visit)? {
+                ControlFlow::Continue(()) => self.merge(&range.after_key(key), most_skipped, visit)?,
+                stopped @ ControlFlow::Break(_) => stopped,
+            },
+        };
+        Ok(flow.break_value().unwrap_or(Pass::Finished))
+    }
+
+    fn split(&self, range: &ScanRange) -> Option<Split> {
+        self.empty_ranges.borrow().split(range, 0)
+    }
+
+    fn found_empty(&self, range: ScanRange) {
+        self.empty_ranges.borrow_mut().insert(range.from, range.to, 0);
     }
 }
 
@@ -141,10 +194,10 @@ impl ReadView for Transaction<'_> {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.merge(from, to, false, visit)
+        skipping_scan::scan(self, ScanRange::new(from, to, false), visit)
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.merge(from, to, true, visit)
+        skipping_scan::scan(self, ScanRange::new(from, to, true), visit)
     }
 }

@@ -1,0 +1,56 @@
+//! The keys that a scan has yet to visit, together with its direction.
+
+/// The keys of `[from, to)`. A boundary is a position between keys: the boundary `b` lies just below the key `b`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ScanRange {
+    pub(super) from: Vec<u8>,
+    pub(super) to: Vec<u8>,
+    /// The scan starts at `to` and descends.
+    pub(super) reverse: bool,
+}
+
+impl ScanRange {
+    pub(super) fn new(from: &[u8], to: &[u8], reverse: bool) -> Self {
+        Self { from: from.to_vec(), to: to.to_vec(), reverse }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.from >= self.to
+    }
+
+    /// The part that the scan visits before it reaches a boundary.
+    pub(super) fn until(&self, boundary: &[u8]) -> Self {
+        match self.reverse {
+            false => Self::new(&self.from, boundary.min(&self.to), false),
+            true => Self::new(boundary.max(&self.from), &self.to, true),
+        }
+    }
+
+    /// The part that the scan visits after it has reached a boundary.
+    pub(super) fn beyond(&self, boundary: &[u8]) -> Self {
+        match self.reverse {
+            false => Self::new(boundary.max(&self.from), &self.to, false),
+            true => Self::new(&self.from, boundary.min(&self.to), true),
+        }
+    }
+
+    /// The part that the scan visits before a key.
+    pub(super) fn before_key(&self, key: &[u8]) -> Self {
+        if self.reverse { self.until(&successor(key)) } else { self.until(key) }
+    }
+
+    /// The part that the scan visits up to and including a key.
+    pub(super) fn through_key(&self, key: &[u8]) -> Self {
+        if self.reverse { self.until(key) } else { self.until(&successor(key)) }
+    }
+
+    /// The part that the scan visits after a key.
+    pub(super) fn after_key(&self, key: &[u8]) -> Self {
+        if self.reverse { self.beyond(key) } else { self.beyond(&successor(key)) }
+    }
+}
+
+/// The smallest key that is larger than `key`.
+pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}

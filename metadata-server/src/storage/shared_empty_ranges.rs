@@ -1,0 +1,67 @@
+//! The empty ranges of a database that is read and written concurrently. A reader finds a range empty in its snapshot,
+//! and later commits may already have put keys there. The keys of recent commits are therefore kept and taken out of
+//! every range that a reader reports. Versions are RocksDB sequence numbers.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+
+use super::empty_ranges::{EmptyRanges, Split};
+use super::scan_range::ScanRange;
+
+/// Shared by an engine and its views.
+pub(super) struct SharedEmptyRanges(RwLock<Inner>);
+
+struct Inner {
+    ranges: EmptyRanges,
+    /// The keys that recent commits have put, ascending, each list with the first version that shows it.
+    recent: VecDeque<(u64, Vec<Bytes>)>,
+    recent_keys: usize,
+    /// `recent` has all commits after this version.
+    complete_after: u64,
+    capacity: usize,
+}
+
+impl SharedEmptyRanges {
+    /// Keeps at most `capacity` ranges, and as many recent keys.
+    pub(super) fn new(capacity: usize) -> Self {
+        let ranges = EmptyRanges::new(capacity);
+        Self(RwLock::new(Inner { ranges, recent: VecDeque::new(), recent_keys: 0, complete_after: 0, capacity }))
+    }
+
+    /// Must be called before the keys, which ascend, are written. `version` is the first one that will show them.
+    pub(super) fn before_put(&self, version: u64, keys: Vec<Bytes>) {
+        if keys.is_empty() {
+            return;
+        }
+        let inner = &mut *self.0.write();
+        keys.iter().for_each(|key| inner.ranges.exclude(key));
+        inner.recent_keys += keys.len();
+        inner.recent.push_back((version, keys));
+        while inner.recent_keys > inner.capacity
+            && let Some((version, keys)) = inner.recent.pop_front()
+        {
+            inner.recent_keys -= keys.len();
+            inner.complete_after = version;
+        }
+    }
+
+    /// See [`EmptyRanges::split`].
+    pub(super) fn split(&self, range: &ScanRange, version: u64) -> Option<Split> {
+        self.0.read().ranges.split(range, version)
+    }
+
+    /// Records that a range is empty in `version`, unless the commits since then are no longer known.
+    pub(super) fn found_empty(&self, ScanRange { from, to, .. }: ScanRange, version: u64) {
+        let inner = &mut *self.0.write();
+        if version < inner.complete_after {
+            return;
+        }
+        inner.ranges.insert(from.clone(), to.clone(), version);
+        for (_, keys) in inner.recent.iter().rev().take_while(|(put_in, _)| *put_in > version) {
+            let first = keys.partition_point(|key| key[..] < from[..]);
+            keys[first..].iter().take_while(|key| key[..] < to[..]).for_each(|key| inner.ranges.exclude(key));
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Scans whose cost does not depend on how many keys were deleted. A deleted key stays as a tombstone, in RocksDB until
+//! compaction and in a transaction until its end, and an iterator steps over each one. A scan here gives up after a few
+//! tombstones in a row, finds the next key by jumping over the ranges that are known to be empty, and records the range
+//! that it has crossed for the scans that follow.
+
+use std::ops::ControlFlow;
+
+use cairn_common::tunables::tunables;
+
+use super::empty_ranges::Split;
+use super::scan_range::ScanRange;
+use super::{StorageError, Visit};
+
+/// How a pass over a range ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// The range is exhausted, or the visitor has stopped the scan.
+    Finished,
+    /// There were too many tombstones in a row.
+    GaveUp,
+}
+
+/// Ordered keys with tombstones between them.
+pub(super) trait Tombstoned {
+    /// Visits the keys of a range that is not empty. With `most_skipped` it may give up after that many tombstones in a row.
+    fn pass(&self, range: &ScanRange, most_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError>;
+
+    /// Splits a range at the first part of it that is known to be empty.
+    fn split(&self, range: &ScanRange) -> Option<Split>;
+
+    /// Records that a range has no keys.
+    fn found_empty(&self, range: ScanRange);
+}
+
+/// Visits the keys of a range until the visitor breaks.
+pub(super) fn scan(source: &impl Tombstoned, mut range: ScanRange, visit: Visit<'_>) -> Result<(), StorageError> {
+    while !range.is_empty() {
+        if let Some(Split { far, .. }) = source.split(&range).filter(|split| split.near.is_empty()) {
+            range = far;
+            continue;
+        }
+        let mut last: Option<Vec<u8>> = None;
+        let pass = source.pass(&range, Some(tunables().skipped_tombstones), &mut |key, value| {
+            key.clone_into(last.get_or_insert_default());
+            visit(key, value)
+        })?;
+        if pass == Pass::Finished {
+            break;
+        }
+        if let Some(last) = last {
+            range = range.after_key(&last);
+        }
+        let Some((key, flow)) = visit_first(source, range.clone(), visit)? else {
+            source.found_empty(range);
+            break;
+        };
+        source.found_empty(range.before_key(&key));
+        if flow.is_break() {
+            break;
+        }
+        range = range.after_key(&key);
+    }
+    Ok(())
+}
+
+/// Visits the first key of a range, however many tombstones precede it. Returns the key and the visitor's decision.
+fn visit_first(
+    source: &impl Tombstoned,
+    mut range: ScanRange,
+    visit: Visit<'_>,
+) -> Result<Option<(Vec<u8>, ControlFlow<()>)>, StorageError> {
+    let mut first = None;
+    while first.is_none() && !range.is_empty() {
+        let split = source.split(&range);
+        let unknown = split.as_ref().map_or(&range, |split| &split.near);
+        if !unknown.is_empty() {
+            source.pass(unknown, None, &mut |key, value| {
+                first = Some((key.to_vec(), visit(key, value)));
+                ControlFlow::Break(())
+            })?;
+        }
+        let Some(Split { far, .. }) = split else { break };
+        range = far;
+    }
+    Ok(first)
+}

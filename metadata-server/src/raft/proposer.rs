@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_common::clock::HybridClock;
-use cairn_common::codec;
+use cairn_common::codec::{self, CodecError};
 use cairn_common::ids::RequestId;
-use cairn_common::limits::MAX_ENTRY_BYTES;
+use cairn_common::limits::{MAX_ENTRY_BYTES, MAX_HEADER_BYTES};
 use cairn_common::protocol::ServiceError;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
@@ -65,7 +65,7 @@ impl Proposer {
     /// Waits until the action is applied, at most the timeout.
     pub(super) async fn propose(&self, request: RequestId, action: Action) -> Result<Outcome, ServiceError> {
         let invalid = |reason: String| ServiceError::Invalid { reason };
-        let bytes = codec::encode(&action).map_err(|e| invalid(e.to_string()))?.len() + COMMAND_OVERHEAD_BYTES;
+        let bytes = room_for(&action).map_err(|e| invalid(e.to_string()))?;
         if bytes > MAX_ENTRY_BYTES {
             return Err(invalid(format!("a command of {bytes} bytes; an entry has at most {MAX_ENTRY_BYTES}")));
         }
@@ -78,6 +78,13 @@ impl Proposer {
         let late = || unavailable(format!("no majority confirmed the change within {:?}", self.timeout));
         tokio::time::timeout(self.timeout, wait).await.unwrap_or_else(|_| Err(late()))
     }
+}
+
+/// How much of [`MAX_ENTRY_BYTES`] a command takes. An entry must also decode within [`MAX_HEADER_BYTES`], or members of
+/// releases up to 0.2.0 cannot apply it, and a command of many small integers reaches that limit first.
+fn room_for(action: &Action) -> Result<usize, CodecError> {
+    let decoded = codec::decoded_size(action)?.div_ceil(MAX_HEADER_BYTES / MAX_ENTRY_BYTES);
+    Ok(codec::encode(action)?.len().max(decoded) + COMMAND_OVERHEAD_BYTES)
 }
 
 struct Batcher {
@@ -193,4 +200,55 @@ fn stopped() -> ServiceError {
 
 fn internal(reason: String) -> ServiceError {
     ServiceError::Internal { reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use cairn_common::clock::Timestamp;
+    use cairn_common::extent::{Extent, ExtentContent, NewExtent};
+    use cairn_common::ids::{Generation, InodeId, SessionEpoch, SessionId, SlotId, TableEpoch};
+    use cairn_common::limits::MAX_EXTENTS_PER_MESSAGE;
+    use cairn_common::protocol::metadata::{Mutation, Stamp};
+
+    use super::*;
+
+    /// As many commits of one-byte writes as fit into an entry if each takes `room`.
+    fn full_entry(room: impl Fn(&Action) -> usize) -> CommandBatch {
+        let extent = |number: usize| NewExtent {
+            extent: Extent {
+                offset: 2 * number as u64,
+                length: 1,
+                content: ExtentContent::Inline(Bytes::from_static(b"x")),
+            },
+            table: TableEpoch(1),
+            missed: Vec::new(),
+        };
+        let mutation = Mutation::CommitStored {
+            inode: InodeId(2),
+            extents: (0..MAX_EXTENTS_PER_MESSAGE).map(extent).collect(),
+            generations: vec![Generation(0); MAX_EXTENTS_PER_MESSAGE],
+            append: false,
+            minimum_size: 0,
+            mtime: None,
+            clear_suid_sgid: false,
+        };
+        let stamp = Stamp { session: SessionId(1), epoch: SessionEpoch(1), slot: SlotId(0), sequence: 1 };
+        let action = Action::Mutate { stamp, mutation, pinned: Vec::new(), keep_open: None, taken_for: Vec::new() };
+        let count = MAX_ENTRY_BYTES / room(&action);
+        CommandBatch::new(vec![Command { time: Timestamp::default(), request: RequestId(1), action }; count]).unwrap()
+    }
+
+    #[test]
+    fn a_full_entry_of_small_integers_decodes_within_the_limit_of_every_release() {
+        let entry = full_entry(|action| room_for(action).unwrap());
+        assert_eq!(codec::decode::<Vec<Command>>(entry.encoded()).unwrap(), entry.commands().unwrap());
+    }
+
+    #[test]
+    fn an_entry_that_was_filled_by_its_encoded_length_alone_can_be_applied() {
+        let entry = full_entry(|action| codec::encode(action).unwrap().len() + COMMAND_OVERHEAD_BYTES);
+        assert!(codec::decode::<Vec<Command>>(entry.encoded()).is_err(), "it is beyond the limit for messages");
+        assert_eq!(CommandBatch::encoded_as(entry.encoded().clone()).commands().unwrap(), entry.commands().unwrap());
+    }
 }

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use cairn_common::codec::{self, CodecError};
 use cairn_common::ids::{Incarnation, MetadataNodeId};
+use cairn_common::limits::MAX_ENTRY_BYTES;
 use cairn_common::protocol::admin::MetadataMember;
 use openraft::impls::leader_id_std;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -56,6 +57,10 @@ impl Default for Member {
     }
 }
 
+/// No entry decodes to more: an integer takes at least one byte and has at most 16. Leaders of releases up to 0.2.0 write
+/// entries that exceed the limit for messages.
+const MAX_DECODED_ENTRY_BYTES: usize = 16 * MAX_ENTRY_BYTES;
+
 /// The commands of one entry: encoded once by the proposer, and decoded again only where they are
 /// applied, so that log and network copy bytes.
 #[derive(Clone)]
@@ -77,7 +82,7 @@ impl CommandBatch {
         if let Some(commands) = self.decoded.get() {
             return Ok(commands);
         }
-        let commands = codec::decode(&self.encoded)?;
+        let commands = codec::decode_within::<MAX_DECODED_ENTRY_BYTES, _>(&self.encoded)?;
         Ok(self.decoded.get_or_init(|| commands))
     }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use cairn_common::client::{ClientError, ClientEvent};
 use cairn_common::ids::{DataVersion, InodeId, LeaseGeneration, RequestId};
 use cairn_common::persistent;
+use cairn_common::protocol::metadata::{Query, QueryResult, SessionEvent};
 use cairn_common::tunables::tunables;
 use futures::future::join_all;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -24,7 +25,13 @@ pub(crate) async fn run(filesystem: Weak<Filesystem>, mut events: UnboundedRecei
     while let Some(event) = events.recv().await {
         let Some(filesystem) = filesystem.upgrade() else { return };
         match event {
-            ClientEvent::FromLeader(event) => drop(tokio::spawn(filesystem.handle_recall(event))),
+            ClientEvent::FromLeader(event) => drop(tokio::spawn(async move {
+                let SessionEvent::Recall { inode, exclusive, .. } = event;
+                filesystem.clone().handle_recall(event).await;
+                if !exclusive {
+                    filesystem.refresh_held_attributes(inode).await;
+                }
+            })),
             ClientEvent::NewGeneration(generation) => {
                 filesystem.newest_epoch.send_replace(generation);
                 // Without its end the mount would have no leases any more.
@@ -38,6 +45,21 @@ pub(crate) async fn run(filesystem: Weak<Filesystem>, mut events: UnboundedRecei
 }
 
 impl Filesystem {
+    /// The leader recalls the shared lease on a file that this client holds exclusively when it has changed the file
+    /// itself: the allocated size falls as the extents of a large truncation are collected.
+    async fn refresh_held_attributes(&self, inode: InodeId) {
+        if !self.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.is_held()) {
+            return;
+        }
+        match self.query(RequestId::random(), Query::Attributes { inode }).await {
+            Ok(QueryResult::Attributes(fresh)) => {
+                self.observe(fresh);
+                self.kernel().invalidate_attributes(inode).await;
+            }
+            other => tracing::debug!(%inode, ?other, "the attributes of a held file could not be refreshed"),
+        }
+    }
+
     async fn take_over(self: &Arc<Self>, generation: LeaseGeneration) {
         let _one_at_a_time = self.taking_over.lock().await;
         let is_newest = || *self.newest_epoch.borrow() == generation;
@@ -98,6 +120,10 @@ impl Filesystem {
     async fn reclaim(&self, inodes: Vec<InodeId>) -> Result<(), ClientError> {
         let in_flight_query = self.leases.begin_query();
         let reclaimed = self.backend.reclaim(RequestId::random(), inodes).await?;
+        // The old leader may have changed the allocated size of a held file without a recall.
+        for fresh in &reclaimed.held {
+            self.observe(*fresh);
+        }
         if let Some(in_flight) = in_flight_query.into_request() {
             let mut cache = self.leases.lock();
             cache.reclaimed(in_flight, reclaimed.generation, reclaimed.sequence, reclaimed.held);

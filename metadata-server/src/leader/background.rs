@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_common::protocol::ServiceError;
-use cairn_common::tunables::tunables;
 
 use super::backfill::Backfill;
 use super::context::{Context, broken};
 use super::leadership::{CurrentLeader, Leader};
 use super::rebalance::Rebalance;
-use super::{backups, collector, conversion, enforcement, feature_level, gauges, inventory, repair, session_end};
+use super::{
+    backups, collector, conversion, enforcement, feature_level, garbage, gauges, inventory, repair, session_end,
+};
 use crate::lease::LeaseTable;
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
@@ -25,11 +26,6 @@ const MOVE_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between two rounds, and between two pages, of the walk through the repair queue.
 const WALK_INTERVAL: Duration = Duration::from_millis(250);
 const PAGE_INTERVAL: Duration = Duration::from_millis(20);
-/// Garbage is looked for this often; while there is some, the pause is short.
-const GARBAGE_INTERVAL: Duration = Duration::from_millis(500);
-const GARBAGE_PAUSE: Duration = Duration::from_millis(10);
-/// After a removal passes at least so many times its length: programs feel it.
-const GARBAGE_REST: u32 = 9;
 /// Pause after an error that may go away.
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -76,7 +72,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) {
         leader.reserve.follow_disks(context, &leader.chunk_servers, leader.cluster.replicas),
         walk_repair_queue(context, &leader),
         leader.copies.run(context, &leader.chunk_servers),
-        collect_garbage(context),
+        garbage::run(context, &leader),
         collector::condemn(context, &leader),
         collector::delete(context, &leader),
         inventory::run(context, &leader),
@@ -151,34 +147,6 @@ async fn walk_repair_queue(context: &Context, leader: &Leader) {
             Err(error) => {
                 tracing::warn!(%error, "the repair queue cannot be read; tries again");
                 WALK_INTERVAL
-            }
-        };
-        tokio::time::sleep(pause).await;
-    }
-}
-
-/// Removes records that deleted files left behind.
-async fn collect_garbage(context: &Context) {
-    loop {
-        let begun = context.clock.monotonic();
-        let has_garbage = {
-            let view = context.group.view();
-            cluster::has_garbage(&*view).map_err(broken)
-        };
-        let collected = match has_garbage {
-            Ok(true) => context.propose(Action::CollectGarbage { limit: tunables().garbage_batch }).await.map(|_| true),
-            Ok(false) => Ok(false),
-            Err(error) => Err(error),
-        };
-        let pause = match collected {
-            Ok(true) => {
-                let rest = context.clock.monotonic().saturating_sub(begun) * GARBAGE_REST;
-                rest.clamp(GARBAGE_PAUSE, GARBAGE_INTERVAL)
-            }
-            Ok(false) => GARBAGE_INTERVAL,
-            Err(error) => {
-                tracing::warn!(%error, "garbage records cannot be removed yet; tries again");
-                GARBAGE_INTERVAL
             }
         };
         tokio::time::sleep(pause).await;

@@ -18,6 +18,7 @@ pub(crate) mod data_folder;
 pub(crate) mod drain;
 pub(crate) mod enforcement;
 pub(crate) mod feature_level;
+mod garbage;
 pub(crate) mod gauges;
 #[cfg(test)]
 mod healing;

@@ -7,6 +7,7 @@
 //!
 //! It promises nothing about durability: a new leader begins with an empty table, and waits.
 
+mod background_changes;
 mod contention;
 mod holders;
 mod mutations;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use cairn_common::block::BlockId;
 use cairn_common::clock::Timestamp;
@@ -272,6 +272,20 @@ pub fn reserved_by(view: &dyn ReadView, inode: InodeId) -> Result<Option<Session
     Ok(found)
 }
 
+/// The inode numbers that a session other than this one may still give to a new inode.
+pub fn numbers_of_others(view: &dyn ReadView, session: SessionId) -> Result<Vec<Range<u64>>, StorageError> {
+    let mut numbers = Vec::new();
+    read::scan(view, keys::table_range(Table::ReservedInodes, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
+        if KeyFields::of(key).u64()? != session.0 {
+            let ReservedInodes(ranges) = records::decode(value)?;
+            numbers.extend(ranges.into_iter().map(|(next, end)| next..end));
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    numbers.push(read::counter(view, Counter::LastInode, InodeId::ROOT.0)? + 1..u64::MAX);
+    Ok(numbers)
+}
+
 /// The commit that last changed a versioned record: what a view shows.
 pub fn commit_sequence(view: &dyn ReadView) -> Result<CommitSequence, StorageError> {
     read::counter(view, Counter::CommitSequence, 0).map(CommitSequence)
@@ -313,6 +327,21 @@ pub fn under_replicated_blocks(view: &dyn ReadView) -> Result<u64, StorageError>
 /// Whether `Action::CollectGarbage` has work: propose it until this is false.
 pub fn has_garbage(view: &dyn ReadView) -> Result<bool, StorageError> {
     read::any(view, keys::table_range(Table::Garbage, VOLUME))
+}
+
+/// The first `limit` files that `Action::CollectGarbage` will work on, deleted or not.
+pub fn files_with_garbage(view: &dyn ReadView, limit: usize) -> Result<Vec<InodeId>, StorageError> {
+    let mut files = Vec::new();
+    read::scan(view, keys::table_range(Table::Garbage, VOLUME), Direction::Forward, &mut |key, _| {
+        files.push(InodeId(KeyFields::of(key).u64()?));
+        Ok(if files.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(files)
+}
+
+/// Whether extents of a file still wait to be collected.
+pub fn file_has_garbage(view: &dyn ReadView, file: InodeId) -> Result<bool, StorageError> {
+    Ok(view.get(&keys::garbage(file))?.is_some())
 }
 
 /// The folder pools that there are. Without any, every block is where it belongs.

@@ -1,0 +1,19 @@
+//! Recalls for changes that the leader makes without a request. Nobody waits for the responses.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_common::ids::{InodeId, SessionId};
+
+use super::table::LeaseTable;
+
+impl LeaseTable {
+    /// Makes all clients drop the cached attributes of a file. The holder of the exclusive lease caches them without a
+    /// shared lease, so it gets the same recall as the others, and keeps its exclusive lease.
+    pub fn recall_attributes(&mut self, file: InodeId, exclusive: Option<SessionId>, now: Duration) {
+        if let Some(holder) = exclusive.filter(|holder| self.is_live(*holder)) {
+            self.holders.change(holder, file, |holding| holding.leased |= holding.recalls == 0);
+        }
+        self.recall_shared(&BTreeSet::from([file]), now);
+    }
+}

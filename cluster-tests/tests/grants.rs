@@ -10,6 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, program, wait_for};
+use cairn_common::clock::Timestamp;
 use cairn_common::config;
 use cairn_common::identity::{ClusterAuthority, Identity};
 use cairn_common::ids::{InodeId, RequestId, SessionEpoch, SessionId, SlotId, TableEpoch};
@@ -17,8 +18,8 @@ use cairn_common::name::Name;
 use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use cairn_common::protocol::metadata::{
-    AttributeChanges, MetadataReply, MetadataRequest, Mutation, OpenMode, Query, QueryResult, RenameMode, Stamp,
-    TakenFor,
+    AttributeChanges, LoggedOperation, MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query,
+    QueryResult, RenameMode, Stamp, TakenFor,
 };
 use cairn_common::protocol::{Service, ServiceError};
 use cairn_common::transport::quic::QuicTransport;
@@ -155,7 +156,10 @@ fn requests_about(client: &Client, outside: &Path, inside: InodeId) -> Vec<Metad
     let mut messages: Vec<_> =
         queries.into_iter().map(|query| MetadataRequest::Query { session, query, lease: true }).collect();
     messages.extend(mutations.map(|mutation| client.mutate(mutation, Vec::new())));
-    messages.push(MetadataRequest::Reclaim { session, inodes: vec![file] });
+    // A batch that claims to create the inode.
+    let mutation = Mutation::SetAttributes { inode: file, changes };
+    let operations = vec![LoggedOperation { time: Timestamp::default(), inode: Some(file), user: None, mutation }];
+    messages.push(client.mutate(Mutation::Batch { operations }, Vec::new()));
     // Whether a name stands for something else would tell that it is there.
     let taken = TakenFor { parent: folder, name: name("file"), inode: InodeId(9) };
     messages.push(client.mutate(Mutation::Release { opens: Vec::new() }, vec![taken]));
@@ -202,6 +206,18 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
     }
     client.is_refused(attributes(client.session, inode(&all.join("teams")))).await;
 
+    // A request for several separate inodes is carried out for those inside.
+    let secret = inode(&all.join("secret/file"));
+    let reclaim = MetadataRequest::Reclaim { session: client.session, inodes: vec![secret] };
+    let reclaimed = client.ask(&reclaim).await;
+    assert!(matches!(&reclaimed, Ok(MetadataReply::Reclaimed { held, .. }) if held.is_empty()), "{reclaimed:?}");
+    let hold = client.mutate(Mutation::Hold { inodes: vec![secret, inode(&all.join("secret"))] }, Vec::new());
+    let held = client.ask(&hold).await;
+    assert!(
+        matches!(&held, Ok(MetadataReply::Mutated { result: Ok(MutationResult::Held { inodes }), .. }) if inodes.is_empty()),
+        "{held:?}"
+    );
+
     // What lies there is decided by where it is now.
     let moves = inode(&all.join("secret/moves"));
     fs::rename(all.join("secret/moves"), shown.join("moves")).expect("rename");
@@ -230,6 +246,34 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
 
     control(&cluster, &["grant", "remove"], &["guest"]);
     client.is_refused(attributes(client.session, inside.inode)).await;
+}
+
+/// The response to a batch can be lost. Its retry then names a directory that the first attempt has removed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_that_has_removed_a_directory_can_be_repeated() {
+    let cluster = DevCluster::start();
+    let team = cluster.mount(1).join("team");
+    fs::create_dir_all(team.join("old/inner")).expect("mkdir");
+    let old = inode(&team.join("old"));
+    let guest = issue(&cluster, "guest");
+    control(&cluster, &["grant", "add"], &["guest", "--folder", "/team"]);
+    let client = Client::open(&guest).await;
+    let operations = [(old, "inner"), (InodeId::ROOT, "old")].map(|(parent, removed)| {
+        let mutation = Mutation::RemoveDirectory { parent, name: name(removed) };
+        LoggedOperation { time: Timestamp::default(), inode: None, user: None, mutation }
+    });
+    let batch = client.mutate(Mutation::Batch { operations: operations.into() }, Vec::new());
+    for attempt in 1..=2 {
+        // A move makes the leader forget which inodes it has found in the granted directory, as a failover does.
+        fs::create_dir(cluster.mount(1).join("moves")).expect("mkdir");
+        fs::rename(cluster.mount(1).join("moves"), team.join(attempt.to_string())).expect("rename");
+        let reply = client.ask(&batch).await;
+        let Ok(MetadataReply::Mutated { result: Ok(MutationResult::Batch { refused, .. }), .. }) = reply else {
+            panic!("attempt {attempt}: {reply:?}")
+        };
+        assert_eq!(refused, []);
+    }
+    assert!(!team.join("old").exists());
 }
 
 fn attributes(session: SessionId, inode: InodeId) -> MetadataRequest {

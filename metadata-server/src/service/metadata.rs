@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::checks;
 use super::lock_wait;
+use super::moved_directories;
 use super::mutations::{self, MutationRequest};
 use super::old_commits;
 use super::operation_log;
@@ -47,8 +48,10 @@ pub(super) async fn handle(
     if let Some(session) = message.session() {
         leader.access.check_owner(context, session, &peer.name)?;
     }
-    unsent_inodes::reveal(context, &leader, Instant::now() + incoming.timeout, &message).await?;
+    let deadline = Instant::now() + incoming.timeout;
+    unsent_inodes::reveal(context, &leader, deadline, &message).await?;
     let message = scope::admit(context, &leader, &grant, message)?;
+    moved_directories::flush_holders(context, &leader, deadline, &message).await?;
     let reply = match message {
         MetadataRequest::Rights { .. } => MetadataReply::Rights { read_only: grant.read_only },
         MetadataRequest::PoolOf { inodes, .. } => MetadataReply::Pool(

@@ -15,6 +15,7 @@ mod lease_report;
 mod lock_report;
 mod lock_wait;
 mod metadata;
+mod moved_directories;
 mod mutation_fence;
 mod mutations;
 mod old_commits;

@@ -12,6 +12,7 @@ use cairn_common::protocol::metadata::{AttributeChanges, MetadataRequest, Mutati
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::access::{self, READ, SEARCH, WRITE};
+use crate::namespace::{self, cluster};
 use crate::storage::{ReadView, StorageError};
 
 /// What a request does with an inode.
@@ -40,13 +41,20 @@ pub(super) fn admit(
     if grant.read_only && changes_something(&message) {
         return Err(ServiceError::Forbidden { reason: "this certificate may only read".to_owned() });
     }
-    let (needs, session) = (needs(&message), message.session().unwrap_or_default());
-    let view = context.group.view();
-    for (inode, need) in needs {
-        if !is_admitted(&*view, leader, grant, session, inode, need).map_err(broken)? {
-            let reason = format!("this certificate does not open inode {inode} for that");
-            return Err(ServiceError::Forbidden { reason });
-        }
+    // A client with reserved numbers acknowledges changes before the server sees them, and it does not know the range of
+    // users. One change by another user would make the server refuse a whole batch.
+    if grant.users != Grant::ALL.users
+        && matches!(message, MetadataRequest::Mutate { mutation: Mutation::ReserveInodes { .. }, .. })
+    {
+        let reason = "a certificate for some users only cannot delay changes".to_owned();
+        return Err(ServiceError::Forbidden { reason });
+    }
+    let refused = refused_inodes(&*context.group.view(), leader, grant, &message).map_err(broken)?;
+    if let Some(inode) = refused.first()
+        && !leave_out(&mut message, &refused)
+    {
+        let reason = format!("this certificate does not open inode {inode} for that");
+        return Err(ServiceError::Forbidden { reason });
     }
     match &mut message {
         // Nothing above the folder is shown.
@@ -61,6 +69,50 @@ pub(super) fn admit(
         _ => {}
     }
     Ok(message)
+}
+
+/// The inodes of a request that the grant does not cover.
+fn refused_inodes(
+    view: &dyn ReadView,
+    leader: &Leader,
+    grant: &Grant,
+    message: &MetadataRequest,
+) -> Result<BTreeSet<InodeId>, StorageError> {
+    let (session, mut needs) = (message.session().unwrap_or_default(), needs(message));
+    if let MetadataRequest::Mutate { mutation: Mutation::Batch { .. }, .. } = message {
+        // A batch names inodes that it creates, in directories that are checked, and its retry names inodes that it has
+        // removed. The state decides which these are, not what the client says about its operations.
+        let of_others = cluster::numbers_of_others(view, session)?;
+        let mut checked = Vec::new();
+        for (inode, need) in needs {
+            if namespace::exists(view, inode)? || of_others.iter().any(|numbers| numbers.contains(&inode.0)) {
+                checked.push((inode, need));
+            }
+        }
+        needs = checked;
+    }
+    let mut refused = BTreeSet::new();
+    for (inode, need) in needs {
+        if !is_admitted(view, leader, grant, session, inode, need)? {
+            refused.insert(inode);
+        }
+    }
+    Ok(refused)
+}
+
+/// Removes refused inodes from a request that treats each of its inodes separately, so that one which was moved away or
+/// deleted does not fail the others. Returns whether the request is of that kind.
+fn leave_out(message: &mut MetadataRequest, refused: &BTreeSet<InodeId>) -> bool {
+    match message {
+        MetadataRequest::Reclaim { inodes, .. } => inodes.retain(|inode| !refused.contains(inode)),
+        MetadataRequest::Mutate { mutation, taken_for, .. } if taken_for.is_empty() => match mutation {
+            Mutation::Hold { inodes } => inodes.retain(|inode| !refused.contains(inode)),
+            Mutation::Accessed { accesses } => accesses.retain(|(inode, _)| !refused.contains(inode)),
+            _ => return false,
+        },
+        _ => return false,
+    }
+    true
 }
 
 fn is_admitted(
@@ -211,11 +263,8 @@ fn of_mutation(mutation: &Mutation) -> Vec<(InodeId, Need<'_>)> {
         Mutation::SetLock { lock, .. } => vec![(lock.inode, Need::Reach)],
         Mutation::Unlock { inode, .. } => vec![(*inode, Need::Reach)],
         Mutation::Accessed { accesses } => accesses.iter().map(|(inode, _)| (*inode, Need::Reach)).collect(),
-        // What it makes lies where it may make something.
         Mutation::Batch { operations } => {
-            let made: BTreeSet<InodeId> = operations.iter().filter_map(|operation| operation.inode).collect();
-            let needs = operations.iter().flat_map(|operation| of_mutation(&operation.mutation));
-            needs.filter(|(inode, _)| !made.contains(inode)).collect()
+            operations.iter().flat_map(|operation| of_mutation(&operation.mutation)).collect()
         }
         Mutation::ReserveInodes { .. } => Vec::new(),
         // It changes nothing; what comes then needs rights of its own.

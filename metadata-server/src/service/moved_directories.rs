@@ -1,0 +1,71 @@
+//! Renames that move a directory out of a granted directory. A client with that grant may have acknowledged changes deep
+//! inside it and not sent them yet. They would be refused after the move, so the client has to send them first.
+
+use std::sync::Arc;
+
+use cairn_common::ids::{InodeId, SessionId};
+use cairn_common::protocol::ServiceError;
+use cairn_common::protocol::metadata::{MetadataRequest, Mutation, NodeKind, Query, QueryResult, RenameMode};
+use tokio::time::Instant;
+
+use super::queries::recall_exclusive;
+use crate::leader::context::{Context, broken};
+use crate::leader::leadership::Leader;
+use crate::namespace::{self, access, cluster};
+use crate::storage::{ReadView, StorageError};
+
+/// Waits until the clients that lose access through this request have sent their operation logs.
+pub(super) async fn flush_holders(
+    context: &Context,
+    leader: &Arc<Leader>,
+    deadline: Instant,
+    message: &MetadataRequest,
+) -> Result<(), ServiceError> {
+    let MetadataRequest::Mutate { stamp, mutation, .. } = message else { return Ok(()) };
+    if !matches!(mutation, Mutation::Rename { parent, new_parent, .. } if parent != new_parent) {
+        return Ok(());
+    }
+    let holders = holders(&*context.group.view(), leader, mutation).map_err(broken)?;
+    for (holder, directory) in holders.into_iter().filter(|(holder, _)| *holder != stamp.session) {
+        recall_exclusive(context, leader, deadline, Some(stamp.session), directory, holder).await?;
+    }
+    Ok(())
+}
+
+/// The sessions that lose access, each with one directory that it holds. The recall of one makes it return all of them.
+fn holders(view: &dyn ReadView, leader: &Leader, rename: &Mutation) -> Result<Vec<(SessionId, InodeId)>, StorageError> {
+    let mut losers = Vec::new();
+    for (from, to) in directory_moves(view, rename)? {
+        for (certificate, grant, _) in access::grants(view)? {
+            if let Some(grant) = grant
+                && leader.access.lies_within(view, from, grant.folder)?
+                && !leader.access.lies_within(view, to, grant.folder)?
+            {
+                losers.push(certificate);
+            }
+        }
+    }
+    let mut holders = Vec::new();
+    if !losers.is_empty() {
+        for session in cluster::sessions(view)?.into_iter().map(|record| record.session) {
+            if access::session_owner(view, session)?.is_some_and(|owner| losers.contains(&owner)) {
+                holders.extend(cluster::held_directory(view, session)?.map(|directory| (session, directory)));
+            }
+        }
+    }
+    Ok(holders)
+}
+
+/// The old and the new parent of each directory that a rename moves.
+fn directory_moves(view: &dyn ReadView, rename: &Mutation) -> Result<Vec<(InodeId, InodeId)>, StorageError> {
+    let Mutation::Rename { parent, name, new_parent, new_name, mode } = rename else { return Ok(Vec::new()) };
+    let back = (*mode == RenameMode::Exchange).then_some((*new_parent, new_name, *parent));
+    let mut moves = Vec::new();
+    for (from, name, to) in std::iter::once((*parent, name, *new_parent)).chain(back) {
+        let found = namespace::answer(view, &Query::Lookup { parent: from, name: name.clone() })?;
+        if matches!(found, Ok(QueryResult::Attributes(moved)) if moved.kind == NodeKind::Directory) {
+            moves.push((from, to));
+        }
+    }
+    Ok(moves)
+}

@@ -4,6 +4,7 @@
 mod defects;
 mod kept_locks;
 mod leases;
+mod lock_limits;
 mod locks;
 mod logged_mutations;
 mod neighbours;

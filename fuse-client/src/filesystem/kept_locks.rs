@@ -1,9 +1,11 @@
 //! When this mount decides on locks by itself, and how the cluster learns of them ([`crate::lock_book`]).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
+use cairn_common::protocol::FsError;
 use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use cairn_common::protocol::metadata::{Mutation, MutationResult, Query, QueryResult};
 use futures::future::join_all;
@@ -11,6 +13,9 @@ use futures::future::join_all;
 use super::Filesystem;
 use crate::backend::unexpected;
 use crate::lock_book::{Decision, ToTell, Using};
+
+/// The longest wait for the end of a session whose locks the server has refused.
+const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
 impl Filesystem {
     /// Locks a range without the cluster. None: the cluster decides, and knows all locks of the file.
@@ -43,12 +48,19 @@ impl Filesystem {
     }
 
     /// Unlocks a range without the cluster. False: the cluster has to do it.
-    pub(super) async fn unlock_here(&self, owned: &Using, range: LockRange) -> bool {
+    pub(super) async fn unlock_here(
+        self: &Arc<Self>,
+        request: RequestId,
+        owned: &Using,
+        inode: InodeId,
+        range: LockRange,
+    ) -> Result<bool, ClientError> {
         loop {
             let told = self.locks.told();
             match owned.unlock_here(range) {
                 Decision::Wait => told.await,
-                decision => return decision == Decision::Made,
+                Decision::TellFirst => self.tell_locks(request, inode).await?,
+                decision => return Ok(decision == Decision::Made),
             }
         }
     }
@@ -87,13 +99,16 @@ impl Filesystem {
         for result in join_all(telling.locks.iter().map(submit)).await {
             match result {
                 Ok(MutationResult::Done) => {}
-                Ok(_) => {
-                    tracing::error!(%request, %inode, "the cluster refuses a lock that this mount has given: a defect");
+                Err(ClientError::Fs(FsError::Stale)) => tracing::debug!(%request, %inode, "the locked file is gone"),
+                Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => return Err(error),
+                // The application must not continue as if it held the lock. Without the session, its calls fail.
+                refusal => {
+                    tracing::error!(%request, %inode, ?refusal, "the server refused a granted lock; ending the session");
+                    if let Err(error) = self.backend.close(CLOSE_WITHIN).await {
+                        tracing::warn!(%error, "the session could not be closed");
+                    }
+                    return Err(self.session_is_over());
                 }
-                Err(ClientError::Fs(error)) => {
-                    tracing::warn!(%request, %inode, %error, "locks are gone with their file");
-                }
-                Err(error) => return Err(error),
             }
         }
         telling.over();

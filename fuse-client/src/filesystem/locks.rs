@@ -124,25 +124,39 @@ impl Filesystem {
     ) -> Result<Option<GivenLock>, ClientError> {
         let owned = self.locks.enter(lock.inode, lock.owner);
         let changing = owned.changing().await;
-        if let Some(is_given) = self.lock_here(request, &owned, handle, &lock, ticket != 0).await? {
-            return Ok(is_given.then_some(GivenLock { owned, _changing: changing }));
+        let is_given = self.lock_owned(request, &owned, handle, lock, ticket).await?;
+        Ok(is_given.then_some(GivenLock { owned, _changing: changing }))
+    }
+
+    /// Returns false if another owner's lock conflicts. The caller holds the owner's `changing` guard.
+    async fn lock_owned(
+        self: &Arc<Self>,
+        request: RequestId,
+        owned: &Using,
+        handle: u64,
+        lock: LockRequest,
+        ticket: u64,
+    ) -> Result<bool, ClientError> {
+        let _room = owned.reserve(lock.range, Some((lock.write, lock.pid)))?;
+        if let Some(is_given) = self.lock_here(request, owned, handle, &lock, ticket != 0).await? {
+            return Ok(is_given);
         }
         match self.submit(request, Mutation::SetLock { lock, ticket, behind: false }).await? {
             MutationResult::Done => {
                 owned.given(&lock, handle);
-                Ok(Some(GivenLock { owned, _changing: changing }))
+                Ok(true)
             }
             MutationResult::LockRefused => {
                 if lock.owner.kind == LockKind::Flock {
                     owned.gone(LockRange::WHOLE);
                 }
-                Ok(None)
+                Ok(false)
             }
             _ => Err(unexpected("a lock")),
         }
     }
 
-    async fn give_back(&self, request: RequestId, given: GivenLock, lock: &LockRequest) {
+    async fn give_back(self: &Arc<Self>, request: RequestId, given: GivenLock, lock: &LockRequest) {
         tracing::warn!(%request, inode = %lock.inode, "a lock came too late and is given back");
         if let Err(error) = self.unlock_owned(request, &given.owned, lock.inode, lock.owner, lock.range).await {
             tracing::error!(%request, %error, "a lock could not be given back");
@@ -167,14 +181,15 @@ impl Filesystem {
     }
 
     async fn unlock_owned(
-        &self,
+        self: &Arc<Self>,
         request: RequestId,
         owned: &Using,
         inode: InodeId,
         owner: LockOwner,
         range: LockRange,
     ) -> Result<(), ClientError> {
-        if self.unlock_here(owned, range).await {
+        let _room = owned.reserve(range, None)?;
+        if self.unlock_here(request, owned, inode, range).await? {
             return Ok(());
         }
         let result = self.submit(request, Mutation::Unlock { inode, owners: vec![owner], range }).await;

@@ -3,7 +3,6 @@
 //! waits for whom, only the cluster sees.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use cairn_common::ids::{InodeId, SessionId};
 use cairn_common::lock_spans;
@@ -209,11 +208,7 @@ impl Using {
             }
             return Decision::Refused;
         }
-        // A change may split one lock into three.
-        let is_too_many = all.len() + 2 > tunables().local_locks_per_file
-            || self.book.spans.load(Ordering::Relaxed) + 2
-                > usize::try_from(tunables().locks_per_session).unwrap_or(usize::MAX);
-        if is_too_many {
+        if all.len() + self.growth(lock.range, Some((lock.write, lock.pid))) > tunables().local_locks_per_file {
             return Decision::TellFirst;
         }
         self.given(lock, handle);
@@ -225,6 +220,11 @@ impl Using {
         let files = self.book.files.lock();
         let Some(file) = files.get(&self.inode) else { return Decision::ByCluster };
         file.keeper.defers().unwrap_or_else(|| {
+            // Unlocking the middle of a range leaves two.
+            let growth = self.growth(range, None);
+            if growth > 0 && file.all(self.inode).len() + growth > tunables().local_locks_per_file {
+                return Decision::TellFirst;
+            }
             self.gone(range);
             Decision::Made
         })
@@ -311,10 +311,11 @@ mod tests {
     fn only_so_many_are_kept() {
         let book = kept();
         let one = book.enter(FILE, owner(1));
-        let decisions =
-            (0..tunables().local_locks_per_file as u64).map(|at| one.lock_here(&lock(1, 2 * at, 2 * at), 5, false));
-        let made = decisions.take_while(|decision| *decision == Decision::Made).count();
-        assert!(made < tunables().local_locks_per_file && made > tunables().local_locks_per_file / 2, "{made}");
+        let limit = tunables().local_locks_per_file;
+        let decisions = (0..=limit as u64).map(|at| one.lock_here(&lock(1, 4 * at, 4 * at + 2), 5, false));
+        assert_eq!(decisions.take_while(|decision| *decision == Decision::Made).count(), limit);
+        assert_eq!(one.unlock_here(LockRange { start: 1, end: 1 }), Decision::TellFirst, "it would split a range");
+        assert_eq!(one.unlock_here(LockRange { start: 0, end: 1 }), Decision::Made);
         assert!(book.end_keeping(InodeId(8)));
     }
 }

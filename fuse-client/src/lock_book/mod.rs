@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use cairn_common::ids::InodeId;
 use cairn_common::lock_spans::{self, LockSpan};
+use cairn_common::protocol::FsError;
 use cairn_common::protocol::locks::{LockOwner, LockRange, LockRequest};
+use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 
@@ -22,7 +24,8 @@ pub use self::kept::{Decision, Telling, ToTell};
 pub struct LockBook {
     files: Mutex<HashMap<InodeId, FileLocks>>,
     tickets: AtomicU64,
-    /// Locked ranges of all files.
+    /// The locked ranges of all files, and those that changes in flight may add. This is never less than the server's
+    /// count would be with all locally granted locks.
     spans: AtomicUsize,
     told: Notify,
     /// Owners whose process is looked at.
@@ -60,6 +63,19 @@ pub struct Using {
     inode: InodeId,
     owner: LockOwner,
     locks: Arc<OwnedLocks>,
+}
+
+/// Room within the session's limit for the ranges that one change adds. It is held until the change has been recorded.
+#[derive(Debug)]
+pub struct Reservation<'b> {
+    book: &'b LockBook,
+    spans: usize,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.book.recount(self.spans, 0);
+    }
 }
 
 impl LockBook {
@@ -125,8 +141,11 @@ impl LockBook {
     }
 
     fn replace(&self, spans: &mut Vec<LockSpan>, by: Vec<LockSpan>) {
-        let (fewer, more) = (spans.len(), by.len());
+        self.recount(spans.len(), by.len());
         *spans = by;
+    }
+
+    fn recount(&self, fewer: usize, more: usize) {
         // A session that is over has counted none since.
         let count = |count: usize| Some((count + more).saturating_sub(fewer));
         let _ = self.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
@@ -152,6 +171,26 @@ impl Using {
     /// Whether any byte of a range is locked.
     pub fn holds_any(&self, range: LockRange) -> bool {
         lock_spans::holds_any(&self.locks.held.lock().spans, range)
+    }
+
+    /// The number of ranges that the owner gains by locking a range, or by unlocking it if `set` is None.
+    fn growth(&self, range: LockRange, set: Option<(bool, u32)>) -> usize {
+        let held = self.locks.held.lock();
+        lock_spans::replace(&held.spans, range, set).len().saturating_sub(held.spans.len())
+    }
+
+    /// Reserves room for such a change. The client enforces the session's limit because the server does not count the
+    /// locally granted locks: it would give their room to others, and refuse them when it is told of them.
+    ///
+    /// # Errors
+    /// `NoLocks` if the change would exceed the limit.
+    pub fn reserve(&self, range: LockRange, set: Option<(bool, u32)>) -> Result<Reservation<'_>, FsError> {
+        let spans = self.growth(range, set);
+        let add = |count: usize| {
+            (spans == 0 || (count + spans) as u64 <= tunables().locks_per_session).then_some(count + spans)
+        };
+        self.book.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| FsError::NoLocks)?;
+        Ok(Reservation { book: &self.book, spans })
     }
 
     /// A lock was given, through an open file.

@@ -17,6 +17,27 @@ use crate::lock_book::{Decision, ToTell, Using};
 /// The longest wait for the end of a session whose locks the server has refused.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
+/// How a lock is requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Attempt {
+    /// The application does not wait.
+    Once,
+    /// The application will wait under this ticket if the lock is refused.
+    BeforeWait(u64),
+    /// The ticket is in the leader's queue and has its turn. The server must grant the lock, because that ends the turn.
+    InTurn(u64),
+}
+
+impl Attempt {
+    /// The ticket as the server expects it: 0 without a wait.
+    pub(super) fn ticket(self) -> u64 {
+        match self {
+            Self::Once => 0,
+            Self::BeforeWait(ticket) | Self::InTurn(ticket) => ticket,
+        }
+    }
+}
+
 impl Filesystem {
     /// Locks a range without the cluster. None: the cluster decides, and knows all locks of the file.
     pub(super) async fn lock_here(
@@ -25,8 +46,13 @@ impl Filesystem {
         owned: &Using,
         handle: u64,
         lock: &LockRequest,
-        waits: bool,
+        attempt: Attempt,
     ) -> Result<Option<bool>, ClientError> {
+        if matches!(attempt, Attempt::InTurn(_)) {
+            // Local granting cannot resume meanwhile: it starts only while no other owner uses the file.
+            self.tell_locks(request, lock.inode).await?;
+            return Ok(None);
+        }
         if self.may_keep_locks(lock.inode) && owned.begin_asking() {
             // A lease that came after the question would prove nothing.
             let is_alone = self.may_keep_locks(lock.inode) && self.is_unlocked(request, lock.inode).await?;
@@ -37,7 +63,7 @@ impl Filesystem {
             if !self.may_keep_locks(lock.inode) {
                 self.tell_locks(request, lock.inode).await?;
             }
-            match owned.lock_here(lock, handle, waits) {
+            match owned.lock_here(lock, handle, attempt != Attempt::Once) {
                 Decision::Made => return Ok(Some(true)),
                 Decision::Refused => return Ok(Some(false)),
                 Decision::ByCluster => return Ok(None),

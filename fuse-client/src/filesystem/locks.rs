@@ -13,6 +13,7 @@ use cairn_common::protocol::metadata::{Mutation, MutationResult, Query, QueryRes
 use tokio::sync::OwnedMutexGuard;
 
 use super::Filesystem;
+use super::kept_locks::Attempt;
 use crate::backend::unexpected;
 use crate::lock_book::Using;
 use crate::outlive::outlive;
@@ -38,7 +39,7 @@ struct GivenLock {
 impl Filesystem {
     /// Locks a range through an open file. `Locked` if another's lock is in the way.
     pub async fn lock(self: &Arc<Self>, request: RequestId, handle: u64, lock: LockRequest) -> Result<(), ClientError> {
-        if self.try_lock(request, handle, lock, 0).await? { Ok(()) } else { Err(FsError::Locked.into()) }
+        if self.try_lock(request, handle, lock, Attempt::Once).await? { Ok(()) } else { Err(FsError::Locked.into()) }
     }
 
     /// The same, and waits for as long as it takes, but not when `interrupted` is ready. Fails if no leader
@@ -51,7 +52,7 @@ impl Filesystem {
         interrupted: impl Future<Output = ()>,
     ) -> Result<Locked, ClientError> {
         let ticket = self.locks.ticket();
-        if self.try_lock(request, handle, lock, ticket).await? {
+        if self.try_lock(request, handle, lock, Attempt::BeforeWait(ticket)).await? {
             return Ok(Locked::Granted);
         }
         let result = self.wait_in_queue(request, handle, lock, ticket, interrupted).await;
@@ -84,7 +85,7 @@ impl Filesystem {
                 LockWait::Busy => {}
                 // From here to the answer nobody is interrupted: it is short, and definite.
                 LockWait::Free => {
-                    if self.try_lock(request, handle, lock, ticket).await? {
+                    if self.try_lock(request, handle, lock, Attempt::InTurn(ticket)).await? {
                         return Ok(Locked::Granted);
                     }
                 }
@@ -100,17 +101,17 @@ impl Filesystem {
         request: RequestId,
         handle: u64,
         lock: LockRequest,
-        ticket: u64,
+        attempt: Attempt,
     ) -> Result<bool, ClientError> {
         check(lock.range)?;
         let (filesystem, returning) = (self.clone(), self.clone());
-        let attempt = async move { filesystem.request_lock(request, handle, lock, ticket).await };
+        let call = async move { filesystem.request_lock(request, handle, lock, attempt).await };
         let give_back = move |late: Option<GivenLock>| async move {
             if let Some(given) = late {
                 returning.give_back(request, given, &lock).await;
             }
         };
-        let given = outlive(self.bound(), "lock", attempt, give_back).await?;
+        let given = outlive(self.bound(), "lock", call, give_back).await?;
         Ok(given.is_some())
     }
 
@@ -120,11 +121,11 @@ impl Filesystem {
         request: RequestId,
         handle: u64,
         lock: LockRequest,
-        ticket: u64,
+        attempt: Attempt,
     ) -> Result<Option<GivenLock>, ClientError> {
         let owned = self.locks.enter(lock.inode, lock.owner);
         let changing = owned.changing().await;
-        let is_given = self.lock_owned(request, &owned, handle, lock, ticket).await?;
+        let is_given = self.lock_owned(request, &owned, handle, lock, attempt).await?;
         Ok(is_given.then_some(GivenLock { owned, _changing: changing }))
     }
 
@@ -135,13 +136,13 @@ impl Filesystem {
         owned: &Using,
         handle: u64,
         lock: LockRequest,
-        ticket: u64,
+        attempt: Attempt,
     ) -> Result<bool, ClientError> {
         let _room = owned.reserve(lock.range, Some((lock.write, lock.pid)))?;
-        if let Some(is_given) = self.lock_here(request, owned, handle, &lock, ticket != 0).await? {
+        if let Some(is_given) = self.lock_here(request, owned, handle, &lock, attempt).await? {
             return Ok(is_given);
         }
-        match self.submit(request, Mutation::SetLock { lock, ticket, behind: false }).await? {
+        match self.submit(request, Mutation::SetLock { lock, ticket: attempt.ticket(), behind: false }).await? {
             MutationResult::Done => {
                 owned.given(&lock, handle);
                 Ok(true)

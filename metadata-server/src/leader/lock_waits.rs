@@ -119,6 +119,8 @@ pub(crate) struct LockPoll<'w> {
 impl LockPoll<'_> {
     /// Where the wait stands now.
     pub(crate) fn check(&self, context: &Context, lock: &LockRequest) -> Result<LockWait, ServiceError> {
+        // A turn that this poll finds for another waiter is not found again, so that waiter must be notified now.
+        self.waits.check(context, lock.inode);
         let session = self.ticket.0;
         let mut state = self.waits.state.lock();
         let view = context.group.view();

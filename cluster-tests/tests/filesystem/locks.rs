@@ -92,6 +92,27 @@ async fn a_lock_that_comes_too_late_is_given_back() {
     take(&two.filesystem, 0, lock(inode, process(PROCESS), 0, 9)).await;
 }
 
+/// The upgrade has failed, so the application still relies on its read lock.
+#[tokio::test]
+async fn an_upgrade_that_comes_too_late_leaves_the_read_lock() {
+    let (cluster, one, two, inode, handle) = two_mounts().await;
+    let read = |start, end| LockRequest { write: false, ..lock(inode, process(PROCESS), start, end) };
+    // The second client's lock keeps the first one from granting locks locally.
+    take(&two.filesystem, 0, read(50, 59)).await;
+    take(&one.filesystem, handle, read(0, 9)).await;
+    cluster.cut_off(one.session, true);
+    let upgrade = one.filesystem.lock(request(), handle, lock(inode, process(PROCESS), 0, 19));
+    assert!(tokio::time::timeout(Duration::from_millis(100), upgrade).await.is_err(), "the cluster cannot be reached");
+    cluster.cut_off(one.session, false);
+    // This waits for the owner's earlier change and for its undoing.
+    let elsewhere = LockRange { start: 99, end: 99 };
+    one.filesystem.unlock(request(), inode, process(PROCESS), elsewhere).await.unwrap();
+    let refused = two.filesystem.lock(request(), 0, lock(inode, process(PROCESS), 0, 9)).await;
+    assert_eq!(refused, Err(ClientError::Fs(FsError::Locked)));
+    take(&two.filesystem, 0, read(0, 9)).await;
+    take(&two.filesystem, 0, lock(inode, process(PROCESS), 10, 19)).await;
+}
+
 #[tokio::test]
 async fn a_wait_ends_with_the_lock_or_by_an_interruption() {
     let (_, one, two, inode, handle) = two_mounts().await;

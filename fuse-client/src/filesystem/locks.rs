@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
+use cairn_common::lock_spans::{self, LockSpan};
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
 use cairn_common::protocol::metadata::{Mutation, MutationResult, Query, QueryResult};
@@ -33,6 +34,8 @@ pub enum Locked {
 /// A lock that the cluster has just given. While this lasts its owner changes no lock of the file.
 struct GivenLock {
     owned: Using,
+    /// What the owner held of the range before.
+    replaced: Vec<LockSpan>,
     _changing: OwnedMutexGuard<()>,
 }
 
@@ -108,7 +111,7 @@ impl Filesystem {
         let call = async move { filesystem.request_lock(request, handle, lock, attempt).await };
         let give_back = move |late: Option<GivenLock>| async move {
             if let Some(given) = late {
-                returning.give_back(request, given, &lock).await;
+                returning.give_back(request, given, handle, &lock).await;
             }
         };
         let given = outlive(self.bound(), "lock", call, give_back).await?;
@@ -125,8 +128,9 @@ impl Filesystem {
     ) -> Result<Option<GivenLock>, ClientError> {
         let owned = self.locks.enter(lock.inode, lock.owner);
         let changing = owned.changing().await;
+        let replaced = owned.held_within(lock.range);
         let is_given = self.lock_owned(request, &owned, handle, lock, attempt).await?;
-        Ok(is_given.then_some(GivenLock { owned, _changing: changing }))
+        Ok(is_given.then_some(GivenLock { owned, replaced, _changing: changing }))
     }
 
     /// Returns false if another owner's lock conflicts. The caller holds the owner's `changing` guard.
@@ -157,10 +161,24 @@ impl Filesystem {
         }
     }
 
-    async fn give_back(self: &Arc<Self>, request: RequestId, given: GivenLock, lock: &LockRequest) {
+    /// Undoes a lock whose call has timed out. The application still relies on what it held of the range before.
+    async fn give_back(self: &Arc<Self>, request: RequestId, given: GivenLock, handle: u64, lock: &LockRequest) {
         tracing::warn!(%request, inode = %lock.inode, "a lock came too late and is given back");
-        if let Err(error) = self.unlock_owned(request, &given.owned, lock.inode, lock.owner, lock.range).await {
-            tracing::error!(%request, %error, "a lock could not be given back");
+        let mut added = vec![LockSpan { range: lock.range, write: lock.write, pid: lock.pid }];
+        for &LockSpan { range, write, pid } in &given.replaced {
+            added = lock_spans::replace(&added, range, None);
+            if write != lock.write {
+                let before = LockRequest { range, write, pid, ..*lock };
+                let restored = self.lock_owned(request, &given.owned, handle, before, Attempt::Once).await;
+                if restored != Ok(true) {
+                    tracing::error!(%request, ?restored, "a lock could not be converted back");
+                }
+            }
+        }
+        for span in added {
+            if let Err(error) = self.unlock_owned(request, &given.owned, lock.inode, lock.owner, span.range).await {
+                tracing::error!(%request, %error, "a lock could not be given back");
+            }
         }
     }
 

@@ -173,6 +173,16 @@ impl Using {
         lock_spans::holds_any(&self.locks.held.lock().spans, range)
     }
 
+    /// The parts of a range that are locked.
+    pub fn held_within(&self, range: LockRange) -> Vec<LockSpan> {
+        let held = self.locks.held.lock();
+        let cut = |span: &LockSpan| {
+            let range = LockRange { start: span.range.start.max(range.start), end: span.range.end.min(range.end) };
+            LockSpan { range, ..*span }
+        };
+        held.spans.iter().filter(|span| span.range.overlaps(range)).map(cut).collect()
+    }
+
     /// The number of ranges that the owner gains by locking a range, or by unlocking it if `set` is None.
     fn growth(&self, range: LockRange, set: Option<(bool, u32)>) -> usize {
         let held = self.locks.held.lock();

@@ -10,7 +10,8 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, SharedMapping, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, SharedMapping, Stopped, size, wait_for};
+use rustix::fs::{AtFlags, StatxFlags, statx};
 
 /// A cluster, a folder on it as its two mounts show it.
 fn two_mounts() -> (DevCluster, PathBuf, PathBuf) {
@@ -324,4 +325,65 @@ fn a_mount_that_removes_many_files_is_back_soon_after_another_leader() {
     }
     cluster.administer(&["node", "lead", &follower]);
     wait_for("the mount to check in", Duration::from_secs(5), || (check_ins() > before).then_some(()));
+}
+
+/// Creates a file whose attributes the kernel has cached, runs `grow` on it, and meanwhile waits until `probe` shows
+/// more than the old size. A `statx` right after that must not show less. `hold` keeps `grow` from returning.
+fn assert_size_never_goes_back<H>(
+    path: &Path,
+    flags: i32,
+    hold: impl FnOnce() -> H,
+    grow: impl FnOnce(&File) + Send,
+    probe: impl Fn(&File) -> u64,
+) {
+    fs::write(path, b"old").expect("write");
+    let file = File::options().read(true).write(true).custom_flags(flags).open(path).expect("open");
+    file.sync_all().expect("fsync");
+    std::thread::scope(|scope| {
+        let held = hold();
+        for _ in 0..3 {
+            assert_eq!(file.metadata().expect("fstat").len(), 3);
+        }
+        scope.spawn(|| grow(&file));
+        let begun = Instant::now();
+        let probed = loop {
+            match probe(&file) {
+                3 => assert!(begun.elapsed() < Duration::from_secs(20), "the file does not grow"),
+                size => break size,
+            }
+            std::thread::sleep(Duration::from_micros(100));
+        };
+        // Only the size is requested: a read invalidates the access time, which would make the kernel ask anyway.
+        let shown = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::SIZE).expect("statx").stx_size;
+        drop(held);
+        assert!(shown >= probed, "statx shows {shown} bytes after an earlier call has seen {probed}");
+    });
+}
+
+/// The kernel splits a large write into requests, and updates the size that it has cached only after the last one.
+#[test]
+fn the_size_never_goes_back_during_a_large_write() {
+    let cluster = DevCluster::start();
+    let bytes = vec![7; 32 << 20];
+    let uncached_size = |file: &File| {
+        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC;
+        statx(file, "", flags, StatxFlags::SIZE).expect("statx").stx_size
+    };
+    for round in 0..3 {
+        let path = cluster.mount(1).join(format!("f{round}"));
+        let grow = |file: &File| file.write_all_at(&bytes, 3).expect("write");
+        assert_size_never_goes_back(&path, 0, || (), grow, uncached_size);
+    }
+}
+
+/// The append cannot return while the chunk servers are stopped, but a read already sees its bytes.
+#[test]
+fn stat_shows_an_unfinished_append_that_a_read_has_seen() {
+    let cluster = DevCluster::start();
+    let bytes = vec![7; 100_000];
+    let stop = || [1, 2, 3].map(|number| Stopped::new(cluster.pid(&format!("chunk{number}")).expect("it runs")));
+    let grow = |file: &File| file.write_all_at(&bytes, 3).expect("append");
+    let readable = |file: &File| 3 + file.read_at(&mut [0; 10], 3).expect("read") as u64;
+    let flags = libc::O_APPEND | libc::O_DSYNC | libc::O_NOATIME;
+    assert_size_never_goes_back(&cluster.mount(1).join("file"), flags, stop, grow, readable);
 }

@@ -126,8 +126,6 @@ fn judge(cluster: &DevCluster, mut seen: Seen, longest: Duration) {
     eprintln!("{early} pages read while a write to them ran on the same mount are not judged");
     let stats = seen.leave_out_stats_beside_changes();
     eprintln!("{stats} stats beside a change of names on the same mount are not judged");
-    let sizes = seen.leave_out_sizes_within_writes();
-    eprintln!("{sizes} sizes within a write behind the end on the same mount are not judged");
     let twice = seen.judge_names_listed_twice();
     eprintln!("{twice} names were taken by another file while a listing ran, and shown for both");
     eprintln!("{} reads were cut at an older size by the kernel, and are not judged", seen.cut);

@@ -271,6 +271,7 @@ impl Seen {
 
     /// Leaves out sizes, and ends of reads from pages, that were seen while their own mount made the file longer than that by
     /// a truncate; answers how many. Linux 7.3 then goes by the size that it knew before, whatever the file system answers.
+    /// `fuse-client/tests/kernel_races` shows this without Cairn.
     pub(super) fn leave_out_sizes_beside_growth(&mut self) -> usize {
         let mut truncates: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for Operation { life, call, begin, end, .. } in &self.operations {
@@ -295,29 +296,6 @@ impl Seen {
             _ => true,
         });
         before - self.operations.len() - self.through_pages.len()
-    }
-
-    /// Leaves out sizes that were asked for while a write on their own mount, which makes the file longer than that, had not
-    /// returned; answers how many. Linux answers from what it has kept until it takes in the write's answer, also after it has
-    /// passed the new size on to another program without keeping it.
-    pub(super) fn leave_out_sizes_within_writes(&mut self) -> usize {
-        let mut writes: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for Operation { life, call, begin, end, .. } in &self.operations {
-            let (inode, size) = match call {
-                Call::Write { inode, cell, cells, .. } => (inode, Some(cell + cells)),
-                Call::Append { inode, .. } => (inode, None),
-                _ => continue,
-            };
-            writes.entry((*life, *inode)).or_default().push((*begin..*end, size));
-        }
-        let within = |stat: &Operation| {
-            let (Call::Size { inode }, Reply::Size(seen)) = (&stat.call, &stat.reply) else { return false };
-            let mut own = writes.get(&(stat.life, *inode)).into_iter().flatten();
-            own.any(|(span, size)| span.contains(&stat.begin) && size.is_none_or(|size| size > *seen))
-        };
-        let before = self.operations.len();
-        self.operations.retain(|operation| !within(operation));
-        before - self.operations.len()
     }
 
     /// Judges names that a listing showed twice; answers how many may be. A file that stays in its directory keeps

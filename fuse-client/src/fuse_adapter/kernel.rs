@@ -12,6 +12,7 @@ use cairn_common::protocol::metadata::{Attributes, NodeKind};
 use cairn_common::telemetry::metric_names::MOUNT_NAME_WAITS;
 use parking_lot::RwLockReadGuard;
 
+use super::attribute_changes::{ChangeInProgress, ChangeTracker};
 use super::directory_dentries::DirectoryDentries;
 use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
@@ -36,6 +37,7 @@ pub(super) struct Kernel {
     names: OnceLock<Arc<NameTtls>>,
     pub(super) directories: DirectoryDentries,
     pub(super) recent_replies: RecentReplies,
+    changes: ChangeTracker,
 }
 
 impl Kernel {
@@ -64,7 +66,20 @@ impl Kernel {
         }
         self.recent_replies.note(inode);
         // A recall that has come meanwhile still finds the note when it has paused for the last time.
-        if since.elapsed() > NOTED_WITHIN { Duration::ZERO } else { ttl.min(LONGEST_TTL) }
+        if since.elapsed() > NOTED_WITHIN {
+            return Duration::ZERO;
+        }
+        self.changes.grant(inode, ttl.min(LONGEST_TTL), since)
+    }
+
+    /// Call this before a request changes the attributes of an inode, and drop the result when the change has been
+    /// made. In between, the kernel has no valid attributes of the inode.
+    pub(super) fn begin_change(&self, inode: InodeId) -> ChangeInProgress {
+        self.changes.begin(inode, || {
+            if let Some(Err(error)) = self.notifier.get().map(|notifier| notifier.invalidate_attributes(inode)) {
+                tracing::error!(%inode, %error, "the kernel could not be notified of a change of attributes");
+            }
+        })
     }
 
     /// To be held from before the answer to a LOOKUP is decided until it is written.
@@ -160,10 +175,14 @@ impl Kernel {
     }
 
     async fn try_invalidate_pages(&self, notifier: &Notifier, inode: InodeId) -> io::Result<()> {
+        let begun = Instant::now();
         match notifier.invalidate_pages(inode).await? {
             // Without pages, but an answer that brings it may be on its way.
             InvalidateResult::Unknown => self.try_invalidate_attributes(notifier, inode).await,
-            InvalidateResult::Known => Ok(()),
+            InvalidateResult::Known => {
+                self.changes.invalidated(inode, begun);
+                Ok(())
+            }
         }
     }
 
@@ -171,7 +190,9 @@ impl Kernel {
         let mut pauses = AGAIN_AFTER.into_iter();
         let mut until = None;
         loop {
+            let begun = Instant::now();
             if notifier.invalidate_attributes(inode)? == InvalidateResult::Known {
+                self.changes.invalidated(inode, begun);
                 return Ok(());
             }
             let pause = pauses.next().or_else(|| {

@@ -3,6 +3,7 @@
 //! kernel's queue. Semantics live in the core.
 
 mod abilities;
+mod attribute_changes;
 mod attributes;
 mod cache_ttls;
 mod caller_groups;

@@ -173,6 +173,7 @@ impl fuser::Filesystem for FuseAdapter {
             }
             filesystem.set_attributes(caller, inode(ino), changes).await
         });
+        let work = self.kernel.begin_change(inode(ino)).during(work);
         self.run("setattr", caller.request, work, |result| reply_attr(reply, Duration::ZERO, result));
     }
 
@@ -404,15 +405,19 @@ impl fuser::Filesystem for FuseAdapter {
             direct: flags.0 & libc::O_DIRECT != 0,
             synchronous: flags.0 & libc::O_DSYNC != 0,
         };
+        // The write-back of a mapping belongs to no call, and a notification must not outlast the call that causes it.
+        let change = (!write.stores_mapping).then(|| self.kernel.begin_change(write.inode));
         // Room in the buffer: answered here, without a hop onto the runtime.
         let core = self.core();
         if (write.stores_mapping || !core.may_lose_setgid(caller, write.inode))
             && let Some(result) = core.try_write_for_kernel(caller, &write, data)
         {
+            drop(change);
             return reply_written(reply, finish("write", caller.request, begun, result));
         }
         let (data, task) = (Bytes::copy_from_slice(data), CallerTask::of(req.pid()));
         let work = async move {
+            let _change = change;
             let (filesystem, inode, stores_mapping) = (serving.ready().await, write.inode, write.stores_mapping);
             let written = filesystem.write_for_kernel(caller, write, data).await?;
             if !stores_mapping {
@@ -671,7 +676,7 @@ impl fuser::Filesystem for FuseAdapter {
     fn fallocate(
         &self,
         req: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         length: u64,
@@ -689,6 +694,7 @@ impl fuser::Filesystem for FuseAdapter {
             filesystem.allocate(caller, &handle, (offset, length), mode, keep_size).await?;
             filesystem.clear_setgid_after_change(caller, handle.file().inode, groups_of(task)).await
         };
+        let work = self.kernel.begin_change(inode(ino)).during(work);
         self.run("fallocate", caller.request, work, |result| reply_empty(reply, result));
     }
 
@@ -698,7 +704,7 @@ impl fuser::Filesystem for FuseAdapter {
         _ino_in: INodeNo,
         fh_in: FileHandle,
         offset_in: u64,
-        _ino_out: INodeNo,
+        ino_out: INodeNo,
         fh_out: FileHandle,
         offset_out: u64,
         len: u64,
@@ -719,6 +725,7 @@ impl fuser::Filesystem for FuseAdapter {
             filesystem.clear_setgid_after_change(caller, to.file().inode, groups_of(task)).await?;
             Ok(copied)
         };
+        let work = self.kernel.begin_change(inode(ino_out)).during(work);
         self.run("copy_file_range", caller.request, work, |result| match result {
             Ok(copied) => reply.written(copied as u32),
             Err(errno) => reply.error(errno),
@@ -734,6 +741,7 @@ impl FuseAdapter {
             let filesystem = serving.ready().await;
             filesystem.set_acl(caller, inode, kind, acl, groups_of(task)).await
         });
+        let work = self.kernel.begin_change(inode).during(work);
         self.run(operation, caller.request, work, |result| reply_empty(reply, result));
     }
 

@@ -1,0 +1,178 @@
+//! Keeps the kernel from answering `stat` out of its cache while this client changes the attributes of an inode.
+//!
+//! The kernel updates its cached attributes only at the end of a `write`, `truncate` or similar call. The change is
+//! visible earlier: to other clients, to direct reads, and to a `stat` that reaches this client. A later `stat` from
+//! the cache would then go back in time. So cached attributes are invalidated before the change is made, and no
+//! response gets a TTL until it has been made.
+//!
+//! The table has a fixed size, and inodes share its slots. A collision can cost a needless notification or a TTL, but
+//! never omits a notification.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_common::ids::InodeId;
+use futures::FutureExt;
+use parking_lot::Mutex;
+
+use super::recent_replies::TAKES_EFFECT_WITHIN;
+
+/// The number of slots. It affects only how often inodes collide.
+const SLOTS: usize = 1 << 12;
+
+/// Tracks which inodes are being changed, and which may have valid attributes in the kernel.
+#[derive(Debug)]
+pub(super) struct ChangeTracker {
+    slots: Box<[Arc<Mutex<Slot>>]>,
+}
+
+#[derive(Debug, Default)]
+struct Slot {
+    changes_in_progress: u32,
+    last_change_ended: Option<Instant>,
+    /// The most recent TTL, unless it has been invalidated.
+    newest: Option<Grant>,
+    /// When the TTLs expire that other inodes have displaced from `newest`.
+    displaced_until: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Grant {
+    inode: InodeId,
+    granted: Instant,
+    until: Instant,
+}
+
+/// A change of attributes. It ends when this value is dropped.
+#[derive(Debug)]
+#[must_use]
+pub(super) struct ChangeInProgress(Arc<Mutex<Slot>>);
+
+impl Default for ChangeTracker {
+    fn default() -> Self {
+        Self { slots: (0..SLOTS).map(|_| Arc::default()).collect() }
+    }
+}
+
+impl ChangeTracker {
+    /// Returns the TTL for attributes that were read no earlier than `since`: `ttl`, or zero if a change may have
+    /// outdated them.
+    pub(super) fn grant(&self, inode: InodeId, ttl: Duration, since: Instant) -> Duration {
+        let mut slot = self.slot(inode).lock();
+        if slot.changes_in_progress > 0 || slot.last_change_ended >= Some(since) {
+            return Duration::ZERO;
+        }
+        let granted = Instant::now();
+        let mut until = granted + ttl + TAKES_EFFECT_WITHIN;
+        match slot.newest {
+            Some(older) if older.inode == inode => until = until.max(older.until),
+            Some(other) => slot.displaced_until = slot.displaced_until.max(Some(other.until)),
+            None => {}
+        }
+        slot.newest = Some(Grant { inode, granted, until });
+        ttl
+    }
+
+    /// Begins a change. Calls `invalidate`, which must not block, if the kernel may have valid attributes of the inode.
+    pub(super) fn begin(&self, inode: InodeId, invalidate: impl FnOnce()) -> ChangeInProgress {
+        let shared = self.slot(inode);
+        let mut slot = shared.lock();
+        slot.changes_in_progress += 1;
+        let own = slot.newest.take_if(|grant| grant.inode == inode).map(|grant| grant.until);
+        if own.max(slot.displaced_until).is_some_and(|until| Instant::now() < until) {
+            // The lock is still held, so that a second change cannot overtake the notification.
+            invalidate();
+        }
+        ChangeInProgress(shared.clone())
+    }
+
+    /// Records that a notification sent after `begun` has invalidated the attributes. The next change then sends none,
+    /// which matters because the kernel would discard a response that brings another client's changes.
+    pub(super) fn invalidated(&self, inode: InodeId, begun: Instant) {
+        self.slot(inode).lock().newest.take_if(|grant| grant.inode == inode && grant.granted < begun);
+    }
+
+    fn slot(&self, inode: InodeId) -> &Arc<Mutex<Slot>> {
+        &self.slots[inode.0 as usize % SLOTS]
+    }
+}
+
+impl ChangeInProgress {
+    /// Ends the change when `work` ends, which may be after its request has timed out.
+    pub(super) fn during<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
+        work.inspect(move |_| drop(self))
+    }
+}
+
+impl Drop for ChangeInProgress {
+    fn drop(&mut self) {
+        let mut slot = self.0.lock();
+        slot.changes_in_progress -= 1;
+        slot.last_change_ended = Some(Instant::now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: InodeId = InodeId(5);
+    const COLLIDING: InodeId = InodeId(5 + SLOTS as u64);
+    const TTL: Duration = Duration::from_secs(3600);
+
+    /// A moment that is strictly later than everything before the call.
+    fn later() -> Instant {
+        std::thread::sleep(Duration::from_millis(1));
+        Instant::now()
+    }
+
+    fn change_notifies(tracker: &ChangeTracker, inode: InodeId) -> bool {
+        let mut notified = false;
+        drop(tracker.begin(inode, || notified = true));
+        notified
+    }
+
+    #[test]
+    fn only_the_first_change_after_a_ttl_notifies() {
+        let tracker = ChangeTracker::default();
+        assert!(!change_notifies(&tracker, FILE));
+        assert_eq!(tracker.grant(FILE, TTL, later()), TTL);
+        assert!(change_notifies(&tracker, FILE));
+        assert!(!change_notifies(&tracker, FILE));
+    }
+
+    #[test]
+    fn attributes_read_before_a_change_has_ended_get_no_ttl() {
+        let tracker = ChangeTracker::default();
+        let (first, second) = (tracker.begin(FILE, || ()), tracker.begin(FILE, || ()));
+        drop(first);
+        let read = later();
+        assert_eq!(tracker.grant(FILE, TTL, read), Duration::ZERO);
+        drop(second);
+        assert_eq!(tracker.grant(FILE, TTL, read), Duration::ZERO);
+        assert_eq!(tracker.grant(FILE, TTL, later()), TTL);
+    }
+
+    #[test]
+    fn an_invalidation_covers_only_earlier_ttls() {
+        let tracker = ChangeTracker::default();
+        let before = Instant::now();
+        tracker.grant(FILE, TTL, later());
+        tracker.invalidated(FILE, before);
+        assert!(change_notifies(&tracker, FILE));
+        tracker.grant(FILE, TTL, later());
+        tracker.invalidated(FILE, later());
+        assert!(!change_notifies(&tracker, FILE));
+    }
+
+    #[test]
+    fn a_collision_never_omits_a_notification() {
+        let tracker = ChangeTracker::default();
+        tracker.grant(FILE, TTL, later());
+        tracker.invalidated(COLLIDING, later());
+        assert!(!change_notifies(&tracker, COLLIDING));
+        tracker.grant(COLLIDING, TTL, later());
+        assert!(change_notifies(&tracker, COLLIDING));
+        assert!(change_notifies(&tracker, FILE));
+    }
+}

@@ -1,0 +1,189 @@
+//! Reproduces the exceptions to P1 in `docs/guarantees.md` on a FUSE server that has no Cairn code and always responds
+//! correctly. Delayed responses force the order of events. Mounting needs root.
+//!
+//! On the Linux release that the documentation describes, each anomaly must occur. Other releases may give the correct
+//! result instead. On all of them, no third result is accepted, and the anomaly must end when the racing call returns.
+
+mod server;
+
+use std::fmt::Debug;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use fuser::{FopenFlags, INodeNo};
+use rustix::fs::{AtFlags, FallocateFlags, StatxFlags, fallocate, statx};
+use server::{BYTE, HOUR, Mount, NAME, Operation};
+
+/// The release on which the anomalies were observed.
+const DOCUMENTED_RELEASE: &str = "7.3.";
+const CACHED: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE;
+const DIRECT: FopenFlags = FopenFlags::FOPEN_DIRECT_IO;
+/// The size that the kernel has seen last when a race begins.
+const OLD: u64 = 100;
+/// The number of bytes that a read asks for.
+const READ_BYTES: u64 = 1000;
+
+#[track_caller]
+fn assert_anomaly<T: PartialEq + Debug>(seen: T, anomaly: T, correct: &[T]) {
+    assert!(!correct.contains(&anomaly));
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    if release.starts_with(DOCUMENTED_RELEASE) {
+        assert_eq!(seen, anomaly, "Linux {release} does not behave as docs/guarantees.md says");
+    } else {
+        assert!(seen == anomaly || correct.contains(&seen), "{seen:?} is neither {anomaly:?} nor one of {correct:?}");
+        eprintln!("Linux {release}: saw {seen:?}; the anomaly is {anomaly:?}");
+    }
+}
+
+/// A mount that permits no caching of attributes, and whose file another client has just resized from [`OLD`].
+fn resized_elsewhere(size: u64, open_flags: FopenFlags) -> Mount {
+    let mount = Mount::new(OLD, Duration::ZERO, open_flags);
+    mount.resize_elsewhere(size);
+    mount
+}
+
+fn size(file: &File) -> u64 {
+    file.metadata().unwrap().len()
+}
+
+fn size_from_server(file: &File) -> u64 {
+    statx(file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::SIZE).unwrap().stx_size
+}
+
+fn read(file: &File) -> Vec<u8> {
+    let mut bytes = vec![0; READ_BYTES as usize];
+    let length = file.read_at(&mut bytes, 0).unwrap();
+    bytes.truncate(length);
+    bytes
+}
+
+fn read_length(file: &File) -> u64 {
+    read(file).len() as u64
+}
+
+#[test]
+fn without_a_race_another_clients_size_is_seen() {
+    for new in [50, 200] {
+        assert_eq!(size(resized_elsewhere(new, CACHED).file()), new);
+        assert_eq!(read(resized_elsewhere(new, CACHED).file()), vec![BYTE; new as usize]);
+    }
+}
+
+#[test]
+fn stat_during_growth_shows_an_old_size() {
+    for open_flags in [CACHED, DIRECT] {
+        for operation in [Operation::Setattr, Operation::Fallocate] {
+            let mount = resized_elsewhere(200, open_flags);
+            let growth = mount.start(operation, move |file| match operation {
+                Operation::Setattr => file.set_len(300).unwrap(),
+                _ => fallocate(file, FallocateFlags::empty(), 0, 300).unwrap(),
+            });
+            // This is all that a server can do, and it does not help.
+            mount.invalidate_attributes();
+            let seen = [size(mount.file()), size_from_server(mount.file())];
+            growth.finish();
+            seen.into_iter().for_each(|seen| assert_anomaly(seen, OLD, &[200, 300]));
+            assert_eq!(size(mount.file()), 300);
+        }
+    }
+}
+
+/// A server cannot avoid the anomaly by delaying GETATTR during a truncate: here it has decided on the response before
+/// the truncate begins.
+#[test]
+fn stat_shows_an_old_size_even_if_it_reached_the_server_before_the_truncate() {
+    let mount = resized_elsewhere(200, CACHED);
+    let stat = mount.start(Operation::Getattr, size);
+    let truncate = mount.start(Operation::Setattr, |file| file.set_len(300).unwrap());
+    let seen = stat.finish();
+    truncate.finish();
+    assert_anomaly(seen, OLD, &[200, 300]);
+    assert_eq!(size(mount.file()), 300);
+}
+
+#[test]
+fn stat_during_a_shrinking_truncate_is_correct() {
+    let mount = resized_elsewhere(200, CACHED);
+    let truncate = mount.start(Operation::Setattr, |file| file.set_len(20).unwrap());
+    let seen = size(mount.file());
+    truncate.finish();
+    assert!([200, 20].contains(&seen), "{seen}");
+}
+
+#[test]
+fn cached_read_ends_at_an_old_size_after_an_invalidation() {
+    let mount = resized_elsewhere(200, CACHED);
+    let reading = mount.start(Operation::Getattr, read_length);
+    mount.invalidate_attributes();
+    assert_anomaly(reading.finish(), OLD, &[200]);
+    assert_eq!(read_length(mount.file()), 200);
+}
+
+#[test]
+fn cached_read_ends_at_an_old_size_during_an_extending_write() {
+    let mount = resized_elsewhere(200, CACHED);
+    // The write goes to another page, so that the read does not wait for it.
+    let write = mount.start(Operation::Write, |file| file.write_all_at(&[BYTE], 1 << 20).unwrap());
+    let seen = read_length(mount.file());
+    write.finish();
+    assert_anomaly(seen, OLD, &[200, READ_BYTES]);
+    assert_eq!(read_length(mount.file()), READ_BYTES);
+}
+
+#[test]
+fn cached_read_ends_at_an_old_size_during_a_truncate() {
+    for (elsewhere, target) in [(200, 300), (200, 150), (50, 300), (50, 20)] {
+        let mount = resized_elsewhere(elsewhere, CACHED);
+        let truncate = mount.start(Operation::Setattr, move |file| file.set_len(target).unwrap());
+        let seen = read(mount.file());
+        truncate.finish();
+        assert_anomaly(seen.len() as u64, OLD, &[elsewhere, target]);
+        assert!(seen.iter().skip(elsewhere as usize).all(|byte| *byte == 0), "only zeros follow the real end");
+        assert_eq!(read_length(mount.file()), target);
+    }
+}
+
+#[test]
+fn direct_read_during_a_truncate_is_correct() {
+    let mount = resized_elsewhere(200, DIRECT);
+    let truncate = mount.start(Operation::Setattr, |file| file.set_len(300).unwrap());
+    let seen = read_length(mount.file());
+    truncate.finish();
+    assert!([200, 300].contains(&seen), "{seen}");
+}
+
+/// This is no exception to P1, because a server can prevent it. Cairn does so in `fuse_adapter/attribute_changes.rs`.
+#[test]
+fn size_goes_back_during_a_write_unless_the_server_invalidates_it() {
+    let two_stats = |invalidates: bool| {
+        let mount = Mount::new(OLD, HOUR, CACHED);
+        let write = mount.start(Operation::Write, |file| file.write_all_at(&[BYTE], 299).unwrap());
+        if invalidates {
+            mount.invalidate_attributes();
+        }
+        let seen = [size_from_server(mount.file()), size(mount.file())];
+        write.finish();
+        assert_eq!(size(mount.file()), 300);
+        seen
+    };
+    let ordered = [[OLD, OLD], [OLD, 300], [300, 300]];
+    assert_anomaly(two_stats(false), [300, OLD], &ordered);
+    let seen = two_stats(true);
+    assert!(ordered.contains(&seen), "{seen:?}");
+}
+
+#[test]
+fn name_stays_visible_until_its_unlink_returns() {
+    let mount = Mount::new(OLD, HOUR, CACHED);
+    let (path, notifier) = (mount.path(), mount.notifier());
+    let unlink = mount.start(Operation::Unlink, move |_| fs::remove_file(path).unwrap());
+    // The server has removed the name. Its notification needs the directory's lock, which the unlink holds.
+    let notification = std::thread::spawn(move || notifier.inval_entry(INodeNo::ROOT, NAME.as_ref()));
+    std::thread::sleep(Duration::from_millis(300));
+    let (notified, visible) = (notification.is_finished(), mount.path().try_exists().unwrap());
+    unlink.finish();
+    notification.join().unwrap().unwrap();
+    assert_anomaly((notified, visible), (false, true), &[(true, false), (false, false)]);
+    assert!(!mount.path().try_exists().unwrap());
+}

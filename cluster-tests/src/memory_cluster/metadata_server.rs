@@ -15,6 +15,7 @@ use cairn_common::protocol::admin::MetadataMember;
 use cairn_common::protocol::metadata::MetadataRequest;
 use cairn_common::protocol::{Role, Service, ServiceError};
 use cairn_common::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
+use cairn_common::tunables::tunables;
 use cairn_meta::namespace;
 use cairn_meta::raft::memory_log::{LogDisk, MemoryLog};
 use cairn_meta::raft::state_store::StateStore;
@@ -72,7 +73,14 @@ impl MetadataServer {
     }
 
     async fn run(&self) {
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
+        // The server runs with the limits of the test that starts it.
+        let limits = tunables();
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .on_thread_start(move || limits.clone().install())
+            .enable_all()
+            .build()
+            .expect("a runtime");
         let (data, log, state) = (self.data.path().to_owned(), self.log.clone(), self.state.clone());
         let (group, service) = runtime.spawn(start(data, log, state)).await.expect("the server starts");
         let leads = async {

@@ -2,6 +2,7 @@
 //! messages that are late or lost and calls that fail.
 
 mod defects;
+mod extent_limits;
 mod kept_locks;
 mod leases;
 mod lock_limits;

@@ -10,6 +10,7 @@ use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{AttributeChanges, RenameMode};
+use cairn_common::tunables::Tunables;
 use cairn_mount::filesystem::Filesystem;
 use proptest::prelude::*;
 
@@ -204,15 +205,23 @@ async fn list(filesystem: &Arc<Filesystem>) -> Vec<String> {
     names
 }
 
-fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
+/// A runtime whose threads, like the caller's, have the small limits of a seed.
+fn runtime(seed: u64) -> tokio::runtime::Runtime {
+    let install = move || Tunables::small(seed).install();
+    install();
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .on_thread_start(install)
+        .enable_all()
+        .build()
+        .expect("a runtime")
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 100, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_mount_sees_what_was_done_before(steps in prop::collection::vec((any::<bool>(), step()), 1..80)) {
-        runtime().block_on(run(steps));
+    fn every_mount_sees_what_was_done_before(steps in prop::collection::vec((any::<bool>(), step()), 1..80), seed: u64) {
+        runtime(seed).block_on(run(steps));
     }
 }

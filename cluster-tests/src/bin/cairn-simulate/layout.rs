@@ -2,6 +2,7 @@
 
 use cairn_common::block::BlockId;
 use cairn_common::ids::ClusterId;
+use cairn_common::tunables::Tunables;
 
 use crate::network::Node;
 
@@ -11,6 +12,20 @@ pub(crate) const CLUSTER: ClusterId = ClusterId(0xca1e_0001);
 pub(crate) const PARTITIONS: u32 = 16;
 /// Copies of a block.
 pub(crate) const REPLICAS: u8 = 3;
+
+/// The small limits of a seed. The checker compares whole cells, so blocks and inline extents end where cells do, and a
+/// write of four cells is at most three extents.
+pub(crate) fn small_limits(seed: u64, cell_bytes: usize) -> Tunables {
+    let mut limits = Tunables::small(seed);
+    if cell_bytes <= Tunables::PRODUCTION.inline_bytes {
+        limits.inline_bytes = limits.inline_bytes.next_multiple_of(cell_bytes);
+        limits.extent_page_inline_bytes = limits.extent_page_inline_bytes.max(limits.inline_bytes);
+    }
+    if limits.block_bytes < Tunables::PRODUCTION.block_bytes {
+        limits.block_bytes = limits.block_bytes.next_multiple_of(2 * cell_bytes as u64);
+    }
+    limits
+}
 
 /// Those that the pool of a block asks for.
 pub(crate) fn replicas(block: &BlockId) -> usize {

@@ -11,6 +11,7 @@ use cairn_chunk::block_store::DiskStore;
 use cairn_cluster_tests::checker::{History, Life};
 use cairn_common::protocol::Role;
 use cairn_common::transport::PeerIdentity;
+use cairn_common::tunables::tunables;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -20,7 +21,7 @@ use crate::disk::SimDisk;
 use crate::faults::Fault;
 use crate::invariants::durable_blocks::DurableBlocks;
 use crate::invariants::durable_log::DurableLog;
-use crate::layout::{CLUSTER, Layout};
+use crate::layout::{CLUSTER, Layout, small_limits};
 use crate::machine::Machine;
 use crate::metadata_host::{MetadataHost, service_timings};
 use crate::network::{Network, Node, Weather};
@@ -89,6 +90,14 @@ impl World {
         is_patient: bool,
     ) -> Self {
         let mut dice = StdRng::seed_from_u64(seed);
+        let cell_bytes = [512, 2048, 24 * 1024][dice.random_range(0..3)];
+        // A run with a planted bug keeps the production limits, for which its number of seeds was measured.
+        if planted.is_none() {
+            small_limits(seed, cell_bytes).install();
+        }
+        if tell {
+            eprintln!("{:?}", tunables());
+        }
         let mut fork = || StdRng::seed_from_u64(dice.random());
         let peer = |role, name: String| PeerIdentity { cluster: CLUSTER, role, name };
         let peers = (0..layout.machines())
@@ -110,7 +119,6 @@ impl World {
             ChunkHost::new(node, identity, fork(), planted)
         });
         let chunks: Vec<_> = chunks.collect();
-        let cell_bytes = [512, 2048, 24 * 1024][dice.random_range(0..3)];
         let workload = Workload::new(History::new(), cell_bytes);
         let disks =
             chunks.iter().take(layout.chunk - usize::from(layout.has_twin)).map(|host| host.disk.clone()).collect();

@@ -36,6 +36,8 @@ pub(crate) enum Story {
     FolderReplicas,
     /// Programs look at the same few names again and again, and change one now and then.
     WatchedNames,
+    /// Nothing goes wrong, so no session may end and no call may wait for long.
+    Calm,
 }
 
 /// Stories that a seed may have without being told: those that the product survives.
@@ -52,6 +54,7 @@ const DRAWN: &[Story] = &[
     Story::FewContents,
     Story::FolderReplicas,
     Story::WatchedNames,
+    Story::Calm,
 ];
 
 impl Story {
@@ -70,7 +73,7 @@ impl Story {
 
     /// Whether nothing else goes wrong in a run: then it is known how long programs may wait.
     pub(crate) fn is_alone(self, dice: &mut StdRng) -> bool {
-        matches!(self, Self::SlowServers | Self::ThinLinks) && dice.random_bool(0.5)
+        self == Self::Calm || (matches!(self, Self::SlowServers | Self::ThinLinks) && dice.random_bool(0.5))
     }
 
     /// The machines that it needs.

@@ -22,7 +22,7 @@ use crate::story::kind::Story;
 /// Plays a story.
 pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
     match story {
-        Story::Plain => Ok(()),
+        Story::Plain | Story::Calm => Ok(()),
         Story::FolderReplicas => folder_replicas::play(run),
         Story::ReplacedDisks => replaced_disks::play(run),
         Story::MissingDisk => missing_disk::play(run),

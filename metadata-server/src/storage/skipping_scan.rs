@@ -63,12 +63,15 @@ pub(super) fn scan(source: &impl Tombstoned, mut range: ScanRange, visit: Visit<
     Ok(())
 }
 
-/// Visits the first key of a range, however many tombstones precede it. Returns the key and the visitor's decision.
+/// A key, and whether the visitor wants the next one.
+type Visited = (Vec<u8>, ControlFlow<()>);
+
+/// Visits the first key of a range, however many tombstones precede it.
 fn visit_first(
     source: &impl Tombstoned,
     mut range: ScanRange,
     visit: Visit<'_>,
-) -> Result<Option<(Vec<u8>, ControlFlow<()>)>, StorageError> {
+) -> Result<Option<Visited>, StorageError> {
     let mut first = None;
     while first.is_none() && !range.is_empty() {
         let split = source.split(&range);

@@ -2,6 +2,7 @@
 //! real core of the mount.
 
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,9 +11,11 @@ use cairn_common::ids::{InodeId, RequestId};
 use cairn_common::name::Name;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{AttributeChanges, Attributes, NewNode, RenameMode};
+use cairn_mount::filesystem::directories::ListedEntry;
 use cairn_mount::filesystem::{Caller, Filesystem};
 use cairn_mount::open_files::OpenOptions;
 use cairn_mount::outlive::{keep, outlive};
+use futures::TryFutureExt;
 
 use crate::inode_locks::InodeLocks;
 use crate::sim_kernel::{Asked, SimKernel};
@@ -224,20 +227,49 @@ impl Mounted {
         done.map(|_| ())
     }
 
-    /// Names and inodes, without `.` and `..`.
+    /// Names and inodes, without `.` and `..`, as they were at one moment. A listing of several pages is that only if the
+    /// directory does not change meanwhile. If it does, the result is a timeout, which proves nothing.
     pub(crate) async fn list(&self, request: RequestId, directory: InodeId) -> Answer<Vec<(String, InodeId)>> {
         let _lock = self.locks.shared(directory).await;
+        if let (entries, true) = self.list_pages(request, directory).await? {
+            return Ok(entries);
+        }
+        let version = || self.filesystem.attributes(request, directory).map_ok(|found| found.data_version);
+        let before = version().await?;
+        let (entries, _) = self.list_pages(request, directory).await?;
+        if version().await? != before {
+            return Err(ClientError::TimedOut { what: "readdir", waited: Duration::ZERO, tried: String::new() });
+        }
+        Ok(entries)
+    }
+
+    /// Reads a listing to its end. Also returns whether its first page was known to be all of it.
+    async fn list_pages(&self, request: RequestId, directory: InodeId) -> Answer<(Vec<(String, InodeId)>, bool)> {
         let fs = &self.filesystem;
         let handle = fs.open_directory(directory);
-        let mut entries = Vec::new();
-        let take = |entry: &cairn_mount::filesystem::directories::ListedEntry| {
-            entries.push((String::from_utf8_lossy(entry.name).into_owned(), entry.inode));
-            true
+        let (mut entries, mut offset, mut calls) = (Vec::new(), 0, 0);
+        let listed = loop {
+            let after = offset;
+            let take = |entry: &ListedEntry| {
+                entries.push((String::from_utf8_lossy(entry.name).into_owned(), entry.inode));
+                offset = entry.cookie;
+                true
+            };
+            let (listed, has_waited) = {
+                let mut call = std::pin::pin!(fs.list(caller(request), handle, after, false, take));
+                match futures::poll!(&mut call) {
+                    Poll::Ready(listed) => (listed, false),
+                    Poll::Pending => (call.await, true),
+                }
+            };
+            calls += 1;
+            if listed.is_err() || offset == after {
+                break listed.map(|()| calls == 2 && !has_waited);
+            }
         };
-        let listed = fs.list(caller(request), handle, 0, false, take).await;
         fs.release_directory(handle);
-        listed?;
-        Ok(entries.into_iter().filter(|(name, _)| name != "." && name != "..").collect())
+        entries.retain(|(name, _)| name != "." && name != "..");
+        Ok((entries, listed?))
     }
 
     pub(crate) async fn open(&self, request: RequestId, inode: InodeId, options: OpenOptions) -> Answer<u64> {

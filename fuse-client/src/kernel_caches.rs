@@ -31,6 +31,9 @@ pub trait KernelCaches: Send + Sync + 'static {
     async fn knows(&self, inode: InodeId) -> bool;
     /// The expected dentry: the directory that the kernel takes a name for, as far as that is remembered.
     fn expected_directory(&self, parent: InodeId, name: &Name) -> Option<InodeId>;
+    /// Returns when the core has been told of each of these open files that was closed before the call. Only a real
+    /// kernel reports that after `close` has returned.
+    async fn await_releases(&self, _handles: &[u64]) {}
 }
 
 /// No kernel: nothing to forget.

@@ -1,9 +1,10 @@
 //! Locks in the core: what is sent, what is given back, and what a late answer does not change.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_cluster_tests::memory_cluster::{MemoryCluster, Mount, create, mount, until};
+use cairn_cluster_tests::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, until};
 use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
 use cairn_common::protocol::FsError;
@@ -75,6 +76,38 @@ async fn an_open_file_takes_its_own_locks_along() {
     until("they are gone", || held(&cluster, inode) == 1).await;
     one.filesystem.release(other);
     until("all are gone", || held(&cluster, inode) == 0).await;
+}
+
+/// The unlock is still in flight when the next request comes, from the same client or from another one.
+#[tokio::test]
+async fn a_release_that_is_under_way_causes_no_refusal() {
+    let (cluster, one, two, inode, handle) = two_mounts().await;
+    one.filesystem.release(handle);
+    cluster.jitter_ms.store(3, Ordering::SeqCst);
+    let clients = [&one.filesystem, &one.filesystem, &two.filesystem];
+    let mut handles = Vec::new();
+    for filesystem in clients.into_iter().cycle().take(60) {
+        handles.push((filesystem, filesystem.open(caller(), inode, read_only()).await.unwrap()));
+    }
+    for (round, (filesystem, handle)) in handles.into_iter().enumerate() {
+        let wanted = lock(inode, LockOwner { kind: LockKind::Ofd, id: handle }, 0, 9);
+        if round % 2 == 0 {
+            assert_eq!(filesystem.lock_in_the_way(request(), wanted).await, Ok(None), "round {round}");
+        }
+        assert_eq!(filesystem.lock(request(), handle, wanted).await, Ok(()), "round {round}");
+        filesystem.release(handle);
+    }
+}
+
+#[tokio::test]
+async fn a_holder_that_does_not_respond_keeps_its_lock() {
+    let (cluster, one, two, inode, handle) = two_mounts().await;
+    let wanted = lock(inode, LockOwner { kind: LockKind::Ofd, id: handle }, 0, 9);
+    take(&one.filesystem, handle, wanted).await;
+    for is_cut_off in [false, true, true] {
+        cluster.cut_off(one.session, is_cut_off);
+        assert_eq!(two.filesystem.lock(request(), 0, wanted).await, Err(ClientError::Fs(FsError::Locked)));
+    }
 }
 
 /// The call has failed with ETIMEDOUT, so the program goes on without the lock.

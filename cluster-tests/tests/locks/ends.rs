@@ -23,8 +23,7 @@ pub(super) fn closes(one: &Path, two: &Path) {
     let mut c = Locker::with("f", "w", &two.join("f"));
     a.expect("close f", "ok");
     c.expect("posix f wr 0 10 try", "ok");
-    // The kernel tells of the end of an open file only after the close has returned.
-    c.expect("flock f ex wait", "ok");
+    c.expect("flock f ex try", "ok");
 }
 
 pub(super) fn duplicates_and_children(one: &Path, two: &Path) {
@@ -55,8 +54,7 @@ pub(super) fn duplicates_and_children(one: &Path, two: &Path) {
 }
 
 /// Also what was locked through a descriptor that cannot write goes with its close, and with the end of the
-/// process while a child has it open. On Cairn the end of a duplicate is told only if it was opened while
-/// there were locks on the file, so `a` has one.
+/// process while a child has it open.
 pub(super) fn readers(one: &Path, two: &Path) {
     let (mut a, mut b) = two_lockers(one, two, "f");
     a.expect("posix f rd 40 1 try", "ok");
@@ -76,7 +74,7 @@ pub(super) fn readers(one: &Path, two: &Path) {
     let mut c = Locker::with("f", "w", &two.join("f"));
     c.refused("posix f wr 0 10 try", KEPT_OUT);
     a.expect("close r", "ok");
-    c.expect("posix f wr 0 10 wait", "ok");
+    c.expect("posix f wr 0 10 try", "ok");
     c.expect("posix f un 0 10 try", "ok");
     a.open("r", "r", &one.join("f"));
     a.expect("posix r rd 0 10 try", "ok");

@@ -20,6 +20,11 @@ pub enum LockKind {
 }
 
 impl LockKind {
+    /// Whether the lock ends with its open file. Linux reports that only after `close` has returned.
+    pub fn ends_with_open_file(self) -> bool {
+        self != Self::Posix
+    }
+
     /// Whether locks of the two kinds can be in each other's way at all.
     pub fn meets(self, other: Self) -> bool {
         match (self, other) {
@@ -119,3 +124,8 @@ pub enum LockWait {
     /// The session waits for too many locks already.
     TooMany,
 }
+
+/// This bit in the ticket of a `SessionEvent::Recall` makes it a release check: the client keeps its leases, and
+/// responds once it has unlocked what belonged to the closed open files of that inode. The tickets of other recalls never
+/// have the bit. An older client handles the check as a shared recall, which is harmless.
+pub const RELEASE_CHECK: u64 = 1 << 63;

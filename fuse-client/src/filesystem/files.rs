@@ -268,8 +268,7 @@ impl Filesystem {
             return Err(FsError::Stale);
         }
         let pages = self.kernel_pages(reference.file(), options, known);
-        let reports_closes = options.write || self.locks.concerns(reference.file().inode);
-        let (number, handle) = self.handles.insert(FileHandle::new(reference, options, pages, reports_closes));
+        let (number, handle) = self.handles.insert(FileHandle::new(reference, options, pages));
         if pages == KernelPages::Keep && !options.write {
             self.opened_to_read(&handle);
         }

@@ -11,6 +11,7 @@ use cairn_common::lock_spans::{self, LockSpan};
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
 use cairn_common::protocol::metadata::{Mutation, MutationResult, Query, QueryResult};
+use futures::future::join_all;
 use tokio::sync::OwnedMutexGuard;
 
 use super::Filesystem;
@@ -126,6 +127,10 @@ impl Filesystem {
         lock: LockRequest,
         attempt: Attempt,
     ) -> Result<Option<GivenLock>, ClientError> {
+        // A request that waits is woken by the release instead.
+        if attempt == Attempt::Once {
+            self.finish_releases(request, lock.inode, Some(&lock)).await;
+        }
         let owned = self.locks.enter(lock.inode, lock.owner);
         let changing = owned.changing().await;
         let replaced = owned.held_within(lock.range);
@@ -223,6 +228,7 @@ impl Filesystem {
         request: RequestId,
         lock: LockRequest,
     ) -> Result<Option<(HeldLock, bool)>, ClientError> {
+        self.finish_releases(request, lock.inode, Some(&lock)).await;
         self.tell_locks(request, lock.inode).await?;
         let session = self.backend.session();
         match self.query(request, Query::LockInTheWay { session, lock }).await? {
@@ -241,19 +247,6 @@ impl Filesystem {
         self.locks.has(inode, LockOwner { kind: LockKind::Posix, id: process })
     }
 
-    /// Whether somebody has to begin to look at a process that was given a lock through an open file: the
-    /// kernel does not report its closes (see `FileHandle::reports_closes`), and nobody looks at it yet.
-    pub fn begin_watch(&self, inode: InodeId, handle: u64, owner: LockOwner) -> bool {
-        owner.kind == LockKind::Posix
-            && self.handles.get(handle).is_ok_and(|handle| !handle.reports_closes)
-            && self.locks.begin_watch(inode, owner)
-    }
-
-    /// Whether to go on looking, because the process still has locks.
-    pub fn goes_on_watching(&self, inode: InodeId, owner: LockOwner) -> bool {
-        self.locks.goes_on_watching(inode, owner)
-    }
-
     /// A process has closed a descriptor of the file: its POSIX locks go, through whichever descriptor they
     /// were taken.
     pub async fn close_locks(self: &Arc<Self>, request: RequestId, inode: InodeId, process: u64) {
@@ -267,12 +260,35 @@ impl Filesystem {
     pub(super) fn release_locks(self: &Arc<Self>, inode: InodeId, handle: u64) {
         for owner in self.locks.handle_is_gone(inode, handle) {
             let filesystem = self.clone();
-            self.runtime.spawn(async move {
-                let request = RequestId::random();
-                if let Err(error) = filesystem.unlock(request, inode, owner, LockRange::WHOLE).await {
-                    tracing::warn!(%request, %inode, %error, "locks did not go with their open file");
-                }
-            });
+            self.runtime.spawn(async move { filesystem.unlock_closed(RequestId::random(), inode, owner).await });
+        }
+    }
+
+    async fn unlock_closed(self: &Arc<Self>, request: RequestId, inode: InodeId, owner: LockOwner) {
+        if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
+            tracing::warn!(%request, %inode, %error, "locks did not go with their open file");
+        }
+    }
+
+    /// Waits until the locks of open files that were closed before this call are gone: all on the file, or at least those
+    /// that conflict with `wanted`.
+    async fn finish_releases(self: &Arc<Self>, request: RequestId, inode: InodeId, wanted: Option<&LockRequest>) {
+        let handles = self.locks.locking_handles(inode, wanted);
+        if handles.is_empty() {
+            return;
+        }
+        self.kernel().await_releases(&handles).await;
+        // An owner's changes are made in order, so this waits for the unlock that is in flight, or makes it unnecessary.
+        join_all(self.locks.closed_owners(inode).into_iter().map(|owner| self.unlock_closed(request, inode, owner)))
+            .await;
+    }
+
+    /// Another client is about to be refused a lock because of one of ours (`RELEASE_CHECK`).
+    pub(super) async fn handle_release_check(self: Arc<Self>, inode: InodeId, ticket: u64) {
+        let request = RequestId::random();
+        self.finish_releases(request, inode, None).await;
+        if let Err(error) = self.backend.recall_done(ticket, false).await {
+            tracing::debug!(%request, %inode, %error, "the response to a release check was not delivered");
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use cairn_common::client::{ClientError, ClientEvent};
 use cairn_common::ids::{DataVersion, InodeId, LeaseGeneration, RequestId};
 use cairn_common::persistent;
+use cairn_common::protocol::locks::RELEASE_CHECK;
 use cairn_common::protocol::metadata::{Query, QueryResult, SessionEvent};
 use cairn_common::tunables::tunables;
 use futures::future::join_all;
@@ -25,6 +26,9 @@ pub(crate) async fn run(filesystem: Weak<Filesystem>, mut events: UnboundedRecei
     while let Some(event) = events.recv().await {
         let Some(filesystem) = filesystem.upgrade() else { return };
         match event {
+            ClientEvent::FromLeader(SessionEvent::Recall { inode, ticket, .. }) if ticket & RELEASE_CHECK != 0 => {
+                tokio::spawn(filesystem.handle_release_check(inode, ticket));
+            }
             ClientEvent::FromLeader(event) => drop(tokio::spawn(async move {
                 let SessionEvent::Recall { inode, exclusive, .. } = event;
                 filesystem.clone().handle_recall(event).await;

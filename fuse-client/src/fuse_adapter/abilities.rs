@@ -12,7 +12,7 @@ use crate::open_files::{FileHandle, KernelPages};
 /// Largest write of the kernel in one request, in bytes.
 const MAX_WRITE_BYTES: u32 = 1 << 20;
 /// Requests that the kernel sends without waiting (read-ahead, asynchronous direct IO).
-const MAX_BACKGROUND: u16 = 128;
+pub(super) const MAX_BACKGROUND: u16 = 128;
 /// Names a release of Linux whose abilities are not exceeded.
 const PRETEND: &str = "CAIRN_MOUNT_AS_LINUX";
 /// Minor versions of the FUSE protocol (7.x) by releases of Linux.
@@ -43,8 +43,6 @@ const WANTED: [InitFlags; 9] = [
 pub(super) struct Abilities {
     /// It says of every write whether suid and sgid go with it (5.11).
     pub(super) reports_privileges: bool,
-    /// It can leave out the request for the close of a descriptor (5.16).
-    leaves_closes_out: bool,
     /// O_TMPFILE (6.1).
     pub(super) makes_unnamed: bool,
     /// A notification can have it look a name up again without taking away what lies on it (6.2). Otherwise it may
@@ -78,7 +76,6 @@ impl Abilities {
         }
         let abilities = Self {
             reports_privileges: minor >= 33 && config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2).is_ok(),
-            leaves_closes_out: minor >= 35,
             makes_unnamed: minor >= 37,
             // Nothing is to be requested: it is there or not.
             expires_names: minor >= 38 && config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
@@ -95,17 +92,14 @@ impl Abilities {
         handle.pages == KernelPages::Bypass && (self.maps_past_pages || handle.opened_to_append())
     }
 
-    /// How the kernel treats an open file. A close costs a request only where the mount has to know.
+    /// How the kernel treats an open file. FOPEN_NOFLUSH is never set: the close of any descriptor ends the
+    /// POSIX locks of its process, and only FLUSH reports it.
     pub(super) fn fopen_flags(self, handle: &FileHandle) -> FopenFlags {
-        let mut flags = match handle.pages {
+        match handle.pages {
             KernelPages::Keep => FopenFlags::FOPEN_KEEP_CACHE,
             KernelPages::Bypass if self.goes_past_pages(handle) => FopenFlags::FOPEN_DIRECT_IO,
             KernelPages::Renew | KernelPages::Bypass => FopenFlags::empty(),
-        };
-        if !handle.reports_closes && self.leaves_closes_out {
-            flags |= FopenFlags::FOPEN_NOFLUSH;
         }
-        flags
     }
 }
 

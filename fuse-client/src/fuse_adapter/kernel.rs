@@ -17,6 +17,7 @@ use super::directory_dentries::DirectoryDentries;
 use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
 use super::recent_replies::RecentReplies;
+use super::release_barrier::ReleaseBarrier;
 use crate::kernel_caches::KernelCaches;
 
 /// No answer gives the kernel longer than this: after it, it has forgotten by itself.
@@ -37,6 +38,7 @@ pub(super) struct Kernel {
     names: OnceLock<Arc<NameTtls>>,
     pub(super) directories: DirectoryDentries,
     pub(super) recent_replies: RecentReplies,
+    pub(super) releases: Arc<ReleaseBarrier>,
     changes: ChangeTracker,
 }
 
@@ -266,6 +268,10 @@ impl KernelCaches for Kernel {
     async fn knows(&self, inode: InodeId) -> bool {
         let Some(notifier) = self.notifier() else { return false };
         !matches!(notifier.look_for(inode).await, Ok(InvalidateResult::Unknown))
+    }
+
+    async fn await_releases(&self, handles: &[u64]) {
+        self.releases.pass(handles).await;
     }
 
     fn expected_directory(&self, parent: InodeId, name: &Name) -> Option<InodeId> {

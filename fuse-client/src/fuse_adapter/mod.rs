@@ -25,6 +25,7 @@ mod name_ttls;
 pub mod notifier;
 mod readers;
 mod recent_replies;
+mod release_barrier;
 pub mod remounts;
 mod renames;
 mod replies;

@@ -1,6 +1,7 @@
 //! Mounts and unmounts, and says why a mount has ended. The kernel's read-ahead is set here, because fuser cannot.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,6 +68,7 @@ pub fn mount(adapter: FuseAdapter, path: &Path) -> io::Result<Mounted> {
     let session = Session::new(adapter, &path, &config).map_err(mount_point::explained)?;
     // Served only from the next step on: the kernel has nothing cached before this.
     kernel.mounted(Notifier::new(&session)?);
+    kernel.releases.mounted(session.as_fd().try_clone_to_owned()?, readers.clone());
     filesystem.set_kernel(kernel);
     let session = session.spawn()?;
     let device = mount_table::find(&path)?.map(|entry| entry.device);

@@ -3,6 +3,8 @@
 //! last one ends.
 
 use std::cell::RefCell;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -22,17 +24,39 @@ thread_local! {
 /// All of them.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// Each counts when it begins with a request, and when it goes back to the queue: an odd number is a request.
-    steps: Mutex<Vec<Arc<AtomicU64>>>,
+    threads: Mutex<Vec<Arc<Reader>>>,
     /// When the first of them ended.
     ended: Mutex<Option<Instant>>,
     dismissed: AtomicBool,
 }
 
+/// One of them, as other threads see it.
+#[derive(Debug)]
+struct Reader {
+    /// Counts when it begins with a request, and when it goes back to the queue: an odd number is a request.
+    steps: AtomicU64,
+    /// Its `stat` file in /proc, if there is one.
+    stat: Option<File>,
+}
+
+impl Reader {
+    fn steps(&self) -> u64 {
+        self.steps.load(Ordering::Acquire)
+    }
+
+    /// Whether it sleeps, or its state is unknown. A thread that has read a request stays runnable until it handles it.
+    fn sleeps(&self) -> bool {
+        let mut line = [0; 64];
+        let Some(Ok(length)) = self.stat.as_ref().map(|stat| stat.read_at(&mut line, 0)) else { return true };
+        // The state follows the name, which is in parentheses.
+        line[..length].rsplit(|byte| *byte == b')').next().is_some_and(|rest| rest.starts_with(b" S"))
+    }
+}
+
 /// A thread that reads, until it ends.
 struct Reading {
     readers: Arc<Readers>,
-    steps: Arc<AtomicU64>,
+    thread: Arc<Reader>,
 }
 
 impl Drop for Reading {
@@ -52,19 +76,39 @@ impl Readers {
     fn step(self: &Arc<Self>) {
         READING.with_borrow_mut(|reading| {
             let reading = reading.get_or_insert_with(|| {
-                let steps = Arc::new(AtomicU64::new(0));
-                self.steps.lock().push(steps.clone());
-                Reading { readers: self.clone(), steps }
+                let thread =
+                    Arc::new(Reader { steps: AtomicU64::new(0), stat: File::open("/proc/thread-self/stat").ok() });
+                self.threads.lock().push(thread.clone());
+                Reading { readers: self.clone(), thread }
             });
-            reading.steps.fetch_add(1, Ordering::Relaxed);
+            reading.thread.steps.fetch_add(1, Ordering::Release);
         });
+    }
+
+    fn snapshot(&self) -> Vec<(Arc<Reader>, u64)> {
+        self.threads.lock().iter().map(|thread| (thread.clone(), thread.steps())).collect()
+    }
+
+    /// The number of requests that have been dispatched.
+    pub(super) fn requests(&self) -> u64 {
+        self.threads.lock().iter().map(|thread| thread.steps() / 2).sum()
+    }
+
+    /// Waits until every request that a thread has read by now has been dispatched.
+    pub(super) async fn dispatched(&self, pause: Duration) {
+        for (thread, then) in self.snapshot() {
+            // Between two requests, a thread may have read the next one already, unless it sleeps in the kernel.
+            let is_idle = || then % 2 == 0 && thread.sleeps() && thread.steps() == then;
+            while thread.steps() <= (then | 1) && !is_idle() {
+                tokio::time::sleep(pause).await;
+            }
+        }
     }
 
     /// Waits until every thread that is at work now has been back at the queue: for ever if one hangs.
     pub(super) async fn answer(&self) {
-        let looks: Vec<_> = self.steps.lock().iter().map(|at| (at.clone(), at.load(Ordering::Relaxed))).collect();
-        for (at, then) in looks {
-            while then % 2 == 1 && at.load(Ordering::Relaxed) == then {
+        for (thread, then) in self.snapshot() {
+            while then % 2 == 1 && thread.steps() == then {
                 tokio::time::sleep(LOOK_INTERVAL).await;
             }
         }

@@ -374,9 +374,13 @@ impl fuser::Filesystem for FuseAdapter {
             let handle = filesystem.handle(fh.0)?;
             filesystem.read(request, &handle, offset, size).await
         };
-        self.run("read", request, work, |result| match result {
-            Ok(data) => reply.data(&data),
-            Err(errno) => reply.error(errno),
+        let pending = self.kernel.releases.begin_read(fh.0);
+        self.run("read", request, work, move |result| {
+            match result {
+                Ok(data) => reply.data(&data),
+                Err(errno) => reply.error(errno),
+            }
+            drop(pending);
         });
     }
 

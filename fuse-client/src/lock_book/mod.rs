@@ -4,14 +4,14 @@
 
 mod kept;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use cairn_common::ids::InodeId;
+use cairn_common::ids::{InodeId, SessionId};
 use cairn_common::lock_spans::{self, LockSpan};
 use cairn_common::protocol::FsError;
-use cairn_common::protocol::locks::{LockOwner, LockRange, LockRequest};
+use cairn_common::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
 use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
@@ -28,8 +28,6 @@ pub struct LockBook {
     /// count would be with all locally granted locks.
     spans: AtomicUsize,
     told: Notify,
-    /// Owners whose process is looked at.
-    watched: Mutex<HashSet<(InodeId, LockOwner)>>,
 }
 
 /// The locks on one file.
@@ -124,20 +122,29 @@ impl LockBook {
         gone.map(|(owner, _)| *owner).collect()
     }
 
-    /// Whether somebody has to begin to look at the owner's process: nobody does yet.
-    pub fn begin_watch(&self, inode: InodeId, owner: LockOwner) -> bool {
-        self.watched.lock().insert((inode, owner))
+    /// The open files that own locks on a file: all of them, or those whose locks conflict with `wanted`.
+    pub fn locking_handles(&self, inode: InodeId, wanted: Option<&LockRequest>) -> Vec<u64> {
+        let files = self.files.lock();
+        let Some(file) = files.get(&inode) else { return Vec::new() };
+        let session = SessionId(0);
+        let conflicts = |owner: LockOwner, &LockSpan { range, write, pid }: &LockSpan| {
+            wanted.is_none_or(|wanted| HeldLock { session, owner, range, write, pid }.blocks(session, wanted))
+        };
+        let locking = file.owners.iter().filter(|(owner, locks)| {
+            owner.kind.ends_with_open_file() && locks.held.lock().spans.iter().any(|span| conflicts(**owner, span))
+        });
+        locking.map(|(owner, _)| owner.id).collect()
     }
 
-    /// Whether to go on: the owner has locks on the file, or is asking for one. Else the watch is over.
-    pub fn goes_on_watching(&self, inode: InodeId, owner: LockOwner) -> bool {
-        // Who gets a lock from here on begins a watch of his own, or is seen here.
-        let mut watched = self.watched.lock();
-        let goes_on = self.has(inode, owner);
-        if !goes_on {
-            watched.remove(&(inode, owner));
-        }
-        goes_on
+    /// The owners that still have locks on a file although their open files are gone.
+    pub fn closed_owners(&self, inode: InodeId) -> Vec<LockOwner> {
+        let files = self.files.lock();
+        let Some(file) = files.get(&inode) else { return Vec::new() };
+        let closed = file.owners.iter().filter(|(_, locks)| {
+            let held = locks.held.lock();
+            held.handles.is_empty() && !held.spans.is_empty()
+        });
+        closed.map(|(owner, _)| *owner).collect()
     }
 
     fn replace(&self, spans: &mut Vec<LockSpan>, by: Vec<LockSpan>) {
@@ -269,20 +276,6 @@ mod tests {
         assert!(book.concerns(FILE));
         drop(using);
         assert!(!book.concerns(FILE) && book.find(FILE, owner(1)).is_none());
-    }
-
-    #[test]
-    fn an_owner_is_watched_once_and_until_it_has_nothing() {
-        let book = Arc::new(LockBook::default());
-        let using = book.enter(FILE, owner(1));
-        using.given(&lock(owner(1), 0, 9), 5);
-        assert!(book.begin_watch(FILE, owner(1)) && !book.begin_watch(FILE, owner(1)));
-        assert!(book.begin_watch(FILE, owner(2)), "another one");
-        assert!(book.goes_on_watching(FILE, owner(1)));
-        using.gone(LockRange::WHOLE);
-        drop(using);
-        assert!(!book.goes_on_watching(FILE, owner(1)));
-        assert!(book.begin_watch(FILE, owner(1)), "again");
     }
 
     /// The kernel reports the end of an open file late: what was locked since through another stays.

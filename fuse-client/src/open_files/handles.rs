@@ -43,9 +43,6 @@ pub struct FileHandle {
     /// What is written through it is on stable storage when that returns. The mount sees to it where Linux does
     /// not: for copies, and for writes past its pages.
     pub synchronous: bool,
-    /// The kernel reports every close of a descriptor, not only the last: for writers, and for who opens a file that
-    /// programs of this mount have locks on.
-    pub reports_closes: bool,
     /// What it reads, to read ahead.
     pub pattern: Mutex<ReadPattern>,
     reported_failures: AtomicU64,
@@ -53,7 +50,7 @@ pub struct FileHandle {
 
 impl FileHandle {
     /// A handle that reports failures from now on.
-    pub fn new(reference: OpenReference, options: OpenOptions, pages: KernelPages, reports_closes: bool) -> Self {
+    pub fn new(reference: OpenReference, options: OpenOptions, pages: KernelPages) -> Self {
         let reported_failures = AtomicU64::new(reference.file().lock().failures);
         Self {
             reference,
@@ -63,7 +60,6 @@ impl FileHandle {
             writable: options.write,
             counts_accesses: !options.no_atime,
             synchronous: options.synchronous,
-            reports_closes,
             pattern: Mutex::default(),
             reported_failures,
         }
@@ -78,7 +74,7 @@ impl FileHandle {
             synchronous: of.synchronous,
             ..OpenOptions::default()
         };
-        let handle = Self::new(reference, options, of.pages, of.reports_closes);
+        let handle = Self::new(reference, options, of.pages);
         handle.set_appends(of.appends());
         handle
     }

@@ -18,6 +18,7 @@ use super::leases::Leases;
 use super::lock_waits::LockWaits;
 use super::mount_programs::MountPrograms;
 use super::redundancy::CopyCounter;
+use super::release_checks::ReleaseChecks;
 use super::repair_tasks::RepairTasks;
 use super::reserve::WriteReserve;
 use super::second_group::SecondGroup;
@@ -43,6 +44,8 @@ pub(crate) struct Leader {
     pub(crate) reserve: WriteReserve,
     /// Mounts that wait for locks.
     pub(crate) locks: LockWaits,
+    /// Clients that are being asked whether they still hold a lock.
+    pub(crate) release_checks: ReleaseChecks,
     /// Chunk servers and what they reported.
     pub(crate) chunk_servers: ChunkServerRegistry,
     /// Work for chunk servers.
@@ -73,6 +76,7 @@ impl Leader {
             leases: Leases::new(leases),
             reserve: WriteReserve::new(reserve),
             locks: LockWaits::default(),
+            release_checks: ReleaseChecks::default(),
             chunk_servers: ChunkServerRegistry::default(),
             repair: RepairTasks::default(),
             collection: Collection::default(),

@@ -33,6 +33,7 @@ pub(crate) mod mount_programs;
 pub(crate) mod options;
 pub(crate) mod rebalance;
 pub(crate) mod redundancy;
+pub(crate) mod release_checks;
 pub(crate) mod repair;
 pub(crate) mod repair_tasks;
 pub(crate) mod reserve;

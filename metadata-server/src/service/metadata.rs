@@ -6,12 +6,14 @@ use std::time::Duration;
 use cairn_common::ids::TableEpoch;
 use cairn_common::partition_table::PartitionTable;
 use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest, Mutation};
+use cairn_common::protocol::locks::RELEASE_CHECK;
+use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query};
 use cairn_common::rooted_ids::with_root;
 use cairn_common::transport::{Answer, Incoming, PeerIdentity};
 use tokio::time::Instant;
 
 use super::checks;
+use super::lock_releases::await_releases;
 use super::lock_wait;
 use super::moved_directories;
 use super::mutations::{self, MutationRequest};
@@ -107,6 +109,10 @@ async fn answer(
             }
             let is_old = matches!(mutation, Mutation::Commit { .. });
             let mutation = old_commits::proposable(context, mutation).await?;
+            // A request with a ticket waits in the queue, where the release wakes it.
+            if let Mutation::SetLock { lock, ticket: 0, .. } = &mutation {
+                await_releases(context, &leader, deadline, stamp.session, lock).await?;
+            }
             let mutation = leader.locks.enqueue(context, stamp.session, mutation);
             let sent = MutationRequest { stamp, mutation, suspended: covered, expected_dentries: taken_for };
             let reply = mutations::mutate(context, &leader, request, deadline, sent).await?;
@@ -114,6 +120,9 @@ async fn answer(
         }
         MetadataRequest::Query { session, query, lease } => {
             leader.sessions.renew_if_known(session, received);
+            if let Query::LockInTheWay { lock, .. } = &query {
+                await_releases(context, &leader, deadline, session, lock).await?;
+            }
             let sent = QueryRequest { session, query: &query, lease };
             queries::answer(context, &leader, deadline, &sent).await
         }
@@ -129,7 +138,15 @@ async fn answer(
         }
         MetadataRequest::PollEvents { session, wait_ms } => {
             let wait = poll_wait(incoming, wait_ms);
-            Ok(MetadataReply::Events(sessions::poll(context, &leader, session, wait).await?))
+            Ok(MetadataReply::Events(tokio::select! {
+                biased;
+                recalls = sessions::poll(context, &leader, session, wait) => recalls?,
+                checks = leader.release_checks.next(&leader.leases, session) => checks,
+            }))
+        }
+        MetadataRequest::RecallDone { session, ticket, .. } if ticket & RELEASE_CHECK != 0 => {
+            leader.release_checks.done(session, ticket);
+            Ok(MetadataReply::Done)
         }
         MetadataRequest::RecallDone { session, ticket, open } => {
             sessions::recall_done(context, &leader, session, ticket, open);

@@ -12,6 +12,7 @@ mod chunk_control;
 mod folder_replicas;
 mod joining;
 mod lease_report;
+mod lock_releases;
 mod lock_report;
 mod lock_wait;
 mod metadata;

@@ -1,0 +1,104 @@
+//! Waits for RELEASE requests that are on their way. `close` does not wait for its RELEASE, but by the time it returns, the
+//! request is in one of three places: with a thread that has read it, in the kernel's queue, or behind read-ahead. The
+//! kernel keeps a file open for its read-ahead, and holds background requests back while too many are in flight.
+
+use std::collections::BTreeMap;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::abilities::MAX_BACKGROUND;
+use super::readers::Readers;
+
+/// The longest wait. A lock whose RELEASE has not arrived by then counts as held.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between two checks.
+const PAUSE: Duration = Duration::from_micros(200);
+/// A busy queue may never be empty, but it is served in order, and an application thread has one request in it at a time.
+const LONGEST_QUEUE: u64 = 4096;
+
+/// The barrier of one mount.
+#[derive(Debug, Default)]
+pub(super) struct ReleaseBarrier {
+    /// The FUSE device and the threads that read it, once it is mounted.
+    queue: OnceLock<(OwnedFd, Arc<Readers>)>,
+    reads: Mutex<Reads>,
+}
+
+/// The READ requests that have no reply yet.
+#[derive(Debug, Default)]
+struct Reads {
+    /// Their open files, by order of arrival.
+    handles: BTreeMap<u64, u64>,
+    next: u64,
+}
+
+/// A READ request. It is dropped after the reply has been written.
+pub(super) struct PendingRead {
+    barrier: Arc<ReleaseBarrier>,
+    number: u64,
+}
+
+impl Drop for PendingRead {
+    fn drop(&mut self) {
+        self.barrier.reads.lock().handles.remove(&self.number);
+    }
+}
+
+impl ReleaseBarrier {
+    /// Names the queue. It is called once, before requests are served.
+    pub(super) fn mounted(&self, device: OwnedFd, readers: Arc<Readers>) {
+        self.queue.get_or_init(|| (device, readers));
+    }
+
+    /// Records a READ request that is not answered by the thread that has read it.
+    pub(super) fn begin_read(self: &Arc<Self>, handle: u64) -> PendingRead {
+        let mut reads = self.reads.lock();
+        let number = reads.next;
+        reads.next += 1;
+        reads.handles.insert(number, handle);
+        PendingRead { barrier: self.clone(), number }
+    }
+
+    /// Returns when RELEASE has been handled for each of these open files that was closed before the call.
+    pub(super) async fn pass(&self, handles: &[u64]) {
+        let Some((device, readers)) = self.queue.get() else { return };
+        let passing = async {
+            // The first round brings in the read-ahead, and the second one the RELEASE that its replies have let go.
+            drain(device, readers).await;
+            let arrived = self.reads.lock().next;
+            while self.may_hold_back(handles, arrived) {
+                tokio::time::sleep(PAUSE).await;
+            }
+            drain(device, readers).await;
+        };
+        if tokio::time::timeout(TIMEOUT, passing).await.is_err() {
+            tracing::debug!(?handles, "it is not known whether these files are closed; their locks count as held");
+        }
+    }
+
+    /// Whether READ requests may keep the kernel from queuing the RELEASE of one of these open files.
+    fn may_hold_back(&self, handles: &[u64], arrived: u64) -> bool {
+        let reads = self.reads.lock();
+        reads.handles.len() >= usize::from(MAX_BACKGROUND)
+            || reads.handles.range(..arrived).any(|(_, handle)| handles.contains(handle))
+    }
+}
+
+/// Waits until every request that is in the kernel's queue now has been dispatched.
+async fn drain(device: &OwnedFd, readers: &Readers) {
+    let enough = readers.requests() + LONGEST_QUEUE;
+    while has_requests(device) && readers.requests() < enough {
+        tokio::time::sleep(PAUSE).await;
+    }
+    readers.dispatched(PAUSE).await;
+}
+
+fn has_requests(device: &OwnedFd) -> bool {
+    let mut poll = libc::pollfd { fd: device.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+    // SAFETY: the one entry outlives the call, which does not block.
+    let ready = unsafe { libc::poll(&raw mut poll, 1, 0) };
+    ready < 0 || poll.revents & libc::POLLIN != 0
+}

@@ -1,0 +1,81 @@
+//! Release checks that clients have not responded to ([`RELEASE_CHECK`]). They travel like recalls, but they are not in
+//! the lease table: a slow response delays the one request that waits for it, and costs the client no lease.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_common::ids::{InodeId, RequestId, SessionId};
+use cairn_common::protocol::locks::RELEASE_CHECK;
+use cairn_common::protocol::metadata::SessionEvent;
+use cairn_common::tunables::tunables;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::leases::Leases;
+
+/// The checks of one leadership, by session and ticket.
+#[derive(Default)]
+pub(crate) struct ReleaseChecks(Mutex<BTreeMap<(SessionId, u64), Check>>);
+
+struct Check {
+    inode: InodeId,
+    /// The session's next poll delivers it.
+    is_due: bool,
+    /// Dropped with the check, which wakes the request that waits for it.
+    _waiter: oneshot::Sender<()>,
+}
+
+/// Removes a check when its request ends.
+struct Pending<'c>(&'c ReleaseChecks, (SessionId, u64));
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        self.0.done(self.1.0, self.1.1);
+    }
+}
+
+impl ReleaseChecks {
+    /// Sends a check and waits for the response. It is sent again every `redeliver`, because a poll's response can be lost.
+    pub(crate) async fn ask(&self, leases: &Leases, session: SessionId, inode: InodeId, redeliver: Duration) {
+        // The ticket is random, so that a late response to an earlier leader matches nothing.
+        let key = (session, RELEASE_CHECK | RequestId::random().0);
+        let (waiter, mut done) = oneshot::channel();
+        self.0.lock().insert(key, Check { inode, is_due: true, _waiter: waiter });
+        let _pending = Pending(self, key);
+        loop {
+            leases.session_notify(session).notify_waiters();
+            if tokio::time::timeout(redeliver, &mut done).await.is_ok() {
+                return;
+            }
+            self.0.lock().entry(key).and_modify(|check| check.is_due = true);
+        }
+    }
+
+    /// Waits until there are checks to deliver to a session.
+    pub(crate) async fn next(&self, leases: &Leases, session: SessionId) -> Vec<SessionEvent> {
+        let notify = leases.session_notify(session);
+        loop {
+            let notified = notify.notified();
+            let events = self.take(session);
+            if !events.is_empty() {
+                return events;
+            }
+            notified.await;
+        }
+    }
+
+    fn take(&self, session: SessionId) -> Vec<SessionEvent> {
+        let mut checks = self.0.lock();
+        let due = checks.range_mut((session, 0)..=(session, u64::MAX)).filter(|(_, check)| check.is_due);
+        let deliver = |(&(_, ticket), check): (&(SessionId, u64), &mut Check)| {
+            check.is_due = false;
+            SessionEvent::Recall { inode: check.inode, ticket, exclusive: false, last_name: false }
+        };
+        due.take(tunables().recalls_per_poll).map(deliver).collect()
+    }
+
+    /// The session has responded.
+    pub(crate) fn done(&self, session: SessionId, ticket: u64) {
+        self.0.lock().remove(&(session, ticket));
+    }
+}

@@ -1,0 +1,57 @@
+//! A `flock` or OFD lock ends with its open file, and the holder's client learns of that only after `close` has returned.
+//! So before such a lock is reported as a conflict, the leader has that client finish the releases that are under way.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_common::ids::SessionId;
+use cairn_common::limits::SHARED_LEASE;
+use cairn_common::protocol::ServiceError;
+use cairn_common::protocol::locks::{HeldLock, LockRequest};
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::queries::recall_exclusive;
+use crate::leader::context::{Context, broken};
+use crate::leader::leadership::Leader;
+use crate::namespace::{cluster, locks};
+
+/// A holder that has not responded within this time keeps its lock. It is shorter than a client's attempt timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Waits until no other session holds a lock that conflicts with `lock` and whose file was closed before this call.
+pub(super) async fn await_releases(
+    context: &Context,
+    leader: &Arc<Leader>,
+    deadline: Instant,
+    session: SessionId,
+    lock: &LockRequest,
+) -> Result<(), ServiceError> {
+    let exclusive = cluster::exclusive_holder(&*context.group.view(), lock.inode).map_err(broken)?;
+    if let Some(holder) = exclusive.filter(|holder| *holder != session) {
+        // It may have granted locks locally.
+        recall_exclusive(context, leader, deadline, Some(session), lock.inode, holder).await?;
+    }
+    let held = locks::held(&*context.group.view(), lock.inode).map_err(broken)?;
+    let may_be_closed = |held: &&HeldLock| {
+        held.session != session && held.owner.kind.ends_with_open_file() && held.blocks(session, lock)
+    };
+    let mut holders: BTreeSet<SessionId> = held.iter().filter(may_be_closed).map(|held| held.session).collect();
+    // A client that has stopped sending keep-alives would not respond either.
+    let now = context.clock.monotonic();
+    holders.retain(|holder| leader.sessions.silence(*holder, now).is_none_or(|silence| silence < SHARED_LEASE));
+    if holders.is_empty() {
+        return Ok(());
+    }
+    let redeliver = context.options.timings.leases.redeliver;
+    let ask = |holder| leader.release_checks.ask(&leader.leases, holder, lock.inode, redeliver);
+    tokio::select! {
+        biased;
+        _ = tokio::time::timeout(RESPONSE_TIMEOUT, join_all(holders.into_iter().map(ask))) => Ok(()),
+        () = leader.ended() => Err(ServiceError::NotLeader { leader: None }),
+        () = tokio::time::sleep_until(deadline) => {
+            Err(ServiceError::Unavailable { reason: "the holder of a lock has not responded yet; ask again".into() })
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! A differential test with production limits: seeded random operations are applied to ext4 and to one of two mounts,
+//! and results, errors and contents must be equal. The cases are sized to cross the limits of the client and the
+//! servers. As in `ext4_conformance`, the reference is the temporary directory, which must be on ext4.
+
+mod contents;
+mod directories;
+mod disruptions;
+mod generator;
+mod history;
+mod large_files;
+mod mirrored_directory;
+mod mirrored_file;
+mod mixed;
+mod operation;
+mod roots;
+mod threads;
+
+use cairn_cluster_tests::harness::{Cases, DevCluster, Seed};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use disruptions::expect_no_refused_operations;
+use roots::{MOUNTS, Roots};
+
+type Case = fn(&DevCluster, &Roots);
+
+const CASES: &[(&str, Case)] = &[
+    ("sparse files", large_files::sparse_files),
+    ("tiny writes", large_files::tiny_writes),
+    ("alternating appends", mixed::alternating_appends),
+    ("small directory", directories::small_directory),
+    ("large directory", directories::large_directory),
+    ("random operations", mixed::random_operations),
+    ("unlinked during failover", mixed::unlinked_during_failover),
+    ("threads that append", threads::concurrent_appends),
+    ("threads that swap files", threads::swapped_files),
+    ("fragmented file", large_files::fragmented_file),
+];
+
+#[test]
+fn two_mounts_behave_like_ext4_beyond_the_limits() {
+    // Hundreds of threads have three descriptors each.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("setrlimit");
+    let seed = Seed::new("differential");
+    let cluster = DevCluster::start();
+    let mounts = [cluster.mount(1), cluster.add_mount()];
+    let mut cases = Cases::from_environment();
+    for (number, (name, case)) in (0..).zip(CASES) {
+        if !cases.selects(name) {
+            continue;
+        }
+        let failure = cases.run_one(name, &mounts[0], |folder| {
+            let reference = cluster.outside().join(folder);
+            std::fs::create_dir(&reference).expect("mkdir on ext4");
+            case(
+                &cluster,
+                &Roots { seed, case: number, reference, mounts: mounts.each_ref().map(|root| root.join(folder)) },
+            );
+            MOUNTS.into_iter().for_each(|mount| expect_no_refused_operations(&cluster, mount));
+        });
+        if failure.is_some() {
+            // The case may have ended while a server was down.
+            cluster.up();
+        }
+    }
+    cases.finish();
+}

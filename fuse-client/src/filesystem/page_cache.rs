@@ -13,7 +13,6 @@ use cairn_common::ids::InodeId;
 use parking_lot::Mutex;
 
 use super::{Caller, Filesystem};
-use crate::open_files::FileHandle;
 
 /// So long after a READ pages that it has filled may be new.
 const READ_LATELY: Duration = Duration::from_secs(60);
@@ -90,6 +89,12 @@ impl KernelWrite {
     /// (`fuse_cache_write_iter`).
     fn must_sync(&self) -> bool {
         self.synchronous && (self.direct || self.past_pages)
+    }
+
+    /// Whether it appends through the page cache, as it does when `fcntl` sets O_APPEND after the open. The kernel has then
+    /// copied the bytes to the end of the file as it last saw it, which another client may have moved since.
+    fn appends_through_pages(&self) -> bool {
+        self.append && !self.past_pages
     }
 
     /// Offset and length of what it changes; a length of 0 goes to the end. Where the end was, the kernel need not know.
@@ -250,8 +255,13 @@ impl Filesystem {
         if write.must_sync() || (write.past_pages && self.page_cache.was_read_lately(write.inode)) {
             return None;
         }
+        let is_at_end = || self.try_attributes(write.inode).is_some_and(|shown| shown.size == write.offset);
+        if write.appends_through_pages() && !is_at_end() {
+            // Its pages must be dropped, which waits.
+            return None;
+        }
         if let Ok(handle) = self.handle(write.handle) {
-            follow_append(&handle, write);
+            handle.set_appends(write.append);
         }
         // A refusal has pages to drop, which waits.
         let written = self.try_write(caller, write.handle, write.offset, data).filter(Result::is_ok);
@@ -280,6 +290,10 @@ impl Filesystem {
             // Linux has copied the bytes into its pages first, and not every version takes them back.
             self.page_cache.fills_unleased(write.inode);
         }
+        if write.appends_through_pages() {
+            // The bytes may have been stored at another offset than the one at which the pages show them.
+            self.page_cache.fills_unleased(write.inode);
+        }
         drop(waiting);
         self.drop_pages_beside_write(write.inode).await;
         written
@@ -292,7 +306,7 @@ impl Filesystem {
         data: Bytes,
     ) -> Result<u32, ClientError> {
         let handle = self.handle(write.handle)?;
-        follow_append(&handle, write);
+        handle.set_appends(write.append);
         let range = write.range(data.len());
         let written = self.write(caller, &handle, write.offset, data).await?;
         if write.must_sync() {
@@ -318,13 +332,5 @@ impl Filesystem {
             // They are dropped before a program is given any of them.
             self.page_cache.fills_unleased(inode);
         }
-    }
-}
-
-/// What was opened to append follows fcntl(2), which may take that away and give it back. What was not goes through the
-/// kernel's pages, which end where the kernel takes the end of the file to be.
-fn follow_append(handle: &FileHandle, write: &KernelWrite) {
-    if handle.opened_to_append() {
-        handle.set_appends(write.append);
     }
 }

@@ -50,6 +50,7 @@ impl Filesystem {
         if !is_owed(&mutation) {
             still_wanted("change")?;
         }
+        self.changed_names.count(&mutation);
         if let Some(result) = self.make_here(&mutation, &expected_dentries).await? {
             return Ok(result);
         }

@@ -23,6 +23,11 @@ const CHANGED: u32 = 3;
 const LATELY: Duration = Duration::from_secs(1);
 /// The number of inodes that are held at first, because other clients may want them. It grows to a full batch.
 const HELD_AT_FIRST: usize = 64;
+/// Each removal or rename pays for holding this many inodes. An application that changes names in another order than
+/// that of the listing uses few of the held ones, and would otherwise wait for a whole batch in every call.
+const HELD_PER_CHANGE: usize = 4;
+/// Listing this many entries costs about as much as holding one inode.
+const LISTED_PER_HELD: usize = 8;
 
 /// Names that the cluster has changed for this mount a moment ago.
 #[derive(Debug, Default)]
@@ -33,6 +38,8 @@ struct Changes {
     directories: RecentDirectories<u32>,
     /// When others were last held, and how many were requested.
     held: Option<(Instant, usize)>,
+    /// The cost of earlier attempts, in held inodes, that changes have not yet paid for.
+    debt: usize,
 }
 
 /// What is to be held.
@@ -41,6 +48,8 @@ struct Candidates {
     directories: Vec<InodeId>,
     /// Anything else, and the directory that it is in.
     others: Vec<(InodeId, InodeId)>,
+    /// The number of entries that were listed to find them.
+    listed: usize,
 }
 
 /// A directory on the way through the tree.
@@ -63,9 +72,26 @@ impl Level {
 }
 
 impl ChangedNames {
+    /// Counts a mutation, whether the client or the cluster carries it out.
+    pub(super) fn count(&self, mutation: &Mutation) {
+        if matches!(mutation, Mutation::Unlink { .. } | Mutation::RemoveDirectory { .. } | Mutation::Rename { .. }) {
+            let mut changes = self.0.lock();
+            changes.debt = changes.debt.saturating_sub(HELD_PER_CHANGE);
+        }
+    }
+
+    /// Records the cost of an attempt to hold these.
+    fn charge(&self, wanted: &Candidates) {
+        self.0.lock().debt += wanted.count() + wanted.listed / LISTED_PER_HELD;
+    }
+
     /// One more, in a directory that is held already, or not. Answers how many others are to be held, if any are.
     fn add(&self, directory: InodeId, is_held: bool) -> Option<usize> {
         let mut changes = self.0.lock();
+        // A directory whose entries can all be held at once is taken without a pause, in any order.
+        if changes.debt > 2 * tunables().held_inodes {
+            return None;
+        }
         let lately = changes.held.filter(|(at, _)| at.elapsed() < LATELY);
         if let Some((_, count)) = lately {
             // The program may have come out of the tree that it removes: what is beside that is not taken from others.
@@ -150,7 +176,9 @@ impl Filesystem {
             return false;
         };
         let most = most.min(tunables().operations_per_batch);
-        let is_given = match self.find_next_names(request, (parent, name), most, &mut wanted).await {
+        let search = self.find_next_names(request, (parent, name), most, &mut wanted).await;
+        self.changed_names.charge(&wanted);
+        let is_given = match search {
             Ok(()) => self.hold(request, wanted).await,
             Err(error) => {
                 tracing::debug!(%request, %error, "no other names are held: they could not be listed");
@@ -170,7 +198,7 @@ impl Filesystem {
         found: &mut Candidates,
     ) -> Result<(), ClientError> {
         let place = self.leases.read_cached(|cache, time| cache.place_of(directory, name, time));
-        let mut levels = vec![self.level(request, directory, place.map_or(0, |(after, _)| after)).await?];
+        let mut levels = vec![self.level(request, directory, place.map_or(0, |(after, _)| after), found).await?];
         levels[0].skip_to(|entry| entry.name == *name);
         // Also what is held already costs time.
         let mut left = 2 * most;
@@ -181,10 +209,10 @@ impl Filesystem {
             match (level.entries.next(), level.next_page) {
                 (Some(entry), _) if entry.kind == NodeKind::Directory => {
                     found.add(&self.log.lock().held, entry.inode, None);
-                    levels.push(self.level(request, entry.inode, 0).await?);
+                    levels.push(self.level(request, entry.inode, 0, found).await?);
                 }
                 (Some(entry), _) => found.add(&self.log.lock().held, entry.inode, Some(directory)),
-                (None, Some(after)) => *level = self.level(request, directory, after).await?,
+                (None, Some(after)) => *level = self.level(request, directory, after, found).await?,
                 (None, None) => {
                     levels.pop();
                     if levels.is_empty() {
@@ -192,7 +220,7 @@ impl Filesystem {
                         if parent == directory || !self.log.lock().held.holds(parent) {
                             return Ok(());
                         }
-                        let mut level = self.level(request, parent, 0).await?;
+                        let mut level = self.level(request, parent, 0, found).await?;
                         level.skip_to(|entry| entry.inode == directory);
                         level.entries.next();
                         levels.push(level);
@@ -203,8 +231,15 @@ impl Filesystem {
         Ok(())
     }
 
-    async fn level(&self, request: RequestId, directory: InodeId, after: u64) -> Result<Level, ClientError> {
+    async fn level(
+        &self,
+        request: RequestId,
+        directory: InodeId,
+        after: u64,
+        found: &mut Candidates,
+    ) -> Result<Level, ClientError> {
         let (entries, next_page) = self.entries_behind(request, directory, after).await?;
+        found.listed += entries.len();
         Ok(Level { directory, entries: entries.into_iter(), next_page })
     }
 
@@ -256,5 +291,31 @@ mod tests {
         assert_eq!(add(1), [Some(1024)]);
         changed.answered(1024, false);
         assert_eq!(add(4), [None, None, Some(64), None], "others use them");
+    }
+
+    /// Removes 20,000 names, of which each attempt holds those that `used` says. Returns the number of attempts.
+    fn attempts(used: impl Fn(usize) -> usize) -> usize {
+        let (changed, parent) = (ChangedNames::default(), InodeId(7));
+        let unlink = Mutation::Unlink { parent, name: Name::new(&b"name"[..]).unwrap() };
+        let (mut attempts, mut held) = (0, 0);
+        for _ in 0..20_000 {
+            changed.count(&unlink);
+            if held == 0
+                && let Some(most) = changed.add(parent, true)
+            {
+                let others = vec![(InodeId(8), parent); most];
+                changed.charge(&Candidates { directories: Vec::new(), others, listed: 2048 });
+                changed.answered(most, true);
+                (attempts, held) = (attempts + 1, used(most));
+            }
+            held = held.saturating_sub(1);
+        }
+        attempts
+    }
+
+    #[test]
+    fn attempts_become_rare_when_the_held_inodes_are_not_used() {
+        assert_eq!(attempts(|most| most), 22, "in the order of the listing, every name is held");
+        assert!(attempts(|_| 1) < 200, "in random order");
     }
 }

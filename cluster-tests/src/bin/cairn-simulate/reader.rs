@@ -59,6 +59,7 @@ impl Reader {
         let name = Name::new(format!("f{}", self.dice.random_range(0..FILE_NAMES)).into_bytes()).ok()?;
         let inode = self.mounted.lookup(RequestId::random(), directory, name).await.ok()?;
         let handle = self.mounted.open(RequestId::random(), inode, OpenOptions::default()).await.ok()?;
+        tracing::debug!(%inode, "the reader has opened a file");
         Some((inode, handle))
     }
 
@@ -69,6 +70,7 @@ impl Reader {
         if let Ok(Err(ClientError::Fs(error))) = tokio::time::timeout(CALL_TIMEOUT, read).await {
             self.workload.history.broken(format!("open files: inode {inode} is open and cannot be read: {error}"));
         }
+        tracing::debug!(%inode, "the reader closes a file");
         self.mounted.release(handle);
     }
 }

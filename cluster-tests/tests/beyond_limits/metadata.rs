@@ -52,14 +52,12 @@ fn a_directory_is_listed_as_fast_after_many_files_have_passed_through_it() {
     for directory in ["used", "new"] {
         fs::create_dir(one.join(directory)).expect("mkdir");
     }
-    // A link is the cheapest way to make an entry.
-    fs::write(one.join("used/first"), b"").expect("write");
+    // The client makes and removes symbolic links in its own directory without a request for each.
     for number in 0..size("CAIRN_ENTRIES", (40_000, 400_000)) {
         let path = one.join(format!("used/{number}"));
-        fs::hard_link(one.join("used/first"), &path).expect("link");
+        std::os::unix::fs::symlink("target", &path).expect("symlink");
         fs::remove_file(path).expect("unlink");
     }
-    fs::remove_file(one.join("used/first")).expect("unlink");
     let listing = |directory: &str| {
         fs::write(one.join(directory).join("job"), b"").expect("write");
         let begun = Instant::now();

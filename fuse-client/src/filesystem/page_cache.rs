@@ -33,6 +33,16 @@ pub(super) struct PageCache {
     writes: Arc<Mutex<HashMap<InodeId, u32>>>,
     /// Files of which the kernel has pages from before the session.
     inherited: Mutex<HashSet<InodeId>>,
+    /// Open files whose pages were recalled, and of which none has been filled under a lease since.
+    recalled: Mutex<HashMap<InodeId, PageRecall>>,
+}
+
+/// The state of the latest recall of a file's pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PageRecall {
+    /// The number tells it from earlier recalls that are still running.
+    Running(u64),
+    Done,
 }
 
 /// Pages of a file that no lease covers.
@@ -182,7 +192,14 @@ impl Filesystem {
     fn fills_pages(&self, inode: InodeId) {
         if !self.covers_pages(inode) {
             self.page_cache.fills_unleased(inode);
+        } else {
+            self.page_cache.recalled.lock().remove(&inode);
         }
+    }
+
+    /// Whether the kernel may have pages of a file that it filled under a lease.
+    pub(super) fn may_have_leased_pages(&self, inode: InodeId) -> bool {
+        self.page_cache.recalled.lock().get(&inode) != Some(&PageRecall::Done)
     }
 
     /// Whether the kernel may have pages of a file that no lease covers.
@@ -218,6 +235,7 @@ impl Filesystem {
     /// The kernel may have forgotten an inode, and its pages with it. It may also know it from elsewhere: then they are
     /// dropped when it is used next.
     pub(super) fn forgot_pages(self: &Arc<Self>, inode: InodeId) {
+        self.page_cache.recalled.lock().remove(&inode);
         let Some(newest) = self.page_cache.newest_unleased(inode) else { return };
         let filesystem = self.clone();
         self.runtime.spawn(async move {
@@ -229,6 +247,11 @@ impl Filesystem {
 
     /// The lease that covers a file's pages ends.
     pub(super) async fn recall_pages(&self, inode: InodeId) {
+        let running = PageRecall::Running(self.page_cache.fills.fetch_add(1, Ordering::Relaxed));
+        // The kernel knows an open file, so it will forget it later, which removes the entry.
+        if self.files.get(inode).is_some_and(|file| file.is_open()) {
+            self.page_cache.recalled.lock().insert(inode, running);
+        }
         if self.page_cache.writes.lock().contains_key(&inode) {
             // The kernel holds the pages of a WRITE until it is answered, and that may wait for the mount that waits
             // for this. They are dropped before the kernel gives any of them to a program.
@@ -236,6 +259,9 @@ impl Filesystem {
             self.kernel().invalidate_attributes(inode).await;
         } else {
             self.kernel().invalidate_pages(inode).await;
+        }
+        if let Some(recall) = self.page_cache.recalled.lock().get_mut(&inode).filter(|recall| **recall == running) {
+            *recall = PageRecall::Done;
         }
     }
 

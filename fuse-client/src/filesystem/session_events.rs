@@ -94,7 +94,10 @@ impl Filesystem {
             let leased = self.leases.lock().remembered(file.inode).map(|attributes| attributes.data_version);
             let exclusive = file.lock().exclusive_lease.is_held();
             // Nobody has changed the bytes, and nobody can before this mount has answered a recall.
-            if !exclusive && (leased.is_none() || leased != before) {
+            let is_unchanged = exclusive || (leased.is_some() && leased == before);
+            // A needless notification does harm: the kernel would discard the size that a read has been waiting for
+            // throughout the election, and end that read at the old size.
+            if !is_unchanged && self.may_have_leased_pages(file.inode) {
                 self.recall_pages(file.inode).await;
             }
         }

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_cluster_tests::memory_cluster::{
-    MemoryCluster, caller, create, impatient, mount, mount_as, name, read, read_only, read_write, sync, until, write,
+    MemoryCluster, caller, create, impatient, mount, mount_as, mount_with, name, read, read_only, read_write, sync,
+    until, write,
 };
 use cairn_common::client::ClientError;
 use cairn_common::ids::InodeId;
 use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::XattrMode;
+use cairn_common::protocol::metadata::{RenameMode, XattrMode};
 use cairn_mount::open_files::OpenOptions;
 use cairn_mount::outlive::outlive;
 use cairn_mount::settings::MountSettings;
@@ -78,6 +79,24 @@ async fn a_file_that_is_opened_under_the_exclusive_lease_stays_when_that_ends() 
     b.unlink(caller(), ROOT, name("file")).await.unwrap();
     assert_eq!(read(&a.filesystem, reader).await, b"bytes");
     a.filesystem.release(reader);
+    until("the file goes with its close", || cluster.find(inode).is_none()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_file_survives_its_unlink_after_another_mount_failed_to_replace_it() {
+    let cluster = MemoryCluster::start().await;
+    let (a, b) = (mount_with(&cluster, false).await.filesystem, mount_with(&cluster, false).await.filesystem);
+    let (inode, writer) = create(&b, "file").await;
+    write(&b, writer, 0, b"bytes").await;
+    b.release(writer);
+    b.release(create(&b, "other").await.1);
+    until("the writers are released", || cluster.all_open_files() == 0).await;
+    let reader = a.open(caller(), inode, read_only()).await.unwrap();
+    b.rename(caller(), (ROOT, name("other")), (ROOT, name("file")), RenameMode::NoReplace).await.unwrap_err();
+    a.lookup(caller(), ROOT, name("file")).await.unwrap();
+    a.unlink(caller(), ROOT, name("file")).await.unwrap();
+    assert_eq!(read(&a, reader).await, b"bytes");
+    a.release(reader);
     until("the file goes with its close", || cluster.find(inode).is_none()).await;
 }
 

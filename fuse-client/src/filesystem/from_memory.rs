@@ -234,6 +234,8 @@ impl Filesystem {
         let registered = match file.registering.try_lock() {
             // Nobody takes it away meanwhile, and from now on the reference is seen.
             Ok(_guard) => file.lock().registration(reference.mode()).registered,
+            // The registration may be on its way out. Until it is gone, it hides a new reader from an unlink.
+            Err(_) if file.lock().registration(reference.mode()).registered => return None,
             Err(_) => false,
         };
         let by_registration = match reference.mode() {

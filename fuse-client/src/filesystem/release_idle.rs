@@ -120,9 +120,14 @@ async fn release(filesystem: &Filesystem, mut batch: Vec<Candidate>) {
     batch.dedup_by_key(|(file, mode, _)| (file.inode, *mode));
     let opens: Vec<(InodeId, OpenMode)> = batch.iter().map(|(file, mode, _)| (file.inode, *mode)).collect();
     let count = opens.len();
-    let released = filesystem.submit(RequestId::random(), Mutation::Release { opens }).await;
+    let mut released = filesystem.submit(RequestId::random(), Mutation::Release { opens }).await.map(drop);
+    // An unlink does not register a reader that is registered already. So the release of a reader must not wait in the log
+    // while the file is opened again: it would end the registration that the new reader depends on.
+    if released.is_ok() && batch.iter().any(|(_, mode, _)| *mode == OpenMode::Read) {
+        released = filesystem.store_whole_log().await;
+    }
     match released {
-        Ok(_) | Err(ClientError::SessionFenced { .. }) => {}
+        Ok(()) | Err(ClientError::SessionFenced { .. }) => {}
         Err(error) => tracing::error!(%error, count, "registrations could not be released"),
     }
     for (file, mode, guard) in batch {

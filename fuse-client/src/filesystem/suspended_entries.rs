@@ -41,7 +41,7 @@ struct Inner {
     /// None: the answer has come.
     change: Option<(LocalMutation, Before)>,
     covered: Vec<Covered>,
-    /// Files that programs have open for reading and the cluster does not know of.
+    /// Files that programs have open for reading, which the cluster may not know of.
     readers: Vec<OpenReference>,
 }
 
@@ -82,7 +82,7 @@ impl SuspendedEntries {
     fn add(&self, inodes: &[InodeId]) {
         let mut inner = self.inner.lock();
         for inode in inodes {
-            let reader = if self.removes { self.files.reference_unregistered_reader(*inode) } else { None };
+            let reader = if self.removes { self.files.reference_reader(*inode) } else { None };
             inner.covered.push(Covered { inode: *inode, open: reader.is_some() });
             inner.readers.extend(reader);
         }

@@ -49,13 +49,10 @@ impl OpenFiles {
         OpenReference { files: self.clone(), file, mode }
     }
 
-    /// References a file that programs have open for reading without a registration.
-    pub fn reference_unregistered_reader(self: &Arc<Self>, inode: InodeId) -> Option<OpenReference> {
-        let is_one = |file: Arc<FileState>| {
-            let mut inner = file.lock();
-            let reading = inner.registration(OpenMode::Read);
-            reading.references > 0 && !reading.registered
-        };
+    /// References a file if applications have it open for reading. Whether it counts as registered does not matter: the
+    /// client assumes that after a recall of the last name, also if that removal then fails.
+    pub fn reference_reader(self: &Arc<Self>, inode: InodeId) -> Option<OpenReference> {
+        let is_one = |file: Arc<FileState>| file.lock().registration(OpenMode::Read).references > 0;
         // It may be closed by now: the reference goes without a trace then.
         self.get(inode).is_some_and(is_one).then(|| self.reference(inode, OpenMode::Read))
     }

@@ -237,6 +237,7 @@ fn a_leased_file_costs_few_requests() {
     }
     let requests = || cluster.counter("mount1", "cairn_mount_operations_total", "");
     let reads = || cluster.counter("mount1", "cairn_mount_operations_total", "operation=\"read\"");
+    let closes = || cluster.counter("mount1", "cairn_mount_operations_total", "operation=\"flush\"");
     let round = || {
         assert_eq!(names(&a).len(), 20);
         for number in 0..20 {
@@ -246,15 +247,18 @@ fn a_leased_file_costs_few_requests() {
     round();
     std::thread::sleep(Duration::from_millis(300));
     round();
-    let (before, reads_before, begun) = (requests(), reads(), Instant::now());
+    let (before, reads_before, closes_before, begun) = (requests(), reads(), closes(), Instant::now());
     for _ in 0..20 {
         round();
     }
     let (asked, took) = (requests() - before, begun.elapsed());
     eprintln!("kernel_caches: {asked} requests for 400 stats, opens and reads and 20 listings in {took:?}");
     assert_eq!(reads() - reads_before, 0.0, "pages stay over opens");
-    // Open, and the listings: 400 opens, 20 × (opendir, two pages). Stats cost next to nothing.
-    assert!(asked < 700.0 + took.as_secs_f64() * 200.0, "{asked} requests in {took:?}");
+    // A process that another test starts meanwhile closes its copy of a descriptor, too.
+    let closed = closes() - closes_before;
+    assert!((400.0..410.0).contains(&closed), "{closed} closes were reported, and each one may end POSIX locks");
+    // Besides those: 400 opens, 20 × (opendir, two pages). Stats cost next to nothing.
+    assert!(asked - closed < 700.0 + took.as_secs_f64() * 200.0, "{asked} requests in {took:?}");
 }
 
 /// Both map one file, write into it in turn and sync: the last page that was written is seen.

@@ -12,6 +12,7 @@ use cairn_common::client::ClientError;
 use cairn_common::ids::InodeId;
 use parking_lot::Mutex;
 
+use super::writes::Place;
 use super::{Caller, Filesystem};
 
 /// So long after a READ pages that it has filled may be new.
@@ -286,11 +287,11 @@ impl Filesystem {
             // Its pages must be dropped, which waits.
             return None;
         }
-        if let Ok(handle) = self.handle(write.handle) {
-            handle.set_appends(write.append);
-        }
+        let handle = self.handle(write.handle).ok()?;
         // A refusal has pages to drop, which waits.
-        let written = self.try_write(caller, write.handle, write.offset, data).filter(Result::is_ok);
+        let written = self
+            .try_write_to(caller, handle.file(), Place::new(write.offset, write.append), data)
+            .filter(Result::is_ok);
         if written.is_some() && write.past_pages && self.page_cache.was_read_lately(write.inode) {
             // A READ has come beside it, and may have brought older bytes.
             self.page_cache.fills_unleased(write.inode);
@@ -332,9 +333,8 @@ impl Filesystem {
         data: Bytes,
     ) -> Result<u32, ClientError> {
         let handle = self.handle(write.handle)?;
-        handle.set_appends(write.append);
         let range = write.range(data.len());
-        let written = self.write(caller, &handle, write.offset, data).await?;
+        let written = self.write_to(caller, handle.file(), Place::new(write.offset, write.append), data).await?;
         if write.must_sync() {
             self.sync(caller.request, &handle).await?;
         }

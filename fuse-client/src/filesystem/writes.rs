@@ -25,11 +25,17 @@ use crate::outlive::still_wanted;
 
 /// Where a write goes.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+pub(super) enum Place {
     /// To this offset.
     At(u64),
     /// To the end of the file, which only the exclusive lease makes known.
     End,
+}
+
+impl Place {
+    pub(super) fn new(offset: u64, appends: bool) -> Self {
+        if appends { Self::End } else { Self::At(offset) }
+    }
 }
 
 /// A piece of a direct write: its offset in the file (of an append: in the write), and its bytes.
@@ -60,15 +66,25 @@ impl Filesystem {
         offset: u64,
         data: &[u8],
     ) -> Option<Result<u32, ClientError>> {
-        let handle = match self.handles.get(handle) {
-            Ok(handle) => handle,
-            Err(error) => return Some(Err(error)),
-        };
+        match self.handles.get(handle) {
+            Ok(handle) => self.try_write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data),
+            Err(error) => Some(Err(error)),
+        }
+    }
+
+    /// The same at a place that the request decides: `fcntl` can change O_APPEND, and a mapping's pages never append.
+    pub(super) fn try_write_to(
+        self: &Arc<Self>,
+        caller: Caller,
+        file: &Arc<FileState>,
+        place: Place,
+        data: &[u8],
+    ) -> Option<Result<u32, ClientError>> {
         if self.backend.is_fenced() {
             return None;
         }
         let charge = self.grant.try_charge(DirtyMap::cost(data.len()))?;
-        self.take_in(caller, handle.file(), place(&handle, offset), data, charge)
+        self.take_in(caller, file, place, data, charge)
     }
 
     /// Takes a write in, when there is room, or commits it.
@@ -82,12 +98,22 @@ impl Filesystem {
         offset: u64,
         data: Bytes,
     ) -> Result<u32, ClientError> {
-        let (file, request) = (handle.file(), caller.request);
+        self.write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data).await
+    }
+
+    /// The same at a place that the request decides.
+    pub(super) async fn write_to(
+        self: &Arc<Self>,
+        caller: Caller,
+        file: &Arc<FileState>,
+        place: Place,
+        data: Bytes,
+    ) -> Result<u32, ClientError> {
+        let request = caller.request;
         if self.backend.is_fenced() {
             // Buffered bytes could never be written.
             self.attributes(request, file.inode).await?;
         }
-        let place = place(handle, offset);
         let waited = file.wait_while_ending().await;
         // Who has just given the lease up lets the other mount have its turn.
         let leased = file.lock().exclusive_lease.may_buffer(&self.leases.time())
@@ -266,10 +292,6 @@ impl Filesystem {
             }
         }
     }
-}
-
-fn place(handle: &FileHandle, offset: u64) -> Place {
-    if handle.appends() { Place::End } else { Place::At(offset) }
 }
 
 /// Where a write ends, if a file may be that long.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_common::client::ClientError;
 use cairn_common::protocol::FsError;
@@ -33,7 +33,6 @@ pub enum KernelPages {
 pub struct FileHandle {
     reference: OpenReference,
     opened_to_append: bool,
-    append: AtomicBool,
     /// What the kernel does with pages for it.
     pub pages: KernelPages,
     /// Opened for writing: its close flushes.
@@ -55,7 +54,6 @@ impl FileHandle {
         Self {
             reference,
             opened_to_append: options.append,
-            append: AtomicBool::new(options.append),
             pages,
             writable: options.write,
             counts_accesses: !options.no_atime,
@@ -74,24 +72,12 @@ impl FileHandle {
             synchronous: of.synchronous,
             ..OpenOptions::default()
         };
-        let handle = Self::new(reference, options, of.pages);
-        handle.set_appends(of.appends());
-        handle
+        Self::new(reference, options, of.pages)
     }
 
     /// Whether it was opened with O_APPEND.
     pub fn opened_to_append(&self) -> bool {
         self.opened_to_append
-    }
-
-    /// With O_APPEND: each write goes to the file's true end.
-    pub fn appends(&self) -> bool {
-        self.append.load(Ordering::Relaxed)
-    }
-
-    /// fcntl(2) has taken O_APPEND away, or given it back.
-    pub fn set_appends(&self, appends: bool) {
-        self.append.store(appends, Ordering::Relaxed);
     }
 
     /// The mode in which it keeps its file open.

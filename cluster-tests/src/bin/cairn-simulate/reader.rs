@@ -14,7 +14,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::programs::Mounted;
 use crate::worker::FILE_NAMES;
-use crate::workload::{CALL_TIMEOUT, Phase, Workload};
+use crate::workload::{Activity, CALL_TIMEOUT, Phase, Workload};
 
 /// The most files that it keeps open: more than fit into one small message about leases.
 const MAX_OPEN: usize = 14;
@@ -37,8 +37,8 @@ impl Reader {
         while self.workload.phase() == Phase::Work {
             let pause = Duration::from_millis(self.dice.random_range(10..200)) * self.workload.leisure();
             tokio::time::sleep(pause).await;
-            // That story depends on no query reaching the leader between two looks.
-            if self.workload.watches_names() {
+            // Those stories depend on no query reaching the leader between their steps.
+            if matches!(self.workload.activity(), Activity::WatchNames | Activity::SwapFiles) {
                 continue;
             }
             if let Ok(Some(opened)) = tokio::time::timeout(CALL_TIMEOUT, self.open_any()).await {

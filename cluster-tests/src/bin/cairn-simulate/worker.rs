@@ -16,12 +16,15 @@ use rand::{Rng, SeedableRng};
 
 use crate::process;
 use crate::programs::Mounted;
-use crate::workload::{CALL_TIMEOUT, MAX_CELLS, Phase, Workload};
+use crate::workload::{Activity, CALL_TIMEOUT, MAX_CELLS, Phase, Workload};
 
 /// Files that a worker keeps open, at most.
 const MAX_OPEN: usize = 6;
 /// Names that files have in a directory.
 pub(crate) const FILE_NAMES: i32 = 4;
+
+/// The length of a round of swapping files: shorter than the time for which an idle file keeps its exclusive lease.
+const ROUND_NANOS: i128 = 700_000_000;
 
 /// A program.
 pub(crate) struct Worker {
@@ -43,20 +46,45 @@ impl Worker {
     /// Works until everything is inspected, or for ever.
     pub(crate) async fn run(mut self) {
         while self.workload.phase() == Phase::Work {
-            if self.workload.watches_names() {
-                self.watch().await;
-                continue;
+            match self.workload.activity() {
+                Activity::Anything => self.do_anything().await,
+                Activity::WatchNames | Activity::RemoveOpenFiles => self.watch().await,
+                Activity::SwapFiles => self.swap_files().await,
             }
-            if let Some(call) = self.choose().await {
-                self.record(call).await;
-            }
-            let pause = if self.dice.random_bool(0.1) { 200 } else { 8 };
-            let pause = Duration::from_micros(self.dice.random_range(0..pause * 1000)) * self.workload.leisure();
-            tokio::time::sleep(pause).await;
         }
         self.inspect().await;
         self.workload.inspected();
         std::future::pending::<()>().await;
+    }
+
+    /// Makes one random call, and rests.
+    async fn do_anything(&mut self) {
+        if let Some(call) = self.choose().await {
+            self.record(call).await;
+        }
+        let pause = if self.dice.random_bool(0.1) { 200 } else { 8 };
+        let pause = Duration::from_micros(self.dice.random_range(0..pause * 1000)) * self.workload.leisure();
+        tokio::time::sleep(pause).await;
+    }
+
+    /// Creates a file, then writes to another worker's file in each round. All workers begin a round at the same moment.
+    async fn swap_files(&mut self) {
+        let name = format!("f{}", self.dice.random::<u32>());
+        let Reply::Node(own) = self.record(Call::Create { directory: ROOT, name, exclusive: true }).await else {
+            return;
+        };
+        while self.workload.activity() == Activity::SwapFiles {
+            let round = process::true_time() / ROUND_NANOS + 1;
+            tokio::time::sleep(Duration::from_nanos((round * ROUND_NANOS - process::true_time()) as u64)).await;
+            let inode = self.workload.swapped_file((self.life.client, own), round as usize);
+            for cell in (0..MAX_CELLS - 4).step_by(2) {
+                let (value, cells) = self.workload.content(1, &mut self.dice);
+                self.record(Call::Write { inode, cell, cells, value }).await;
+            }
+            if self.open.contains_key(&inode) {
+                self.record(Call::Sync { inode }).await;
+            }
+        }
     }
 
     /// Looks at all names of files in the root, makes or removes one, and rests.

@@ -17,6 +17,7 @@ use rand::seq::IndexedRandom;
 
 use crate::process;
 use crate::unsent_names::UnsentNames;
+use crate::world::WORKERS;
 
 /// A call without an answer gives up after this; shorter than in production, so that runs end.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -47,6 +48,19 @@ pub(crate) enum Phase {
     Inspect,
 }
 
+/// What the programs do while they work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Activity {
+    /// Random operations.
+    Anything,
+    /// They watch a few names and change them, and the readers rest.
+    WatchNames,
+    /// The same while the readers keep those files open.
+    RemoveOpenFiles,
+    /// They pass files from client to client.
+    SwapFiles,
+}
+
 /// Shared by all workers of all clients.
 pub(crate) struct Workload {
     pub(crate) history: Arc<History>,
@@ -62,8 +76,9 @@ struct State {
     lately: VecDeque<(Value, u32)>,
     /// The contents, if programs write few.
     few: Vec<(Value, u32)>,
-    /// Programs do nothing but watch a few names, and change them.
-    watches_names: bool,
+    activity: Activity,
+    /// The files that are passed around, one for each worker, by client.
+    swapped: BTreeSet<(u32, Inode)>,
     directories: Vec<Inode>,
     inspected: u32,
     sessions: BTreeMap<SessionId, Life>,
@@ -82,7 +97,8 @@ impl Workload {
             last_value: 0,
             lately: VecDeque::new(),
             few: Vec::new(),
-            watches_names: false,
+            activity: Activity::Anything,
+            swapped: BTreeSet::new(),
             directories: vec![ROOT],
             inspected: 0,
             sessions: BTreeMap::new(),
@@ -108,13 +124,20 @@ impl Workload {
         if self.history.settled() > BUSY_OPERATIONS { 10 } else { 1 }
     }
 
-    /// Whether programs do nothing but watch a few names from now on.
-    pub(crate) fn watch_names(&self, is_on: bool) {
-        self.state.lock().watches_names = is_on;
+    pub(crate) fn set_activity(&self, activity: Activity) {
+        self.state.lock().activity = activity;
     }
 
-    pub(crate) fn watches_names(&self) -> bool {
-        self.state.lock().watches_names
+    pub(crate) fn activity(&self) -> Activity {
+        self.state.lock().activity
+    }
+
+    /// The file that a worker writes in a round, given its own file. Each round moves every file to the next client.
+    pub(crate) fn swapped_file(&self, own: (u32, Inode), round: usize) -> Inode {
+        let swapped = &mut self.state.lock().swapped;
+        swapped.insert(own);
+        let place = (swapped.range(..own).count() + round * WORKERS as usize) % swapped.len();
+        swapped.iter().nth(place).map_or(own.1, |(_, inode)| *inode)
     }
 
     /// From now on most writes write one of a few contents.
@@ -264,6 +287,8 @@ impl Workload {
     pub(crate) fn failure(&self, call: &Call, error: &ClientError) -> Reply {
         match error {
             ClientError::Fs(FsError::Io | FsError::NoSpace | FsError::NotSupported) => {}
+            // No write or fsync of the simulation is invalid, and the checker ignores refused ones.
+            ClientError::Fs(FsError::Invalid) if call.file().is_some() => {}
             ClientError::Fs(refused) => return Reply::Refused(format!("{refused:?}")),
             ClientError::TimedOut { .. } | ClientError::SessionFenced { .. } => return Reply::Unknown,
             _ => {}

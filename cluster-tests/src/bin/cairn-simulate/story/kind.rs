@@ -38,6 +38,10 @@ pub(crate) enum Story {
     WatchedNames,
     /// Nothing goes wrong, so no session may end and no call may wait for long.
     Calm,
+    /// The same while all programs take files from each other at the same moment.
+    SwappedFiles,
+    /// Files that other clients have open are removed while one leader after another is killed.
+    RemovalsAtFailover,
 }
 
 /// Stories that a seed may have without being told: those that the product survives.
@@ -55,6 +59,8 @@ const DRAWN: &[Story] = &[
     Story::FolderReplicas,
     Story::WatchedNames,
     Story::Calm,
+    Story::SwappedFiles,
+    Story::RemovalsAtFailover,
 ];
 
 impl Story {
@@ -73,7 +79,8 @@ impl Story {
 
     /// Whether nothing else goes wrong in a run: then it is known how long programs may wait.
     pub(crate) fn is_alone(self, dice: &mut StdRng) -> bool {
-        self == Self::Calm || (matches!(self, Self::SlowServers | Self::ThinLinks) && dice.random_bool(0.5))
+        matches!(self, Self::Calm | Self::SwappedFiles)
+            || (matches!(self, Self::SlowServers | Self::ThinLinks) && dice.random_bool(0.5))
     }
 
     /// The machines that it needs.

@@ -9,8 +9,10 @@ mod folder_replicas;
 pub(crate) mod kind;
 mod lost_server;
 mod missing_disk;
+mod removals_at_failover;
 mod replaced_disks;
 mod slow_servers;
+mod swapped_files;
 mod thin_links;
 mod watched_names;
 mod wiped_metadata;
@@ -34,6 +36,8 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
         Story::SlowServers => slow_servers::play(run),
         Story::ThinLinks => thin_links::play(run),
         Story::FewContents => few_contents::play(run),
+        Story::SwappedFiles => swapped_files::play(run),
+        Story::RemovalsAtFailover => removals_at_failover::play(run),
         Story::WatchedNames => watched_names::play(run),
     }
 }

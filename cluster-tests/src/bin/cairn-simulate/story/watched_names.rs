@@ -2,10 +2,11 @@
 //! leader, so a kernel that keeps a name without a lease shows it: other programs ask so much that they soon have one again.
 
 use crate::run::{Over, Run, SECOND};
+use crate::workload::Activity;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
-    run.world.workload.watch_names(true);
+    run.world.workload.set_activity(Activity::WatchNames);
     let passed = run.pass(12 * SECOND);
-    run.world.workload.watch_names(false);
+    run.world.workload.set_activity(Activity::Anything);
     passed
 }

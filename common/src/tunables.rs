@@ -75,8 +75,8 @@ tunables! {
     server_page_entries: u32 = 4096, small 1..=4;
     /// The most recalls in one response to a poll.
     recalls_per_poll: usize = 1024, small 1..=3;
-    /// The most blocks that one command condemns or releases.
-    blocks_per_command: usize = 1000, small 1..=4;
+    /// The most blocks that one command condemns or releases. Commands are paced, so this is also the rate of deletion.
+    blocks_per_command: usize = 1000, small 6..=16;
     /// The most referenced blocks that the inventory reads at once.
     referenced_blocks_page: usize = 4096, small 2..=8;
     /// The most tombstones in a row that a scan steps over before it looks for a range that is known to be empty.

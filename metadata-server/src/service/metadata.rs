@@ -60,7 +60,6 @@ pub(super) async fn handle(
             folder_replicas::pool_of(&*context.group.view(), grant.folder, &inodes).map_err(broken)?,
         ),
         MetadataRequest::Mutate { ref mutation, .. } => {
-            operation_log::check_grant(&grant, mutation)?;
             let audited = audit::begin(context, peer, incoming, user, mutation);
             let reply = answer(context, leader, peer, incoming, message).await?;
             if let Some(audited) = audited {

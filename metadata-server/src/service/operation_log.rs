@@ -2,21 +2,10 @@
 
 use cairn_common::limits::MAX_STAMP_AHEAD;
 use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::access::Grant;
 use cairn_common::protocol::metadata::Mutation;
 
 use crate::leader::context::{Context, broken};
 use crate::namespace::feature_level::{self, OPERATION_LOG_LEVEL};
-
-/// A client logs operations only once it has reserved inode numbers. One whose grant names a range of users gets none: it
-/// does not know the range, so it would acknowledge operations that the server then refuses or gives another owner.
-pub(super) fn check_grant(grant: &Grant, mutation: &Mutation) -> Result<(), ServiceError> {
-    if matches!(mutation, Mutation::ReserveInodes { .. }) && grant.users != Grant::ALL.users {
-        let reason = "this certificate speaks for some users only, so the server decides each operation".to_owned();
-        return Err(ServiceError::Forbidden { reason });
-    }
-    Ok(())
-}
 
 /// Refuses what members of older programs could not read in the Raft log, and sees to it that the group's time has passed
 /// the times of the changes: what others change from here on is later.

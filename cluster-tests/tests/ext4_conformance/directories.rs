@@ -87,7 +87,7 @@ fn comings_and_goings(seen: &mut Seen, folder: &Path) {
     for round in 0..ROUNDS {
         let directory = File::open(folder).expect("open");
         let (mut found, mut positions, mut reads) = (BTreeMap::<String, u32>::new(), Vec::new(), 0);
-        let mut order = Vec::new();
+        let (mut order, mut repeated) = (Vec::new(), Vec::new());
         loop {
             let some = read_some(&directory, SMALL).expect("getdents64");
             let Some(last) = some.last() else { break };
@@ -105,14 +105,14 @@ fn comings_and_goings(seen: &mut Seen, folder: &Path) {
                 let (position, known) = positions[positions.len() - positions.len().min(8)];
                 let ahead = order[known..].to_vec();
                 let again = read_again(&directory, position, ahead.len());
-                seen.is(
-                    format!("round {round}: what follows a position is the same after it was sought"),
-                    again == ahead,
-                );
+                repeated.push(again == ahead);
                 lseek(&directory, behind, libc::SEEK_SET).expect("seek");
             }
             reads += 1;
         }
+        // The number of seeks depends on the order of the listing, which differs between file systems.
+        let is_same = !repeated.is_empty() && repeated.iter().all(|is_same| *is_same);
+        seen.is(format!("round {round}: what follows a position is the same after it was sought"), is_same);
         let all = found.len() == entries && found.values().all(|times| *times == 1);
         seen.is(format!("round {round}: each entry that stays, once"), all);
         seen.is(

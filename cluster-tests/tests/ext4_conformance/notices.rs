@@ -124,6 +124,8 @@ fn of_a_directory(seen: &mut Seen, folder: &Path) {
         assert!(mkdir(at("symlink"), 0o755).is_err());
         assert!(unlink(at("nothing")).is_err());
     });
+    // One entry is left, so the events of the removal below do not depend on the order of the listing.
+    step("unlink of a FIFO", &|| ignore(unlink(at("fifo"))));
     step("move of the watched", &|| ignore(rename(folder.join("watched"), folder.join("moved"), 0)));
     step("its removal", &|| ignore(std::fs::remove_dir_all(folder.join("moved"))));
 }

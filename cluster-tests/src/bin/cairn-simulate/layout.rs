@@ -12,6 +12,8 @@ pub(crate) const CLUSTER: ClusterId = ClusterId(0xca1e_0001);
 pub(crate) const PARTITIONS: u32 = 16;
 /// Copies of a block.
 pub(crate) const REPLICAS: u8 = 3;
+/// Programs of a client.
+pub(crate) const WORKERS: u32 = 2;
 
 /// The small limits of a seed. The checker compares whole cells, so blocks and inline extents end where cells do, and a
 /// write of four cells is at most three extents.

@@ -13,14 +13,14 @@ use crate::invariants::bounded_waiting;
 use crate::invariants::copies;
 use crate::invariants::dependency_closure;
 use crate::invariants::equal_states::state_hash;
-use crate::layout::quorum;
+use crate::layout::{WORKERS, quorum};
 use crate::planted::Planted;
 use crate::process;
 use crate::report::Report;
 use crate::run::{OPERATIONS, Run, SECOND};
 use crate::story::{self, kind::Story};
 use crate::workload::Phase;
-use crate::world::{TICK, WORKERS, World};
+use crate::world::{TICK, World};
 
 /// Faults strike between these times.
 const FAULTS: (u64, u64) = (2 * SECOND, 12 * SECOND);

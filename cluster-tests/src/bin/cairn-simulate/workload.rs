@@ -15,9 +15,9 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
+use crate::layout::WORKERS;
 use crate::process;
 use crate::unsent_names::UnsentNames;
-use crate::world::WORKERS;
 
 /// A call without an answer gives up after this; shorter than in production, so that runs end.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(15);

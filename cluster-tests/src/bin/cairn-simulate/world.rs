@@ -21,7 +21,7 @@ use crate::disk::SimDisk;
 use crate::faults::Fault;
 use crate::invariants::durable_blocks::DurableBlocks;
 use crate::invariants::durable_log::DurableLog;
-use crate::layout::{CLUSTER, Layout, small_limits};
+use crate::layout::{CLUSTER, Layout, WORKERS, small_limits};
 use crate::machine::Machine;
 use crate::metadata_host::{MetadataHost, service_timings};
 use crate::network::{Network, Node, Weather};
@@ -33,8 +33,6 @@ use crate::workload::Workload;
 
 /// Length of a tick, in nanoseconds.
 pub(crate) const TICK: u64 = 2_000_000;
-/// Programs of a client.
-pub(crate) const WORKERS: u32 = 2;
 /// Clocks run wrong by at most so much, in parts per million.
 const MAX_DRIFT_PPM: i64 = 200;
 /// Wall clocks are off by at most so much at the begin, in nanoseconds.

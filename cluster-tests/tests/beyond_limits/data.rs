@@ -1,7 +1,7 @@
 //! File contents beyond the limits on extents, messages and request slots.
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Barrier;
 use std::time::Duration;
@@ -109,7 +109,8 @@ fn an_open_file_with_several_pages_of_extents_is_readable_after_a_conversion() {
     expected.extend(block);
     drop(file);
 
-    let seen = File::open(two.join("directory/log")).expect("open");
+    // Without O_DIRECT, the kernel would retry a failed read in single pages, each with few extents.
+    let seen = File::options().read(true).custom_flags(libc::O_DIRECT).open(two.join("directory/log")).expect("open");
     rustix::fs::seek(&seen, rustix::fs::SeekFrom::Data(0)).expect("the client learns all extents");
     cluster.administer(&["replicas", "set", "--wait", "/directory", "2"]);
     let replicas = || cluster.status().nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum::<u64>();

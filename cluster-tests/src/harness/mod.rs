@@ -40,7 +40,7 @@ pub use own_mount::OwnMount;
 pub use pause::{PauseMeter, Pauses};
 pub use power_loss_host::PowerLossHost;
 pub use process::{Slowed, Stopped, is_alive};
-pub use programs::{has_sqlite, program, run};
+pub use programs::{has_sqlite, program, release_directory, run};
 pub use seed::Seed;
 pub use size::size;
 pub use status::{Disk, Mount, Node, Status};

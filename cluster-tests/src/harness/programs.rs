@@ -1,18 +1,35 @@
-//! Finds the programs under test, those of the same build as the running test, and others that tests use.
+//! Finds the programs under test, the test tools, and other programs that tests use.
 
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Path of a program of this build (`cairnctl`, `cairn-meta`, …), next to the folder of the test. `CAIRN_PROGRAMS`
-/// names another directory, to see a test fail on older programs.
+/// The programs that users run.
+const PRODUCT: [&str; 4] = ["cairn-meta", "cairn-chunk", "cairn-mount", "cairnctl"];
+
+/// Returns the directory of the running test's Cargo profile, which contains the test tools.
+fn tools_directory() -> PathBuf {
+    let own = std::env::current_exe().expect("a process knows its program");
+    own.ancestors().nth(2).expect("tests run from target/PROFILE/deps").to_owned()
+}
+
+/// Returns the directory of the release build, which contains the product and the programs of former releases.
+pub fn release_directory() -> PathBuf {
+    tools_directory().with_file_name("release")
+}
+
+/// Returns the path of one of Cairn's programs or test tools. Tests run the product as users build it, so it comes
+/// from the release build, or from the directory in `CAIRN_PROGRAMS`.
 ///
 /// # Panics
-/// If it was not built: the message says how.
+/// If the program was not built.
 pub fn program(name: &str) -> PathBuf {
-    let own = std::env::current_exe().expect("a process knows its program");
-    let folder = own.ancestors().nth(2).expect("tests run from target/PROFILE/deps");
-    let path = std::env::var_os("CAIRN_PROGRAMS").map_or_else(|| folder.to_owned(), PathBuf::from).join(name);
-    assert!(path.exists(), "{} is not built; first run: cargo build --release --bins", path.display());
+    let directory = if PRODUCT.contains(&name) {
+        std::env::var_os("CAIRN_PROGRAMS").map_or_else(release_directory, PathBuf::from)
+    } else {
+        tools_directory()
+    };
+    let path = directory.join(name);
+    assert!(path.exists(), "{} is not built; run the test through deploy/test", path.display());
     path
 }
 

@@ -1,0 +1,336 @@
+//! Deleting replicas and giving their space back: what is deleted stays deleted, what is not is never touched,
+//! whenever the power fails.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use crate::support::faulty_disk::{FaultyDisk, Operation};
+use crate::support::forgetful_index::ForgetfulIndex;
+use crate::support::{bytes, is_found, name_of, prepared, quiet, read_whole};
+use bytes::Bytes;
+use cairn_chunk::block_store::options::Threads;
+use cairn_chunk::block_store::{DiskStore, PreparedBlock, ReadOutcome, StoreOptions};
+use cairn_common::block::BlockId;
+use cairn_common::ids::Generation;
+use cairn_common::protocol::chunk::PutOutcome;
+use futures::FutureExt;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+/// Small segments, and everything on the thread of the test: each seed is one sequence of operations.
+fn options() -> StoreOptions {
+    StoreOptions { segment_bytes: 200_000, threads: Threads::Callers, ..quiet() }
+}
+
+fn open(disk: &FaultyDisk, index: &ForgetfulIndex) -> Option<DiskStore> {
+    DiskStore::open_on(Arc::new(disk.clone()), index.open(), crate::support::UUID, options()).ok()
+}
+
+fn put(store: &DiskStore, blocks: Vec<PreparedBlock>) -> Vec<(PutOutcome, Generation)> {
+    store.put_stamped(blocks).now_or_never().expect("it is done on this thread")
+}
+
+/// What the test knows of a block.
+#[derive(Clone)]
+struct Known {
+    data: Bytes,
+    /// The generation that a put was answered with; 0: none since it was deleted.
+    generation: Generation,
+    /// A delete was answered, and no put was tried since.
+    is_deleted: bool,
+    /// An operation on it failed: either way is right.
+    is_open: bool,
+}
+
+struct Run {
+    rng: StdRng,
+    disk: FaultyDisk,
+    index: ForgetfulIndex,
+    blocks: BTreeMap<BlockId, Known>,
+    newest: Generation,
+    /// Planted: flushes do nothing while a store is open.
+    forgets_flushes: bool,
+}
+
+impl Run {
+    fn new(seed: u64) -> Self {
+        Self {
+            rng: StdRng::seed_from_u64(seed),
+            disk: FaultyDisk::default(),
+            index: ForgetfulIndex::default(),
+            blocks: BTreeMap::new(),
+            newest: Generation(1),
+            forgets_flushes: false,
+        }
+    }
+
+    fn some(&mut self) -> Vec<BlockId> {
+        let share = self.rng.random_range(0.1..0.9);
+        self.blocks.keys().copied().filter(|_| self.rng.random_bool(share)).collect()
+    }
+
+    fn put_some(&mut self, store: &DiskStore) {
+        let mut names = self.some();
+        names.truncate(5);
+        for _ in 0..self.rng.random_range(1..6) {
+            let length = [100, 4096, 16 << 10, 60_000][self.rng.random_range(0..4)];
+            let data = bytes(length, self.rng.random());
+            let known = Known { data, generation: Generation(0), is_deleted: false, is_open: false };
+            names.push(name_of(&known.data));
+            self.blocks.insert(name_of(&known.data), known);
+        }
+        let at_least = if self.rng.random_bool(0.3) { self.newest } else { Generation(0) };
+        let blocks =
+            names.iter().map(|name| prepared(&self.blocks[name].data).stamped(self.newest, at_least)).collect();
+        for (name, (outcome, generation)) in names.iter().zip(put(store, blocks)) {
+            let known = self.blocks.get_mut(name).unwrap();
+            known.is_deleted = false;
+            match outcome {
+                PutOutcome::Durable => {
+                    assert!(generation >= at_least && generation >= known.generation && generation.0 > 0);
+                    (known.generation, known.is_open) = (generation, false);
+                }
+                _ => known.is_open = known.generation.0 == 0,
+            }
+        }
+    }
+
+    fn delete_some(&mut self, store: &DiskStore) {
+        // Some of them are put again before the delete comes.
+        self.newest.0 += 1;
+        let condemned = self.newest;
+        let names = self.some();
+        if self.rng.random_bool(0.3) {
+            self.put_some(store);
+        }
+        let is_answered = store.delete(&names, condemned).is_ok();
+        for name in names {
+            let known = self.blocks.get_mut(&name).unwrap();
+            if known.generation >= condemned {
+                continue;
+            }
+            known.generation = Generation(0);
+            (known.is_deleted, known.is_open) = (is_answered, !is_answered);
+        }
+    }
+
+    fn check(&self, store: &DiskStore, what: &str) {
+        for (name, known) in &self.blocks {
+            let outcome = read_whole(store, &known.data);
+            assert!(matches!(outcome, ReadOutcome::Found { .. } | ReadOutcome::Missing), "{what}: {outcome:?}");
+            let held = store.held(&[(*name, Generation(0))])[0];
+            assert_eq!(held.is_some(), is_found(&outcome), "{what}");
+            if known.is_open {
+                continue;
+            }
+            assert!(is_found(&outcome) || known.generation.0 == 0, "{what}: {name} was lost");
+            assert!(held.is_none_or(|held| held >= known.generation), "{what}: {name} is older than was said");
+            assert!(!(is_found(&outcome) && known.is_deleted), "{what}: {name} is back");
+        }
+        assert_eq!(store.report().damaged_blocks, 0, "{what}: neither a crash nor a hole is damage");
+    }
+
+    fn round(&mut self, round: usize) {
+        if self.rng.random_bool(0.3) {
+            // During recovery.
+            self.disk.fail_power_after(self.rng.random_range(0..6));
+            drop(open(&self.disk, &self.index));
+            self.restart();
+        }
+        let store = open(&self.disk, &self.index).expect("the disk opens");
+        self.check(&store, &format!("after start {round}"));
+        self.index.ignore_flushes(self.forgets_flushes);
+        self.disk.fail_power_after(self.rng.random_range(0..60));
+        for step in 0..6 {
+            match self.rng.random_bool(0.6) {
+                true => self.put_some(&store),
+                false => self.delete_some(&store),
+            }
+            if self.disk.is_off() || store.failure().is_some() {
+                break;
+            }
+            self.check(&store, &format!("round {round}, step {step}"));
+        }
+        if self.rng.random_bool(0.7) {
+            // Killed: what the store does when it is closed changes nothing any more.
+            self.index.crash();
+        }
+        drop(store);
+        self.index.ignore_flushes(false);
+        self.restart();
+    }
+
+    fn restart(&mut self) {
+        self.index.crash();
+        let power_fails = self.rng.random_bool(0.7);
+        self.disk.restart(power_fails.then_some(&mut self.rng));
+    }
+
+    /// All is deleted: the disk is empty but for the segment that grows.
+    fn empty(&mut self) {
+        let store = open(&self.disk, &self.index).expect("the disk opens");
+        self.newest.0 += 1;
+        let all: Vec<BlockId> = self.blocks.keys().copied().collect();
+        store.delete(&all, self.newest).unwrap();
+        store.reclaim();
+        assert_eq!((store.report().blocks, store.usage().live_bytes), (0, 0));
+        assert!(self.disk.segments().len() <= 1, "{:?}", self.disk.segments());
+        // What a killed process left in it goes with it, when it has grown.
+        assert!(self.disk.taken_bytes() <= options().segment_bytes, "{} bytes are left", self.disk.taken_bytes());
+    }
+}
+
+/// `CAIRN_CRASH_SEEDS=1000` runs as many seeds; the default fits into CI.
+#[test]
+fn deleted_blocks_stay_deleted_and_others_stay_over_crashes_at_any_moment() {
+    let seeds = std::env::var("CAIRN_CRASH_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(60);
+    for seed in 0..seeds {
+        // Shown when the test fails.
+        eprintln!("seed {seed}");
+        let mut run = Run::new(seed);
+        if seed % 4 == 3 {
+            run.disk.forbid_holes();
+        }
+        for round in 0..10 {
+            run.round(round);
+        }
+        run.empty();
+    }
+}
+
+/// The proof that the test above can fail: a hole is punched before the index without its record is durable.
+#[test]
+fn without_a_flush_of_the_index_holes_are_damage() {
+    let is_noticed = (0..20).any(|seed| {
+        std::panic::catch_unwind(|| {
+            let mut run = Run::new(seed);
+            for round in 0..4 {
+                run.forgets_flushes = true;
+                run.round(round);
+            }
+        })
+        .is_err()
+    });
+    assert!(is_noticed, "the test does not notice a missing flush");
+}
+
+#[test]
+fn a_rebuilt_index_does_not_bring_deleted_blocks_back() {
+    for has_holes in [true, false] {
+        let disk = FaultyDisk::default();
+        if !has_holes {
+            disk.forbid_holes();
+        }
+        let store = open(&disk, &ForgetfulIndex::default()).unwrap();
+        let blocks: Vec<Bytes> = (0..20).map(|seed| bytes(5000, seed)).collect();
+        put(&store, blocks.iter().map(prepared).collect());
+        let names: Vec<BlockId> = blocks.iter().map(|block| name_of(block)).collect();
+        let gone: Vec<BlockId> = names.iter().copied().step_by(2).collect();
+        store.delete(&gone, Generation(2)).unwrap();
+        drop(store);
+        let store = open(&disk, &ForgetfulIndex::default()).unwrap();
+        let is_here: Vec<bool> = names.iter().map(|name| store.has(name)).collect();
+        assert_eq!(is_here, [false, true].repeat(10), "holes: {has_holes}");
+        assert_eq!(store.recovered().damaged, 0);
+    }
+}
+
+#[test]
+fn deletes_spare_what_is_as_new_as_they_are() {
+    let disk = FaultyDisk::default();
+    let index = ForgetfulIndex::default();
+    let store = open(&disk, &index).unwrap();
+    let data = bytes(5000, 1);
+    let name = name_of(&data);
+    let stamped = |newest, at_least| prepared(&data).stamped(Generation(newest), Generation(at_least));
+    let durable = |generation| vec![(PutOutcome::Durable, Generation(generation))];
+    assert_eq!(put(&store, vec![stamped(2, 0)]), durable(2));
+    assert_eq!(put(&store, vec![stamped(9, 0)]), durable(2), "what is here is not newer because it is put again");
+    assert_eq!(put(&store, vec![stamped(9, 5)]), durable(5), "but when somebody needs it to be");
+    index.crash();
+    let store = open(&disk, &index).unwrap();
+    store.delete(&[name], Generation(5)).unwrap();
+    assert_eq!(store.held(&[(name, Generation(0))]), [Some(Generation(5))], "raised durably");
+    assert_eq!(store.held(&[(name, Generation(7))]), [Some(Generation(7))]);
+    store.set_base(Generation(8)).unwrap();
+    store.set_base(Generation(20)).unwrap();
+    assert_eq!(store.held(&[(name, Generation(0))]), [Some(Generation(8))], "the base is set once");
+    store.delete(&[name], Generation(8)).unwrap();
+    assert!(store.has(&name));
+    store.delete(&[name], Generation(9)).unwrap();
+    assert!(!store.has(&name));
+    assert_eq!(store.held(&[(name, Generation(0))]), [None]);
+}
+
+/// Whoever asks next must not rely on what a crash would take back.
+#[test]
+fn a_generation_that_no_flush_has_kept_is_not_answered() {
+    let (disk, index, data) = (FaultyDisk::default(), ForgetfulIndex::default(), bytes(5000, 1));
+    let name = name_of(&data);
+    let store = open(&disk, &index).unwrap();
+    put(&store, vec![prepared(&data)]);
+    for (wanted, put_again) in [(5, false), (7, true)] {
+        let wanted = Generation(wanted);
+        index.refuse_flushes(true);
+        assert_eq!(store.held(&[(name, wanted)]), [None], "not durable");
+        index.refuse_flushes(false);
+        let answered = match put_again {
+            true => put(&store, vec![prepared(&data)])[0],
+            false => (PutOutcome::Durable, store.held(&[(name, Generation(0))])[0].unwrap()),
+        };
+        assert_eq!(answered, (PutOutcome::Durable, wanted));
+        index.crash();
+        assert_eq!(store.held(&[(name, Generation(0))]), [Some(wanted)], "the machine has lost power");
+    }
+}
+
+/// Where there are no holes, or records are too small for them, segments are rewritten.
+#[test]
+fn mostly_dead_segments_are_rewritten() {
+    for has_holes in [true, false] {
+        let disk = FaultyDisk::default();
+        if !has_holes {
+            disk.forbid_holes();
+        }
+        let index = ForgetfulIndex::default();
+        let store = open(&disk, &index).unwrap();
+        let blocks: Vec<Bytes> = (0..600).map(|seed| bytes(1500, seed)).collect();
+        put(&store, blocks.iter().map(prepared).collect());
+        let before = disk.taken_bytes();
+        let names: Vec<BlockId> = blocks.iter().map(|block| name_of(block)).collect();
+        let (kept, gone): (Vec<_>, Vec<_>) = names.iter().enumerate().partition(|(index, _)| index % 5 == 0);
+        let gone: Vec<BlockId> = gone.into_iter().map(|(_, name)| *name).collect();
+        store.delete(&gone, Generation(2)).unwrap();
+        assert!(disk.taken_bytes() < before / 2, "{} of {before} bytes, holes: {has_holes}", disk.taken_bytes());
+        index.crash();
+        drop(store);
+        let store = open(&disk, &index).unwrap();
+        assert!(kept.iter().all(|(index, _)| is_found(&read_whole(&store, &blocks[*index]))));
+        assert!(gone.iter().all(|name| !store.has(name)));
+        assert_eq!(store.usage().live_bytes, 120 * cairn_chunk::block_store::record::record_bytes(1500));
+    }
+}
+
+/// The process that deleted them had no time for their space.
+#[test]
+fn space_that_was_not_given_back_is_found_after_a_restart() {
+    let disk = FaultyDisk::default();
+    let index = ForgetfulIndex::default();
+    let options = StoreOptions { segment_bytes: 8 << 20, ..options() };
+    let open = || DiskStore::open_on(Arc::new(disk.clone()), index.open(), crate::support::UUID, options).unwrap();
+    let store = open();
+    let blocks: Vec<Bytes> = (0..12).map(|seed| bytes(1 << 20, seed)).collect();
+    put(&store, blocks.iter().map(prepared).collect());
+    let before = disk.taken_bytes();
+    disk.fail(Operation::Write, ErrorKind::StorageFull, true);
+    store.delete(&[name_of(&blocks[1]), name_of(&blocks[3]), name_of(&blocks[4])], Generation(2)).unwrap();
+    assert_eq!(disk.taken_bytes(), before);
+    drop(store);
+    disk.heal();
+    let store = open();
+    store.reclaim();
+    assert!(disk.taken_bytes() < before - (5 << 19), "{} of {before}", disk.taken_bytes());
+    let is_here: Vec<bool> = blocks.iter().map(|block| is_found(&read_whole(&store, block))).collect();
+    assert_eq!(is_here.iter().filter(|here| **here).count(), 9);
+}

@@ -1,0 +1,11 @@
+//! The block store and the chunk service, tested through their public interfaces.
+
+mod collection;
+mod crash_points;
+mod damage;
+mod deleted_blocks;
+mod group_commit;
+mod index_kept;
+mod rebuild;
+mod server;
+mod support;

@@ -1,0 +1,244 @@
+//! The server over real QUIC, with a metadata leader of the test's own: it registers, keeps and gives
+//! blocks, refuses what it does not own, reports damage and repairs it from another server.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::support::cluster::{Cluster, Running};
+use crate::support::{bytes, name_of, quiet};
+use bytes::Bytes;
+use cairn_chunk::block_store::Progress;
+use cairn_chunk::disk_set::DiskSet;
+use cairn_chunk::identity::DataFolder;
+use cairn_chunk::reopening;
+use cairn_common::block::BlockId;
+use cairn_common::block_tree::verify;
+use cairn_common::ids::{DiskId, Generation, PartitionId, TableEpoch};
+use cairn_common::protocol::ServiceError;
+use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutBlock, PutOutcome};
+use cairn_common::protocol::chunk_control::RepairTask;
+use cairn_common::transport::TransportError;
+
+/// Rot in the payload of a record, in the file itself.
+fn rot(cluster: &Cluster, server: &str, data: &Bytes) {
+    let segment = cluster.path(server).join("disk1/segments/0000000000000001.segment");
+    let mut content = std::fs::read(&segment).unwrap();
+    let at = content.windows(64).position(|window| window == &data[..64]).expect("the block is in the segment");
+    content[at + 30] ^= 4;
+    std::fs::write(&segment, content).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocks_are_put_read_looked_up_and_listed() {
+    let cluster = Cluster::start().await;
+    let server = cluster.chunk("chunk1").await;
+    let blocks: Vec<Bytes> = [1, 5000, 16 << 10, 300_000, 4 << 20].map(|length| bytes(length, length as u64)).into();
+    assert_eq!(cluster.put(&server, 1, &blocks).await, [PutOutcome::Durable; 5]);
+    for data in &blocks {
+        let size = data.len() as u32;
+        for (offset, length) in [(0, u32::MAX), (size / 2, 1), (size - 1, 1)] {
+            let (got, payload) = cluster.get(&server, name_of(data), offset, length).await;
+            let GotRange::Found { block_bytes, data_offset, data_bytes, proof_bytes } = got else { panic!("{got:?}") };
+            let (groups, proof) = payload.split_at(data_bytes as usize);
+            assert_eq!((block_bytes, proof.len()), (size, proof_bytes as usize));
+            verify(&name_of(data).hash, size, data_offset, groups, proof).unwrap();
+            assert_eq!(groups, &data[data_offset as usize..(data_offset + data_bytes) as usize]);
+            assert!(data_offset <= offset && data_bytes <= size);
+        }
+    }
+    let unknown = name_of(b"unknown");
+    assert_eq!(cluster.get(&server, unknown, 0, 1).await.0, GotRange::Missing);
+
+    let has = ChunkRequest::Has { disk: server.disk, blocks: vec![name_of(&blocks[0]), unknown] };
+    assert_eq!(cluster.ask(&server, has, Vec::new()).await.unwrap().0, ChunkReply::Has(vec![true, false]));
+    let mut expected: Vec<BlockId> = blocks.iter().map(|data| name_of(data)).collect();
+    expected.sort();
+    let list =
+        ChunkRequest::List { disk: server.disk, partition: PartitionId(0), partitions: 1, after: None, limit: 100 };
+    let listed = ChunkReply::Listed { blocks: expected, end: true };
+    let told = cluster.ask(&server, list.clone(), Vec::new()).await;
+    let is_refused = matches!(&told, Err(TransportError::Refused { error: ServiceError::Forbidden { .. }, .. }));
+    assert!(is_refused, "a mount is told no names: {told:?}");
+    assert_eq!(cluster.ask_as_chunk(&server, list).await.unwrap(), listed);
+    server.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrong_requests_are_refused() {
+    let cluster = Cluster::start().await;
+    let server = cluster.chunk("chunk1").await;
+    let data = bytes(5000, 1);
+    let block = |stored_bytes| PutBlock {
+        block: name_of(b"something else"),
+        disk: server.disk,
+        encoding: Encoding::Plain,
+        logical_bytes: stored_bytes,
+        stored_bytes,
+        reserve: false,
+    };
+    let put = |blocks| ChunkRequest::Put { table: TableEpoch(0), blocks };
+    let (reply, _) = cluster.ask(&server, put(vec![block(5000)]), vec![data.clone()]).await.unwrap();
+    assert_eq!(reply, ChunkReply::Put(vec![PutOutcome::HashMismatch]));
+    let elsewhere = PutBlock { disk: DiskId(77), ..block(5000) };
+    let (reply, _) = cluster.ask(&server, put(vec![elsewhere]), vec![data.clone()]).await.unwrap();
+    assert_eq!(reply, ChunkReply::Put(vec![PutOutcome::NoDisk]));
+    for stored in [0, 4999, 5001, u32::MAX] {
+        let answer = cluster.ask(&server, put(vec![block(stored)]), vec![data.clone()]).await;
+        let refused = matches!(&answer, Err(TransportError::Refused { error: ServiceError::Invalid { .. }, .. }));
+        assert!(refused, "{stored}: {answer:?}");
+    }
+    let list =
+        ChunkRequest::List { disk: server.disk, partition: PartitionId(3), partitions: 3, after: None, limit: 1 };
+    assert!(cluster.ask_as_chunk(&server, list).await.is_err());
+    server.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_the_newest_table_gives_to_others_is_refused() {
+    let cluster = Cluster::start().await;
+    let server = cluster.chunk("chunk1").await;
+    let (first, second) = (bytes(100, 1), bytes(100, 2));
+    // A table that nobody can give: accepted.
+    assert_eq!(cluster.put(&server, 1000, std::slice::from_ref(&first)).await, [PutOutcome::Durable]);
+    // A newer table than the server knows: it fetches that one first.
+    let epoch = {
+        let mut state = cluster.leader.0.lock();
+        state.refuses_reports = true;
+        state.owner = Some(DiskId(999));
+        state.epoch += 10;
+        state.epoch
+    };
+    assert_eq!(cluster.put(&server, epoch, std::slice::from_ref(&second)).await, [PutOutcome::NotOwner]);
+    let requests = cluster.leader.0.lock().table_requests;
+    assert_eq!(cluster.put(&server, epoch - 1, std::slice::from_ref(&second)).await, [PutOutcome::NotOwner]);
+    assert_eq!(cluster.leader.0.lock().table_requests, requests, "it has the table now");
+    server.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_is_reported_and_repaired_from_another_server() {
+    let cluster = Cluster::start().await;
+    let (one, two) = (cluster.chunk("chunk1").await, cluster.chunk("chunk2").await);
+    let (rotten, missed) = (bytes(50_000, 1), bytes(5000, 2));
+    cluster.put(&one, 0, std::slice::from_ref(&rotten)).await;
+    cluster.put(&two, 0, &[rotten.clone(), missed.clone()]).await;
+    cluster.leader.0.lock().refuses_reports = true;
+    rot(&cluster, "chunk1", &rotten);
+    assert_eq!(cluster.get(&one, name_of(&rotten), 0, u32::MAX).await.0, GotRange::Damaged);
+    // Heartbeats are lost for a while; what they reported is not.
+    tokio::time::sleep(Duration::from_millis(700)).await;
+    assert!(cluster.leader.0.lock().damaged.is_empty());
+    cluster.leader.0.lock().refuses_reports = false;
+    let damaged = (name_of(&rotten), one.disk);
+    cluster.wait_for("damage is reported", |state| state.damaged.contains(&damaged)).await;
+    assert_eq!(one.disks.slots()[0].report().damaged_blocks, 1);
+
+    let task = |data: &Bytes| RepairTask { block: name_of(data), disk: one.disk, sources: vec![one.disk, two.disk] };
+    cluster.leader.0.lock().tasks = vec![task(&rotten), task(&missed)];
+    let done = [(name_of(&rotten), one.disk), (name_of(&missed), one.disk)];
+    cluster.wait_for("both are repaired", |state| done.iter().all(|done| state.repaired.contains(done))).await;
+    for data in [&rotten, &missed] {
+        let (got, payload) = cluster.get(&one, name_of(data), 0, u32::MAX).await;
+        assert!(matches!(got, GotRange::Found { .. }), "{got:?}");
+        assert_eq!(payload, data);
+    }
+    assert_eq!(one.disks.slots()[0].report().damaged_blocks, 0);
+    one.server.stop().await;
+    two.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_is_opened_late_is_there_for_nobody_until_then() {
+    let cluster = Cluster::start().await;
+    let data = bytes(5000, 1);
+    let server = cluster.chunk("chunk1").await;
+    cluster.put(&server, 0, std::slice::from_ref(&data)).await;
+    cluster.wait_for("a report", |state| state.reported == [server.disk]).await;
+    let Running { server, disks, _data: data_folder, .. } = server;
+    server.stop().await;
+    until_free(disks, data_folder).await;
+
+    let mut found = Vec::new();
+    let closed = |disks| {
+        let (set, states) = DiskSet::unopened(disks, quiet());
+        found = states;
+        set
+    };
+    let server = cluster.chunk_on("chunk1", closed).await;
+    assert!(server.disks.slots()[0].is_opening() && server.disks.slots()[0].report().capacity_bytes > 0);
+    cluster.wait_for("a report without the disk", |state| state.reported.is_empty()).await;
+    assert_eq!(cluster.get(&server, name_of(&data), 0, 1).await.0, GotRange::NoDisk);
+    let disks = server.disks.clone();
+    tokio::task::spawn_blocking(move || disks.open_all(found, quiet(), &Progress::default())).await.unwrap();
+    assert!(matches!(cluster.get(&server, name_of(&data), 0, 1).await.0, GotRange::Found { .. }));
+    cluster.wait_for("a report with the disk", |state| state.reported == [server.disk]).await;
+    server.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_fails_for_a_moment_is_opened_again() {
+    let cluster = Cluster::start().await;
+    let (data, more) = (bytes(5000, 1), bytes(5000, 2));
+    let server = cluster.chunk("chunk1").await;
+    cluster.put(&server, 0, std::slice::from_ref(&data)).await;
+    let (index, away) = (cluster.path("chunk1").join("disk1/index"), cluster.path("chunk1").join("away"));
+    std::fs::rename(&index, &away).unwrap();
+    let slot = &server.disks.slots()[0];
+    slot.store().unwrap().held(&[(name_of(&data), Generation(7))]);
+    assert!(slot.report().failure.is_some() && slot.can_return());
+    assert_eq!(cluster.put(&server, 0, std::slice::from_ref(&more)).await, [PutOutcome::NoDisk]);
+    std::fs::rename(&away, &index).unwrap();
+    let reopening = tokio::spawn(reopening::run(server.disks.clone(), quiet()));
+    cluster.wait_for("a report without the disk: no failure", |state| state.reported.is_empty()).await;
+    cluster.wait_for("a report with the disk", |state| state.reported == [server.disk]).await;
+    assert_eq!(slot.report().failure, None);
+    assert_eq!(cluster.put(&server, 0, std::slice::from_ref(&more)).await, [PutOutcome::Durable]);
+    for data in [&data, &more] {
+        assert!(matches!(cluster.get(&server, name_of(data), 0, 1).await.0, GotRange::Found { .. }));
+    }
+    reopening.abort();
+    server.server.stop().await;
+}
+
+/// The lock and the index are free when the last user of the disks is gone.
+async fn until_free(mut disks: Arc<DiskSet>, data: DataFolder) {
+    let began = Instant::now();
+    drop(data);
+    while let Err(shared) = Arc::try_unwrap(disks).map(drop) {
+        disks = shared;
+        assert!(began.elapsed() < Duration::from_secs(5), "somebody keeps the disks");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_server_keeps_its_numbers_and_blocks() {
+    let cluster = Cluster::start().await;
+    let _other = cluster.chunk("chunk0").await;
+    let server = cluster.chunk("chunk1").await;
+    let data = bytes(5000, 1);
+    cluster.put(&server, 0, std::slice::from_ref(&data)).await;
+    let disk = server.disk;
+    server.server.stop().await;
+    until_free(server.disks, server._data).await;
+    let server = cluster.chunk("chunk1").await;
+    assert_eq!(server.disk, disk);
+    assert!(matches!(cluster.get(&server, name_of(&data), 0, 1).await.0, GotRange::Found { .. }));
+    server.server.stop().await;
+}
+
+/// A copy of the server has registered while the leader could not hear the first one: that one must not go on as
+/// if nothing had happened. The leader decides who stays.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_is_looked_for_elsewhere_registers_again() {
+    let cluster = Cluster::start().await;
+    let server = cluster.chunk("chunk1").await;
+    let address = server.server.local_address();
+    {
+        let mut state = cluster.leader.0.lock();
+        state.servers[0].2 = "127.0.0.1:9".parse().unwrap();
+        state.epoch += 1;
+    }
+    cluster.wait_for("it registers again", |state| state.servers[0].2 == address).await;
+    server.server.stop().await;
+}

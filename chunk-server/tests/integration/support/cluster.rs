@@ -1,0 +1,244 @@
+//! Chunk servers over real QUIC, with a metadata leader of the tests' own.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use cairn_chunk::disk_set::DiskSet;
+use cairn_chunk::identity::{DataFolder, KnownDisk};
+use cairn_chunk::server::{ChunkServer, ServerSettings};
+use cairn_common::block::BlockId;
+use cairn_common::config::IdentityFiles;
+use cairn_common::identity::{ClusterAuthority, Identity};
+use cairn_common::ids::{ChunkNodeId, ClusterId, DiskId, PoolId, RequestId, TableEpoch};
+use cairn_common::partition_table::{DiskLocation, PartitionRow, PartitionTable};
+use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutBlock, PutOutcome};
+use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, RepairTask};
+use cairn_common::protocol::{Role, Service, ServiceError};
+use cairn_common::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
+use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler, TransportError, request};
+use parking_lot::Mutex;
+
+use super::{name_of, quiet};
+
+#[derive(Default)]
+pub(crate) struct LeaderState {
+    /// Incarnation and address of each server, in the order in which they came.
+    pub servers: Vec<(u128, String, SocketAddr)>,
+    pub damaged: Vec<(BlockId, DiskId)>,
+    pub repaired: Vec<(BlockId, DiskId)>,
+    pub tasks: Vec<RepairTask>,
+    /// Disks in the last report.
+    pub reported: Vec<DiskId>,
+    pub epoch: u64,
+    /// The only disk that owns anything; None: all do.
+    pub owner: Option<DiskId>,
+    pub refuses_reports: bool,
+    pub table_requests: u32,
+}
+
+/// A metadata leader: server n gets number n, its one disk number 10·n.
+#[derive(Default)]
+pub(crate) struct Leader(pub Mutex<LeaderState>);
+
+impl LeaderState {
+    fn table(&self) -> PartitionTable {
+        let disk = |(n, (_, name, address)): (usize, &(u128, String, SocketAddr))| {
+            let location = DiskLocation { node: ChunkNodeId(n as u32), name: name.clone(), address: *address };
+            (DiskId(10 * n as u32), location)
+        };
+        let disks: BTreeMap<_, _> = self.servers.iter().enumerate().map(disk).collect();
+        let current = match self.owner {
+            Some(owner) => vec![owner],
+            None => disks.keys().copied().collect(),
+        };
+        let rows = vec![PartitionRow { current, next: Vec::new() }; 4];
+        PartitionTable {
+            epoch: TableEpoch(self.epoch),
+            pool: PoolId::DEFAULT,
+            folder_pools: Default::default(),
+            replicas: 1,
+            rows,
+            disks,
+        }
+    }
+}
+
+#[async_trait]
+impl RequestHandler for Leader {
+    async fn handle(&self, peer: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
+        let mut state = self.0.lock();
+        let reply = match incoming.message()? {
+            ChunkControlRequest::Register(registration) => {
+                assert_eq!(registration.name, peer.name);
+                let id = registration.incarnation.0;
+                let known = state.servers.iter().position(|server| server.0 == id);
+                let server = (id, registration.name, registration.address);
+                let number = known.unwrap_or(state.servers.len());
+                match known {
+                    Some(known) => state.servers[known] = server,
+                    None => state.servers.push(server),
+                }
+                state.epoch += 1;
+                ChunkControlReply::Registered {
+                    node: ChunkNodeId(number as u32),
+                    disks: vec![DiskId(10 * number as u32)],
+                }
+            }
+            ChunkControlRequest::Heartbeat(heartbeat) | ChunkControlRequest::HeartbeatFrom { heartbeat, .. } => {
+                if state.refuses_reports {
+                    return Err(ServiceError::Unavailable { reason: "on purpose".to_owned() });
+                }
+                state.damaged.extend(heartbeat.damaged);
+                state.reported = heartbeat.disks.iter().map(|disk| disk.disk).collect();
+                let repaired = heartbeat.repaired;
+                state.tasks.retain(|task| !repaired.contains(&(task.block, task.disk)));
+                state.repaired.extend(repaired);
+                let mine = |task: &&RepairTask| heartbeat.disks.iter().any(|disk| disk.disk == task.disk);
+                let tasks = state.tasks.iter().filter(mine).cloned().collect();
+                ChunkControlReply::Heard { table: TableEpoch(state.epoch), tasks, register: false }
+            }
+            ChunkControlRequest::MayRemoveDisk(_) => panic!("only cairnctl asks this"),
+            ChunkControlRequest::Revocations => ChunkControlReply::Revocations { count: 0, revoked: Vec::new() },
+            ChunkControlRequest::PartitionTable { known } | ChunkControlRequest::WholeTable { known } => {
+                state.table_requests += 1;
+                ChunkControlReply::Table((known.0 < state.epoch).then(|| state.table()))
+            }
+        };
+        Answer::message(&reply)
+    }
+}
+
+pub(crate) struct Cluster {
+    pub folder: tempfile::TempDir,
+    pub authority: ClusterAuthority,
+    pub leader: Arc<Leader>,
+    pub leader_end: QuicServerHandle,
+    pub mount: QuicTransport,
+    /// A metadata server's end.
+    pub meta: QuicTransport,
+    /// Another chunk server's end.
+    pub chunk: QuicTransport,
+}
+
+pub(crate) struct Running {
+    pub server: ChunkServer,
+    pub disks: Arc<DiskSet>,
+    /// Keeps the lock of the data folder.
+    pub _data: DataFolder,
+    pub disk: DiskId,
+}
+
+fn identity(folder: &Path, authority: &ClusterAuthority, role: Role, name: &str) -> Identity {
+    let files: IdentityFiles = authority.issue_into(folder, role, name).unwrap();
+    Identity::load(&files).unwrap()
+}
+
+impl Cluster {
+    pub(crate) async fn start() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = ClusterAuthority::generate(ClusterId::random()).unwrap();
+        let pki = folder.path().join("pki");
+        std::fs::create_dir(&pki).unwrap();
+        authority.write(&pki.join("ca.pem"), &pki.join("ca.key")).unwrap();
+        let leader = Arc::new(Leader::default());
+        let meta = identity(&pki, &authority, Role::Metadata, "meta1");
+        let leader_end = QuicServer::serve("127.0.0.1:0".parse().unwrap(), &meta, leader.clone()).unwrap();
+        let mount = QuicTransport::new(&identity(&pki, &authority, Role::Mount, "mount1")).unwrap();
+        let meta = QuicTransport::new(&meta).unwrap();
+        let chunk = QuicTransport::new(&identity(&pki, &authority, Role::Chunk, "other")).unwrap();
+        Self { folder, authority, leader, leader_end, mount, meta, chunk }
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    pub(crate) async fn chunk(&self, name: &str) -> Running {
+        self.chunk_on(name, |disks| DiskSet::open(disks, quiet())).await
+    }
+
+    pub(crate) async fn chunk_on(&self, name: &str, disks: impl FnOnce(Vec<KnownDisk>) -> DiskSet) -> Running {
+        let identity = identity(&self.path("pki"), &self.authority, Role::Chunk, name);
+        let data = self.path(name);
+        let mut folder = DataFolder::open(&data, &[data.join("disk1")], identity.peer().cluster, name).unwrap();
+        let disks = Arc::new(disks(folder.take_disks()));
+        let settings = ServerSettings {
+            listen: "127.0.0.1:0".parse().unwrap(),
+            metadata: vec![self.leader_end.local_address()].into(),
+            failure_domain: name.to_owned(),
+            incarnation: folder.incarnation(),
+        };
+        let transport = Arc::new(QuicTransport::new(&identity).unwrap());
+        let server = ChunkServer::start(&identity, transport, disks.clone(), settings).unwrap();
+        let mut registered = server.registered();
+        tokio::time::timeout(Duration::from_secs(5), registered.wait_for(|yes| *yes)).await.unwrap().unwrap();
+        let disk = disks.numbered()[0].0;
+        Running { server, disks, _data: folder, disk }
+    }
+
+    pub(crate) async fn ask(
+        &self,
+        to: &Running,
+        message: ChunkRequest,
+        payload: Vec<Bytes>,
+    ) -> Result<(ChunkReply, Bytes), TransportError> {
+        send(&self.mount, to, message, payload).await
+    }
+
+    /// Another chunk server asks.
+    pub(crate) async fn ask_as_chunk(&self, to: &Running, message: ChunkRequest) -> Result<ChunkReply, TransportError> {
+        send(&self.chunk, to, message, Vec::new()).await.map(|(reply, _)| reply)
+    }
+
+    /// The leader asks a chunk server.
+    pub(crate) async fn command(&self, to: &Running, message: ChunkRequest) -> Result<ChunkReply, TransportError> {
+        send(&self.meta, to, message, Vec::new()).await.map(|(reply, _)| reply)
+    }
+
+    pub(crate) async fn put(&self, to: &Running, table: u64, blocks: &[Bytes]) -> Vec<PutOutcome> {
+        let put = |data: &Bytes| PutBlock {
+            block: name_of(data),
+            disk: to.disk,
+            encoding: Encoding::Plain,
+            logical_bytes: data.len() as u32,
+            stored_bytes: data.len() as u32,
+            reserve: false,
+        };
+        let message = ChunkRequest::Put { table: TableEpoch(table), blocks: blocks.iter().map(put).collect() };
+        match self.ask(to, message, blocks.to_vec()).await.unwrap().0 {
+            ChunkReply::Put(outcomes) => outcomes,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub(crate) async fn get(&self, from: &Running, block: BlockId, offset: u32, length: u32) -> (GotRange, Bytes) {
+        let ranges = vec![GetRange { block, disk: from.disk, offset, length }];
+        match self.ask(from, ChunkRequest::Get { ranges }, Vec::new()).await.unwrap() {
+            (ChunkReply::Got(got), payload) => (got[0], payload),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub(crate) async fn wait_for(&self, what: &str, so: impl Fn(&LeaderState) -> bool) {
+        let began = Instant::now();
+        while !so(&self.leader.0.lock()) {
+            assert!(began.elapsed() < Duration::from_secs(8), "waited in vain until {what}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+}
+
+async fn send(
+    end: &QuicTransport,
+    to: &Running,
+    message: ChunkRequest,
+    payload: Vec<Bytes>,
+) -> Result<(ChunkReply, Bytes), TransportError> {
+    let (address, timeout) = (to.server.local_address(), Duration::from_secs(5));
+    request(end, address, Service::Chunk, RequestId::random(), timeout, &message, payload).await
+}

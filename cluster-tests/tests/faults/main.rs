@@ -1,0 +1,18 @@
+//! Clusters of real processes whose servers, disks, links or clients fail.
+
+mod bit_rot;
+mod databases;
+mod failed_writeback;
+mod fsync_survives_kill;
+mod full_disk;
+mod kill_during_copy;
+mod leader_kills;
+mod links;
+mod lost_quorum;
+mod lost_server;
+mod power_loss;
+mod replaced_disks;
+mod slow_links;
+mod slow_servers;
+mod stopped_mount;
+mod thin_disk;

@@ -1,0 +1,10 @@
+//! Tests that start no cluster of processes: the client on an in-memory cluster, models, the simulation, fuzzing and
+//! checks of the sources.
+
+mod decoder_fuzz;
+mod extreme_requests;
+mod filesystem;
+mod frozen_messages;
+mod house_rules;
+mod models;
+mod simulation;

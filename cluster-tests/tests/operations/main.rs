@@ -1,0 +1,19 @@
+//! What administrators do with a cluster of real processes: set-up, access, maintenance, monitoring and upgrades.
+
+mod authentication;
+mod backups;
+mod drained_server;
+mod folder_replicas;
+mod grants;
+mod health;
+mod joining;
+mod metadata_group;
+mod monitoring;
+mod mount_command;
+mod mount_ends;
+mod released;
+mod rolling_upgrade;
+mod service_manager;
+mod soak;
+mod space_returns;
+mod status_page;

@@ -1,0 +1,122 @@
+//! Prometheus itself watches a cluster that works, with the rules as they are shipped.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, PauseMeter, Shape, size, wait_for};
+use serde_json::{Value, json};
+
+use crate::monitoring::files::{folder, panel_expressions, read};
+
+/// Longest time until Prometheus has seen something.
+const BOUND: Duration = Duration::from_secs(60);
+/// They are about the disk of the machine that tests, which others use, too. Only a long run gives them time to fire.
+const OF_THE_MACHINE: [&str; 3] = ["CairnMetadataDiskFull", "CairnMetadataDiskFilling", "CairnSlowLog"];
+
+/// Ended when dropped.
+struct Prometheus {
+    process: Child,
+    address: SocketAddr,
+}
+
+impl Prometheus {
+    /// None: there is none here.
+    fn watch(cluster: &DevCluster) -> Option<Self> {
+        let targets: Vec<SocketAddr> = cluster.everything().iter().map(|name| cluster.metrics_address(name)).collect();
+        let configuration = json!({
+            "global": {"scrape_interval": "3s", "evaluation_interval": "3s"},
+            "rule_files": [folder().join("cairn-alerts.yaml")],
+            "scrape_configs": [{"job_name": "cairn", "static_configs": [{"targets": targets}]}],
+        });
+        let own = cluster.outside();
+        fs::write(own.join("prometheus.yml"), configuration.to_string()).expect("write");
+        let address = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
+        let mut command = Command::new("prometheus");
+        command.arg(format!("--config.file={}/prometheus.yml", own.display()));
+        command.arg(format!("--storage.tsdb.path={}/series", own.display()));
+        command.arg(format!("--web.listen-address={address}"));
+        let process = command.stderr(File::create(own.join("prometheus.log")).expect("log")).spawn().ok()?;
+        let prometheus = Self { process, address };
+        wait_for("Prometheus to reach every program", BOUND, || {
+            (prometheus.try_series("up == 1")?.len() == targets.len()).then_some(())
+        });
+        Some(prometheus)
+    }
+
+    fn try_series(&self, expression: &str) -> Option<Vec<Value>> {
+        let mut command = Command::new("promtool");
+        command.args(["query", "instant", "--format=json", &format!("http://{}", self.address), expression]);
+        serde_json::from_slice(&command.output().expect("promtool comes with Prometheus").stdout).ok()
+    }
+
+    fn series(&self, expression: &str) -> Vec<Value> {
+        self.try_series(expression).unwrap_or_else(|| panic!("Prometheus does not answer {expression}"))
+    }
+
+    fn alerts(&self, expression: &str) -> BTreeSet<String> {
+        let name = |series: &Value| series["metric"]["alertname"].as_str().expect("an alert").to_owned();
+        self.series(expression).iter().map(name).collect()
+    }
+
+    /// Those whose cause is there, whether they wait or fire.
+    fn active_alerts(&self) -> BTreeSet<String> {
+        let mut alerts = self.alerts("ALERTS");
+        alerts.retain(|alert| !OF_THE_MACHINE.contains(&alert.as_str()));
+        alerts
+    }
+}
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        let _ = self.process.kill().and_then(|()| self.process.wait());
+    }
+}
+
+/// A program counts what it has done once. Chunk servers send bytes only to a mount that does not read their files.
+fn move_data(cluster: &DevCluster, other: &Path) {
+    let bytes = vec![7; 1 << 20];
+    let flags = ["--metrics", "127.0.0.1:0", "--local-files=false"];
+    let far = OwnMount::nearby(cluster, "far", &cluster.config("mount1"), &flags);
+    // The first mount holds the directory until another one looks.
+    fs::create_dir(cluster.mount(1).join("data")).expect("mkdir");
+    fs::write(cluster.mount(1).join("data/file"), &bytes).expect("write");
+    for reader in [other, far.point()] {
+        assert!(fs::read(reader.join("data/file")).expect("read") == bytes);
+    }
+}
+
+#[test]
+fn prometheus_is_silent_until_servers_die() {
+    let cluster = DevCluster::with_shape(Shape::STANDARD.on_small_disks(1024));
+    let other = cluster.add_mount();
+    let Some(prometheus) = Prometheus::watch(&cluster) else {
+        eprintln!("monitoring: no Prometheus here: deploy/test installs it");
+        return;
+    };
+    move_data(&cluster, &other);
+    let (begun, healthy) = (Instant::now(), Duration::from_secs(size("CAIRN_HEALTHY_SECONDS", (10, 3_600)) as u64));
+    let dashboard = serde_json::from_str(&read("cairn-dashboard.json")).expect("JSON");
+    let mut empty = panel_expressions(&dashboard);
+    while begun.elapsed() < healthy || (!empty.is_empty() && begun.elapsed() < BOUND) {
+        // Programs work for a while, and rest for a while.
+        let meter = PauseMeter::start(&cluster.mount(1).join("work"));
+        std::thread::sleep(Duration::from_secs(5));
+        meter.stop();
+        std::thread::sleep(healthy / 120);
+        empty.retain(|expression| prometheus.series(expression).is_empty());
+    }
+    assert!(empty.is_empty(), "panels that show nothing: {empty:#?}");
+    assert_eq!(prometheus.alerts("count_over_time(ALERTS{alertstate=\"firing\"}[1d])"), BTreeSet::new());
+    wait_for("no cause of an alert", BOUND, || prometheus.active_alerts().is_empty().then_some(()));
+    eprintln!("no alert has fired in {:.0?}", begun.elapsed());
+
+    cluster.kill9_all(&[cluster.follower(), "chunk1".to_owned()]);
+    let down = ["CairnChunkServerDown", "CairnMetadataServerDown", "CairnProgramDown"].map(str::to_owned).into();
+    wait_for("the alerts", BOUND, || prometheus.active_alerts().is_superset(&down).then_some(()));
+    cluster.up();
+    wait_for("their end", BOUND, || prometheus.active_alerts().is_empty().then_some(()));
+}

@@ -1,0 +1,19 @@
+//! What applications see on real mounts: system calls, locks, and coherence between clients.
+
+mod acls;
+mod beyond_limits;
+mod copy_tree;
+mod differential;
+mod ext4_conformance;
+mod io_exerciser;
+mod kernel_caches;
+mod linearizable;
+mod local_files;
+mod locks;
+mod names_kept;
+mod opposing_loops;
+mod pages_and_changes;
+mod posix;
+mod ranges;
+mod suites;
+mod two_mounts;

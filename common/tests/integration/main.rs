@@ -1,0 +1,11 @@
+//! The transport, the clients and the metrics endpoint, tested through their public interfaces.
+
+mod chunk_client;
+mod metadata_client;
+mod quic_failure;
+mod quic_identity;
+mod quic_transport;
+mod quic_versions;
+mod support;
+mod telemetry;
+mod telemetry_memory;

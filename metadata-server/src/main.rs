@@ -28,7 +28,9 @@ use cairn_meta::namespace;
 use cairn_meta::raft::node_identity::{self, IdentityError};
 use cairn_meta::raft::{GroupError, GroupOptions, GroupTimings, MetadataGroup, NodeIdentity};
 use cairn_meta::raft::{recovery, restore};
-use cairn_meta::service::{DataFolder, JoiningAuthority, MetadataService, ServiceOptions, ServiceTimings};
+use cairn_meta::service::{
+    DataFolder, JoiningAuthority, MetadataService, ServiceOptions, ServiceTimings, TEST_TIMEOUTS, TestTimeoutsError,
+};
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -61,6 +63,7 @@ fn is_final(error: &anyhow::Error) -> bool {
         let identity = cause.downcast_ref::<IdentityError>();
         identity.is_some_and(|error| !matches!(error, IdentityError::File(_) | IdentityError::Folder { .. }))
             || matches!(cause.downcast_ref(), Some(GroupError::Refused(_)))
+            || cause.is::<TestTimeoutsError>()
     })
 }
 
@@ -183,6 +186,7 @@ struct Server {
 
 impl Server {
     async fn start(config: &NodeConfig) -> anyhow::Result<Self> {
+        let timings = service_timings()?;
         let (data, listen) = (config.data()?, config.listen()?);
         let (node, initial_members) = node_identity::load(data)?;
         // Older releases let everybody look into it.
@@ -221,12 +225,8 @@ impl Server {
         .await
         .with_context(|| format!("cannot start the metadata group from {}", data.display()))?;
         namespace::feature_level::check_state(&*group.view())?;
-        let options = ServiceOptions {
-            cluster: node.cluster,
-            partitions: config.partitions,
-            replicas: config.replicas,
-            timings: ServiceTimings::default(),
-        };
+        let options =
+            ServiceOptions { cluster: node.cluster, partitions: config.partitions, replicas: config.replicas, timings };
         let service = MetadataService::start(group.clone(), transport.clone(), clock, options);
         service.report_certificates(identity.known());
         let folder = DataFolder::new(data.to_path_buf());
@@ -270,6 +270,15 @@ impl Server {
         self.group.shutdown().await;
         self.transport.close();
     }
+}
+
+/// Returns the default timings, unless a test overrides them.
+fn service_timings() -> anyhow::Result<ServiceTimings> {
+    let Some(list) = std::env::var_os(TEST_TIMEOUTS) else { return Ok(ServiceTimings::default()) };
+    let list = list.to_string_lossy();
+    let timings = ServiceTimings::with_test_timeouts(&list).with_context(|| format!("{TEST_TIMEOUTS} is invalid"))?;
+    tracing::warn!(timeouts = %list, "{TEST_TIMEOUTS} overrides timeouts; it is meant for tests only");
+    Ok(timings)
 }
 
 /// The certificate, the configuration and the data folder must belong together.

@@ -42,3 +42,4 @@ pub(crate) mod session_activity;
 pub(crate) mod session_end;
 pub(crate) mod slow_disks;
 pub(crate) mod table_cache;
+pub(crate) mod test_timeouts;

@@ -32,4 +32,5 @@ mod unsent_inodes;
 pub use crate::leader::data_folder::DataFolder;
 pub use crate::leader::joining_authority::JoiningAuthority;
 pub use crate::leader::options::{ServiceOptions, ServiceTimings};
+pub use crate::leader::test_timeouts::{TEST_TIMEOUTS, TestTimeoutsError};
 pub use router::MetadataService;

@@ -1,0 +1,68 @@
+//! Timeouts that a test sets through the environment, so that it does not have to wait for a real session to expire.
+//! Tests run the same program that is packaged, so the override is read at run time.
+
+use std::time::Duration;
+
+use super::options::ServiceTimings;
+use crate::lease::LeaseRules;
+
+/// The environment variable. Its value is a list such as `session_ms=4000,exclusive_lease_ms=3000`. All metadata
+/// servers of a cluster need the same value, because a new leader waits for the leases of the previous one to expire.
+pub const TEST_TIMEOUTS: &str = "CAIRN_TEST_TIMEOUTS";
+
+/// Why the value of [`TEST_TIMEOUTS`] is refused.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TestTimeoutsError {
+    /// An entry has the wrong form.
+    #[error("{0:?} is not of the form NAME=MILLISECONDS")]
+    Malformed(String),
+    /// An entry has an unknown name.
+    #[error("{0:?} is not a timeout; the names are session_ms and exclusive_lease_ms")]
+    UnknownName(String),
+    /// An exclusive lease would expire before the shared lease that it includes.
+    #[error("the exclusive lease ({exclusive:?}) must be longer than the shared lease ({shared:?})")]
+    ExclusiveLeaseTooShort {
+        /// The duration of exclusive leases.
+        exclusive: Duration,
+        /// The duration of shared leases.
+        shared: Duration,
+    },
+    /// A client could still use a lease after its session has ended.
+    #[error("the session timeout ({session:?}) must be longer than the exclusive lease with its margin ({lease:?})")]
+    SessionTooShort {
+        /// The session timeout.
+        session: Duration,
+        /// The duration of exclusive leases as the leader counts it.
+        lease: Duration,
+    },
+}
+
+impl ServiceTimings {
+    /// Returns the default timings with the overrides in a value of [`TEST_TIMEOUTS`].
+    ///
+    /// # Errors
+    /// If the value is malformed, or if a lease could outlive its session.
+    pub fn with_test_timeouts(list: &str) -> Result<Self, TestTimeoutsError> {
+        let mut timings = Self::default();
+        for entry in list.split(',') {
+            let malformed = || TestTimeoutsError::Malformed(entry.to_owned());
+            let (name, value) = entry.split_once('=').ok_or_else(malformed)?;
+            let timeout = match name {
+                "session_ms" => &mut timings.session_timeout,
+                "exclusive_lease_ms" => &mut timings.leases.exclusive,
+                _ => return Err(TestTimeoutsError::UnknownName(name.to_owned())),
+            };
+            // The protocol carries both timeouts as 32-bit numbers of milliseconds.
+            *timeout = Duration::from_millis(value.parse::<u32>().map_err(|_| malformed())?.into());
+        }
+        let LeaseRules { shared, exclusive, .. } = timings.leases;
+        if exclusive <= shared {
+            return Err(TestTimeoutsError::ExclusiveLeaseTooShort { exclusive, shared });
+        }
+        let (session, lease) = (timings.session_timeout, LeaseRules::counted(exclusive));
+        if session <= lease {
+            return Err(TestTimeoutsError::SessionTooShort { session, lease });
+        }
+        Ok(timings)
+    }
+}

@@ -47,13 +47,12 @@ pub struct BootedMachine {
 }
 
 impl BootedMachine {
-    /// Whether there is a systemd here to start one with.
-    pub fn can_start() -> bool {
-        Path::new(SYSTEMD).exists()
-    }
-
     /// Starts it, and waits until everything is up.
+    ///
+    /// # Panics
+    /// If systemd is not installed.
     pub fn start(files: &OwnFiles) -> Self {
+        assert!(Path::new(SYSTEMD).exists(), "this test needs systemd; install it with `apt-get install systemd`");
         let units = Path::new("/etc/systemd/system");
         for entry in fs::read_dir(units).expect("readdir").flatten() {
             if entry.file_name().to_string_lossy().ends_with(".wants") {

@@ -40,6 +40,8 @@ pub struct Shape {
     pub disk_mib: Option<u32>,
     /// Where servers listen, if mounts of other machines are to reach them.
     pub address: Option<Ipv4Addr>,
+    /// The value of `CAIRN_TEST_TIMEOUTS` for every start of a metadata server.
+    pub timeouts: Option<&'static str>,
 }
 
 impl Shape {
@@ -48,12 +50,25 @@ impl Shape {
 
     /// As many metadata servers, chunk servers and replicas.
     pub const fn of(servers: usize) -> Self {
-        Self { meta: servers, chunk: servers, replicas: servers, power_loss: false, disk_mib: None, address: None }
+        Self {
+            meta: servers,
+            chunk: servers,
+            replicas: servers,
+            power_loss: false,
+            disk_mib: None,
+            address: None,
+            timeouts: None,
+        }
     }
 
     /// The same on disks of so many MiB: a long run writes many times as much, and goes on only while space comes back.
     pub const fn on_small_disks(self, mib: u32) -> Self {
         Self { disk_mib: Some(mib), ..self }
+    }
+
+    /// The same with other timeouts on the metadata servers, such as `session_ms=4000,exclusive_lease_ms=3000`.
+    pub const fn with_timeouts(self, timeouts: &'static str) -> Self {
+        Self { timeouts: Some(timeouts), ..self }
     }
 }
 
@@ -204,8 +219,14 @@ impl DevCluster {
             .arg("--data")
             .arg(&self.data)
             .args(&arguments[1..])
-            .args(more);
+            .args(more)
+            .envs(self.server_environment());
         command
+    }
+
+    /// The environment variables that every server of this cluster is started with.
+    pub fn server_environment(&self) -> Option<(&'static str, &'static str)> {
+        self.shape.timeouts.map(|timeouts| ("CAIRN_TEST_TIMEOUTS", timeouts))
     }
 
     /// `cairnctl dev status --json`; None if it does not answer properly just now.
@@ -274,6 +295,7 @@ impl DevCluster {
             .args(["-c", "read go && exec \"$0\" --config \"$1\" </dev/null"])
             .arg(program)
             .arg(self.config(name))
+            .envs(self.server_environment())
             .stdin(Stdio::piped())
             .stdout(log.try_clone().expect("log"))
             .stderr(log)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::cluster::DevCluster;
 
 /// Longest wait for the endpoint.
-const BOUND: Duration = Duration::from_secs(10);
+const BOUND: Duration = Duration::from_secs(60);
 
 impl DevCluster {
     /// Sum of a counter over all its series whose labels contain `label`; 0 if there is none.

@@ -2,6 +2,7 @@
 //! by pid, asked by `dev status --json`, and gone when the test ends, however it ends. The harness
 //! knows files and programs of a local cluster, never the code of a server.
 
+mod addresses;
 mod administration;
 mod booted_machine;
 mod cases;
@@ -28,6 +29,7 @@ mod tree_copy;
 mod usage;
 mod wait;
 
+pub use addresses::{free_address, own_loopback};
 pub use booted_machine::BootedMachine;
 pub use cases::Cases;
 pub use cluster::{DevCluster, PreparedStart, Shape};
@@ -40,11 +42,11 @@ pub use own_mount::OwnMount;
 pub use pause::{PauseMeter, Pauses};
 pub use power_loss_host::PowerLossHost;
 pub use process::{Slowed, Stopped, is_alive};
-pub use programs::{has_sqlite, program, release_directory, run};
+pub use programs::{program, release_directory, require_program, require_sqlite, run};
 pub use seed::Seed;
 pub use size::size;
 pub use status::{Disk, Mount, Node, Status};
 pub use thin_disk::ThinDisk;
 pub use tree_copy::TreeCopy;
 pub use usage::Usage;
-pub use wait::{drop_caches, wait_for};
+pub use wait::{drop_cached_pages, drop_caches, wait_for};

@@ -32,9 +32,12 @@ impl OwnFiles {
         // SAFETY: it takes the table of mounts away from this thread and those it will start, and no descriptor.
         unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.expect("mounts of its own need root");
         mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).expect("private mounts");
-        // Copies of others' mounts would keep these alive.
+        // Copies of other tests' mounts would keep those file systems and their caches alive after they are unmounted.
         let table = fs::read_to_string("/proc/thread-self/mountinfo").expect("mountinfo");
-        for line in table.lines().filter(|line| line.contains(" - fuse")) {
+        let of_tests = [" - fuse", " - tmpfs cairn-small-disk ", " - tmpfs cairn-thin-disk "];
+        let temporary = format!(" {}/", std::env::temp_dir().display());
+        let is_thin_disk = |line: &str| line.contains(" - ext4 /dev/loop") && line.contains(&temporary);
+        for line in table.lines().filter(|line| of_tests.iter().any(|kind| line.contains(kind)) || is_thin_disk(line)) {
             let _ = unmount(line.split(' ').nth(4).expect("a path"), UnmountFlags::DETACH);
         }
         let folder = tempfile::Builder::new().prefix("cairn-files-").tempdir().expect("temporary folder");

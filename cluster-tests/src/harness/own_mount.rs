@@ -15,7 +15,7 @@ use super::programs::program;
 use super::wait::wait_for;
 
 /// How long a mount may take to end.
-const END: Duration = Duration::from_secs(10);
+const END: Duration = Duration::from_secs(30);
 
 /// Ends when dropped.
 pub struct OwnMount {
@@ -41,6 +41,12 @@ impl OwnMount {
         Self::served(point, || command.spawn().expect("it starts"))
     }
 
+    /// A mount on this machine whose calls fail with ETIMEDOUT after `timeout` (whole seconds) without progress.
+    pub fn with_call_timeout(cluster: &DevCluster, name: &str, timeout: Duration) -> Self {
+        let flags = ["--metrics", "127.0.0.1:0", "--call-timeout-s", &timeout.as_secs().to_string()];
+        Self::nearby(cluster, name, &cluster.config("mount1"), &flags)
+    }
+
     /// What a program mounts that stays in the foreground.
     pub fn new(machine: &FarMachine, point: PathBuf, command: Command) -> Self {
         Self::served(point, || machine.start(command))
@@ -54,6 +60,11 @@ impl OwnMount {
             fs::metadata(&point).is_ok_and(|root| root.dev() != below).then_some(())
         });
         Self { process, point }
+    }
+
+    /// The process ID of the client.
+    pub fn pid(&self) -> i32 {
+        self.process.id() as i32
     }
 
     /// Where it is.

@@ -5,9 +5,11 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use super::wait::wait_for;
 
 /// Rest between two operations, so that the meter is no load.
 const REST: Duration = Duration::from_millis(5);
@@ -15,6 +17,7 @@ const REST: Duration = Duration::from_millis(5);
 /// Measures until it is stopped.
 pub struct PauseMeter {
     stop: Arc<AtomicBool>,
+    operations: Arc<AtomicU64>,
     thread: JoinHandle<Result<Pauses, String>>,
 }
 
@@ -34,9 +37,19 @@ impl PauseMeter {
     pub fn start(folder: &Path) -> Self {
         fs::create_dir_all(folder).expect("folder of the pause meter");
         let (stop, folder) = (Arc::new(AtomicBool::new(false)), folder.to_owned());
-        let stopped = stop.clone();
-        let thread = std::thread::spawn(move || measure(&folder, &stopped));
-        Self { stop, thread }
+        let operations = Arc::new(AtomicU64::new(0));
+        let (stopped, counted) = (stop.clone(), operations.clone());
+        let thread = std::thread::spawn(move || measure(&folder, &stopped, &counted));
+        Self { stop, operations, thread }
+    }
+
+    /// Waits until `count` more operations have completed, or until one has failed, which [`Self::stop`] reports.
+    pub fn wait_for_operations(&self, count: u64) {
+        let done = || self.operations.load(Ordering::Relaxed);
+        let target = done() + count;
+        wait_for(&format!("{count} operations of the pause meter"), Duration::from_secs(120), || {
+            (done() >= target || self.thread.is_finished()).then_some(())
+        });
     }
 
     /// Ends it.
@@ -75,7 +88,7 @@ fn other(path: &Path) -> PathBuf {
     path.with_extension("renamed")
 }
 
-fn measure(folder: &Path, stop: &AtomicBool) -> Result<Pauses, String> {
+fn measure(folder: &Path, stop: &AtomicBool, operations: &AtomicU64) -> Result<Pauses, String> {
     let mut pauses = Pauses::default();
     for round in 0_u64.. {
         let path = folder.join(format!("pause{}", round % 50));
@@ -86,7 +99,7 @@ fn measure(folder: &Path, stop: &AtomicBool) -> Result<Pauses, String> {
             let start = Instant::now();
             operation(&path).map_err(|error| format!("{what} of {}: {error}", path.display()))?;
             let took = start.elapsed();
-            pauses.operations += 1;
+            pauses.operations = operations.fetch_add(1, Ordering::Relaxed) + 1;
             if took > pauses.longest {
                 (pauses.longest, pauses.longest_was) = (took, what);
             }

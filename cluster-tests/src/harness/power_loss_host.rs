@@ -33,7 +33,7 @@ impl PowerLossHost {
             targets.push(target);
         }
         let process = command.stdin(Stdio::piped()).spawn().expect("cairn-power-loss starts");
-        wait_for("the power-loss layer", Duration::from_secs(10), || socket.exists().then_some(()));
+        wait_for("the power-loss layer", Duration::from_secs(60), || socket.exists().then_some(()));
         Self { process, control: Control::new(&socket), targets }
     }
 

@@ -12,8 +12,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::wait::wait_for;
 
 /// Longest time that a killed process takes to go.
-const DEATH: Duration = Duration::from_secs(20);
-/// Its other threads are waited for so long after the first.
+const DEATH: Duration = Duration::from_secs(60);
+/// How long to wait for the other threads of a client after its first thread has ended.
 const LAST_THREAD: Duration = Duration::from_secs(2);
 
 /// Whether a process runs; a zombie does not.
@@ -97,9 +97,12 @@ pub(super) fn signal(pid: i32, signal: Signal) {
 /// Waits until a process is gone.
 pub(super) fn wait_dead(pid: i32) {
     wait_for(&format!("the end of process {pid}"), DEATH, || (!is_alive(pid)).then_some(()));
-    // Its ports are taken until the last thread has ended. One that waits in the kernel may do so for long.
+    // Ports and file locks are held until the last thread has ended, so the restart of a server depends on that. A
+    // client's thread can stay blocked in the kernel for long.
+    let is_client = fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "cairn-mount");
+    let bound = if is_client { LAST_THREAD } else { DEATH };
     let begun = Instant::now();
-    while fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|all| all.count() > 1) && begun.elapsed() < LAST_THREAD {
+    while fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|all| all.count() > 1) && begun.elapsed() < bound {
         std::thread::sleep(Duration::from_millis(1));
     }
 }

@@ -42,7 +42,24 @@ pub fn run(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Whether this machine has Python with SQLite: tests of databases are left out where it has not.
-pub fn has_sqlite() -> bool {
-    Command::new("python3").args(["-c", "import sqlite3"]).status().is_ok_and(|status| status.success())
+/// Checks that a program is in `PATH`.
+///
+/// # Panics
+/// If it is not. The message names the Debian package that contains it.
+pub fn require_program(name: &str, package: &str) {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed = std::env::split_paths(&path).any(|directory| directory.join(name).is_file());
+    assert!(is_installed, "this test needs {name}; install it with `apt-get install {package}`");
+}
+
+/// Checks that Python and its `sqlite3` module are installed.
+///
+/// # Panics
+/// If they are not. The message says what to install.
+pub fn require_sqlite() {
+    let status = Command::new("python3").args(["-c", "import sqlite3"]).status();
+    assert!(
+        status.is_ok_and(|status| status.success()),
+        "this test needs Python with its sqlite3 module; install it with `apt-get install python3`"
+    );
 }

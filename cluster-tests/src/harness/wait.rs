@@ -1,5 +1,7 @@
 //! Waiting for a condition, always with a bound.
 
+use std::fs::File;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Asks until the answer is `Some`.
@@ -13,11 +15,19 @@ pub fn wait_for<T>(what: &str, bound: Duration, mut ask: impl FnMut() -> Option<
             return answer;
         }
         assert!(start.elapsed() < bound, "waited {bound:?} for {what}");
-        std::thread::sleep(Duration::from_millis(50));
+        // Many conditions start a process each time they are checked, so a long wait polls less often.
+        std::thread::sleep((start.elapsed() / 10).clamp(Duration::from_millis(50), Duration::from_millis(400)));
     }
 }
 
-/// Makes the kernel forget cached pages, names and inodes of every file system, as far as it may.
+/// Makes the kernel forget cached pages, names and inodes of every file system, as far as it may. This
+/// affects all other tests too, so prefer [`drop_cached_pages`] or a new mount.
 pub fn drop_caches() {
     std::fs::write("/proc/sys/vm/drop_caches", "3").expect("mounted tests run as root");
+}
+
+/// Makes the kernel forget the clean cached pages of one file.
+pub fn drop_cached_pages(path: &Path) {
+    let file = File::open(path).unwrap_or_else(|error| panic!("cannot open {}: {error}", path.display()));
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("fadvise");
 }

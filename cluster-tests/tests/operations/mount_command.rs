@@ -2,10 +2,10 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{ErrorKind, Write};
+use std::net::UdpSocket;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{BootedMachine, DevCluster, OwnFiles, Shape, is_alive, said, wait_for};
@@ -68,7 +68,8 @@ fn error_of<T>(result: std::io::Result<T>) -> ErrorKind {
 fn a_line_in_fstab_is_mounted_and_umount_waits_until_everything_is_stored() {
     let machine = Machine::new();
     let (point, whole) = (machine.files.mount_point("x"), machine.cluster.mount(1));
-    let options = "_netdev,nofail,x-systemd.automount,noatime,nosuid,call_timeout_s=20";
+    let log = machine.files.path("log");
+    let options = format!("_netdev,nofail,x-systemd.automount,noatime,nosuid,call_timeout_s=20,log={}", log.display());
     fs::write("/etc/fstab", format!("work:/ {} cairn {options} 0 0\n", point.display())).expect("fstab");
     let text = must(Command::new("mount").arg("-v").arg(&point));
     assert!(text.contains("its log:"), "{text}");
@@ -88,13 +89,18 @@ fn a_line_in_fstab_is_mounted_and_umount_waits_until_everything_is_stored() {
     file.write_all(&vec![7; 3_000_000]).expect("write");
     drop(file);
     umount(&point);
-    wait_for("the end of the mount's process", Duration::from_secs(1), || (!is_alive(process)).then_some(()));
+    // The client logs this after it has stored everything.
+    let logged = fs::read_to_string(&log).expect("the client's log");
+    assert!(logged.contains("lost_bytes=0"), "umount returned before the client had finished:\n{logged}");
+    wait_for("the end of the mount's process", BOUND, || (!is_alive(process)).then_some(()));
     assert!(fs::read(whole.join("file")).expect("read") == vec![7; 3_000_000], "what was written is lost");
     assert!(fs::read_dir(&point).expect("readdir").next().is_none(), "nothing is mounted there any more");
 
     // mount(8) calls the helper of umount only if it has written down options such as `_netdev`. Without it nobody
     // waits for the process, and yet nothing needs it any more.
-    let process = process_in(&must(Command::new("mount").args(["-v", "-t", "cairn", "work:/"]).arg(&point)));
+    let text = must(Command::new("mount").args(["-v", "-t", "cairn", "work:/"]).arg(&point));
+    assert!(text.contains("its log:"), "{text}");
+    let process = process_in(&text);
     fs::write(point.join("second"), vec![8; 100_000]).expect("write");
     umount(&point);
     // It may have ended by itself.
@@ -108,13 +114,9 @@ fn process_in(text: &str) -> i32 {
     number.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("no process in {text}"))
 }
 
-/// A machine without systemd leaves this out.
 #[test]
 fn a_machine_mounts_when_it_starts_and_has_stored_everything_when_it_is_off() {
     let machine = Machine::new();
-    if !BootedMachine::can_start() {
-        return;
-    }
     let point = machine.files.mount_point("x");
     let shown = point.to_str().expect("paths of tests are UTF-8");
     fs::write("/etc/fstab", format!("work:/ {shown} cairn _netdev,nofail,nosuid 0 0\n")).expect("fstab");
@@ -159,11 +161,13 @@ fn a_mount_that_does_not_come_says_why() {
     must(Command::new("umount").arg("-l").arg(&point));
 
     let text = fs::read_to_string("/etc/cairn/work.toml").expect("read");
-    let nobody =
-        text.lines().map(|line| if line.starts_with("metadata") { "metadata = [\"127.0.0.1:9\"]" } else { line });
+    let silent = UdpSocket::bind("127.0.0.1:0").expect("a socket that never responds");
+    let address = silent.local_addr().expect("its address");
+    let servers = format!("metadata = [\"{address}\"]");
+    let nobody = text.lines().map(|line| if line.starts_with("metadata") { &servers } else { line });
     fs::write("/etc/cairn/away.toml", nobody.collect::<Vec<_>>().join("\n")).expect("write");
     let text = attempt(32, "away:/", "call-timeout-s=2");
-    assert!(text.contains("no session with the cluster at 127.0.0.1:9"), "{text}");
+    assert!(text.contains(&format!("no session with the cluster at {address}")), "{text}");
     // Everything but the mount.
     must(Command::new("mount").args(["-f", "-t", "cairn", "work:/"]).arg(&point));
     assert!(!fs::read_to_string("/proc/thread-self/mountinfo").expect("mountinfo").contains("work:/"));
@@ -181,7 +185,16 @@ fn a_read_only_mount_writes_nothing_and_can_be_made_one_and_back() {
         ["first", "second", "third"].map(of)
     };
     let before = atimes(&whole);
-    let point = machine.mount("work:/", "ro");
+    let (point, log) = (machine.files.mount_point("x"), machine.files.path("log"));
+    let options = format!("ro,log={}", log.display());
+    let process =
+        process_in(&must(Command::new("mount").args(["-v", "-t", "cairn", "-o", &options, "work:/"]).arg(&point)));
+    let wait_until_noticed = |option: &str| {
+        wait_for("the client to notice the remount", BOUND, || {
+            let logged = fs::read_to_string(&log).expect("the client's log");
+            logged.lines().rfind(|line| line.contains("mounted with other options"))?.contains(option).then_some(())
+        });
+    };
     assert_eq!(fs::read(point.join("first")).expect("read"), b"first");
     assert_eq!(error_of(fs::write(point.join("new"), b"x")), ErrorKind::ReadOnlyFilesystem);
     assert_eq!(error_of(fs::remove_file(point.join("first"))), ErrorKind::ReadOnlyFilesystem);
@@ -189,8 +202,7 @@ fn a_read_only_mount_writes_nothing_and_can_be_made_one_and_back() {
 
     let remount = |options: &str| said(Command::new("mount").args(["-o", &format!("remount,{options}")]).arg(&point));
     assert_eq!(remount("rw"), (0, String::new()));
-    // The mount notices within 50 ms.
-    sleep(Duration::from_secs(1));
+    wait_until_noticed("read_only=false");
     assert_eq!(fs::read(point.join("second")).expect("read"), b"second");
     let mut file = File::create(point.join("new")).expect("it can be written");
     file.write_all(b"written").expect("write");
@@ -202,14 +214,17 @@ fn a_read_only_mount_writes_nothing_and_can_be_made_one_and_back() {
     assert_eq!(error_of(File::create(point.join("more"))), ErrorKind::ReadOnlyFilesystem);
     assert_eq!(fs::read(whole.join("new")).expect("read"), b"written");
     eprintln!("read by another mount after {} ms", stored.elapsed().as_millis());
-    sleep(Duration::from_secs(1));
+    wait_until_noticed("read_only=true");
     assert_eq!(fs::read(point.join("third")).expect("read"), b"third");
-    // The cluster hears of a read a second later, and mounts that have not cached the file's attributes from it.
-    sleep(Duration::from_millis(2500));
+    wait_for("the access time to reach the cluster", BOUND, || {
+        (machine.cluster.counter("meta1", "cairn_namespace_commands_total", "accessed") > 0.0).then_some(())
+    });
+    // A client sends all remaining access times before it ends. Only a new mount has no cached attributes.
+    umount(&point);
+    wait_for("the end of the mount's process", BOUND, || (!is_alive(process)).then_some(()));
     let after = atimes(&machine.cluster.add_mount());
     assert_eq!([after[0], after[2]], [before[0], before[2]]);
     assert_ne!(after[1], before[1], "it was read while that counted");
-    umount(&point);
 }
 
 #[test]

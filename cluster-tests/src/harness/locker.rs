@@ -1,5 +1,6 @@
 //! A process of its own that takes locks as a test tells it ([`crate`]'s program `cairn-locker`).
 
+use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -8,9 +9,12 @@ use std::time::{Duration, Instant};
 
 use super::process::{kill, wait_dead};
 use super::programs::program;
+use super::wait::wait_for;
 
 /// Longest time until an answer of what does not wait.
 const ANSWER: Duration = Duration::from_secs(45);
+/// How long a blocked call is watched for a response that must not come.
+const STAYS_BLOCKED: Duration = Duration::from_millis(400);
 
 /// A process with open files and locks. Killed when dropped.
 pub struct Locker {
@@ -83,12 +87,16 @@ impl Locker {
         self.expect(command, &format!("errno {errno}"));
     }
 
-    /// Gives a command that must have to wait.
+    /// Sends a command that must block. Returns when the process is blocked in the system call and has stayed there for a
+    /// while. On a mount, the request may not have reached the leader's queue yet.
     #[track_caller]
     pub fn waits(&mut self, command: &str) {
         self.tell(command);
-        let answer = self.answer(Duration::from_millis(400));
-        assert_eq!(answer, None, "{command:?} was to wait");
+        let early = wait_for(&format!("{command:?} to block"), ANSWER, || {
+            let answer = self.answers.try_recv().ok();
+            (answer.is_some() || is_in_lock_call(self.pid())).then_some(answer)
+        });
+        assert_eq!(early.or_else(|| self.answer(STAYS_BLOCKED)), None, "{command:?} was to wait");
     }
 
     /// The answer to a command that waited, and how long it took from now.
@@ -125,4 +133,15 @@ impl Drop for Locker {
         kill(self.pid());
         let _ = self.child.wait();
     }
+}
+
+/// Whether a thread of the process sleeps in `flock` or `fcntl`. Children count too, because the process may be a wrapper
+/// such as `unshare`.
+fn is_in_lock_call(pid: i32) -> bool {
+    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().any(|task| {
+        let read = |name: &str| fs::read_to_string(task.path().join(name)).unwrap_or_default();
+        let call = read("syscall").split(' ').next().and_then(|number| number.parse().ok());
+        matches!(call, Some(libc::SYS_flock | libc::SYS_fcntl))
+            || read("children").split_whitespace().filter_map(|child| child.parse().ok()).any(is_in_lock_call)
+    })
 }

@@ -13,6 +13,9 @@ use std::time::{Duration, Instant};
 use cairn_cluster_tests::harness::{DevCluster, SharedMapping, Stopped, size, wait_for};
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
+/// Only turns a hang into a failure.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A cluster, a folder on it as its two mounts show it.
 fn two_mounts() -> (DevCluster, PathBuf, PathBuf) {
     let cluster = DevCluster::start();
@@ -51,7 +54,7 @@ fn the_other_mounts_last_call_is_seen_at_once() {
     let (_cluster, a, b) = two_mounts();
     fs::write(a.join("stays"), b"0000").expect("write");
     let kept = File::open(a.join("stays")).expect("open");
-    for round in 0..size("CAIRN_ROUNDS", (60, 1_000)) as u64 {
+    for round in 0..size("CAIRN_ROUNDS", (20, 60, 1_000)) as u64 {
         let name = format!("n{round}");
         // What the kernel of mount 1 may believe from here on.
         for _ in 0..3 {
@@ -90,7 +93,7 @@ fn a_name_that_went_to_another_directory_is_not_believed_there() {
     for folder in ["from", "to"] {
         fs::create_dir(a.join(folder)).expect("mkdir");
     }
-    for round in 0..size("CAIRN_ROUNDS", (60, 1_000)) {
+    for round in 0..size("CAIRN_ROUNDS", (20, 60, 1_000)) {
         fs::write(a.join("from/name"), b"x").expect("write");
         assert!(a.join("from/name").exists());
         fs::rename(a.join("from/name"), a.join("to/name")).expect("rename");
@@ -106,7 +109,7 @@ fn a_renamed_name_never_stands_for_the_file_that_was_replaced_before() {
     let (_cluster, a, b) = two_mounts();
     let inode = |path: &Path| fs::metadata(path).ok().map(|found| found.ino());
     let mut replaced_first = 0;
-    for round in 0..size("CAIRN_ROUNDS", (40, 400)) {
+    for round in 0..size("CAIRN_ROUNDS", (8, 40, 400)) {
         // Directories of its own: after such a rename their names get no TTL for a while.
         let [from, to] = ["from", "to"].map(|folder| format!("{folder}-{round}"));
         [&from, &to].into_iter().for_each(|folder| fs::create_dir(b.join(folder)).expect("mkdir"));
@@ -117,7 +120,8 @@ fn a_renamed_name_never_stands_for_the_file_that_was_replaced_before() {
         let (start, renamed) = (Barrier::new(2), AtomicBool::new(false));
         let look = || {
             let looks = std::iter::repeat_with(|| inode(&new)).take_while(|_| !renamed.load(Ordering::Relaxed));
-            looks.flatten().collect::<BTreeSet<u64>>()
+            let afterwards = std::iter::repeat_with(|| inode(&new)).take(200);
+            looks.chain(afterwards).flatten().collect::<BTreeSet<u64>>()
         };
         let seen: BTreeSet<u64> = std::thread::scope(|scope| {
             assert!(inode(&a.join(&from).join("next")).is_some() && inode(&old).is_some());
@@ -128,7 +132,6 @@ fn a_renamed_name_never_stands_for_the_file_that_was_replaced_before() {
             });
             start.wait();
             let result = fs::rename(&old, &new);
-            std::thread::sleep(Duration::from_millis(5));
             renamed.store(true, Ordering::Relaxed);
             result.expect("rename on mount 1");
             lookers.into_iter().flat_map(|looker| looker.join().expect("a looker")).collect()
@@ -179,11 +182,15 @@ fn answers_on_their_way_bring_nothing_old() {
             });
         });
         let file = File::options().write(true).open(b.join("counter")).expect("open");
-        for round in 1..=size("CAIRN_ROUNDS", (300, 1_000)) as u64 {
+        let rounds = size("CAIRN_ROUNDS", (50, 300, 1_000)) as u64;
+        for round in 1..=rounds {
             if round % 10 == 0 {
                 // Now and then leases have time to come back.
                 std::thread::sleep(Duration::from_millis(300));
             }
+            // More than 1,000 looks are spread over the rounds, however slow the machine is.
+            let has_looked = || (looks.load(Ordering::Relaxed) > 1_000 * round / rounds).then_some(());
+            wait_for("the looks of mount 1", TIMEOUT, has_looked);
             file.set_len(round).expect("truncate");
             newest.store(round, Ordering::SeqCst);
         }
@@ -199,7 +206,7 @@ fn answers_on_their_way_bring_nothing_old() {
 fn what_was_just_made_is_seen_changed() {
     let (_cluster, a, b) = two_mounts();
     let changed = AtomicU64::new(0);
-    let rounds = size("CAIRN_ROUNDS", (150, 1_000)) as u64;
+    let rounds = size("CAIRN_ROUNDS", (50, 150, 1_000)) as u64;
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for round in 1..=rounds {
@@ -217,7 +224,7 @@ fn what_was_just_made_is_seen_changed() {
             fs::create_dir(&folder).expect("mkdir");
             let begun = Instant::now();
             while changed.load(Ordering::SeqCst) < round {
-                assert!(begun.elapsed() < Duration::from_secs(60), "round {round}: mount 2 does not see it");
+                assert!(begun.elapsed() < TIMEOUT, "round {round}: mount 2 does not see it");
                 std::thread::yield_now();
             }
             let mode = |metadata: io::Result<fs::Metadata>| metadata.expect("stat").mode() & 0o777;
@@ -228,7 +235,8 @@ fn what_was_just_made_is_seen_changed() {
     });
 }
 
-/// A kernel that asks for everything would pass all of the above.
+/// A kernel that asks for everything would pass all of the above. This test must run alone, because other tests drop the
+/// kernel's caches.
 #[test]
 fn a_leased_file_costs_few_requests() {
     let (cluster, a, _) = two_mounts();
@@ -244,9 +252,13 @@ fn a_leased_file_costs_few_requests() {
             assert_eq!(fs::read(a.join(format!("f{number}"))).expect("read"), b"some bytes");
         }
     };
+    File::open(&a).and_then(|folder| folder.sync_all()).expect("fsync");
     round();
-    std::thread::sleep(Duration::from_millis(300));
-    round();
+    wait_for("the kernel to have all pages", TIMEOUT, || {
+        let before = reads();
+        round();
+        (reads() == before).then_some(())
+    });
     let (before, reads_before, closes_before, begun) = (requests(), reads(), closes(), Instant::now());
     for _ in 0..20 {
         round();
@@ -270,7 +282,7 @@ fn mapped_writers_in_turn_see_each_other() {
     let open = |folder: &Path| File::options().read(true).write(true).open(folder.join("mapped")).expect("open");
     let files = [open(&a), open(&b)];
     let mut mappings = [&files[0], &files[1]].map(|file| SharedMapping::of(file, LENGTH).expect("mmap"));
-    for round in 0..size("CAIRN_ROUNDS", (200, 10_000)) {
+    for round in 0..size("CAIRN_ROUNDS", (60, 200, 10_000)) {
         let (mine, other, at) = (round % 2, 1 - round % 2, round % LENGTH);
         let byte = (round % 250 + 1) as u8;
         mappings[mine].bytes_mut()[at] = byte;
@@ -312,10 +324,19 @@ fn a_file_that_grew_elsewhere_is_read_to_its_end_whenever_that_is() {
     }
 }
 
+#[test]
+fn a_mount_that_removes_many_files_is_back_after_another_leader() {
+    change_the_leader_after_many_removals(TIMEOUT);
+}
+
 /// A mount has no leases until its kernel has forgotten all that it was told under the last leader. Of removed files the
 /// kernel knows nothing, which is said again after pauses: these must not add up.
 #[test]
-fn a_mount_that_removes_many_files_is_back_soon_after_another_leader() {
+fn a_mount_that_removes_many_files_is_back_in_time() {
+    change_the_leader_after_many_removals(Duration::from_secs(5));
+}
+
+fn change_the_leader_after_many_removals(back_within: Duration) {
     let cluster = DevCluster::start();
     let folder = cluster.mount(1).join("churn");
     fs::create_dir(&folder).expect("mkdir");
@@ -328,7 +349,7 @@ fn a_mount_that_removes_many_files_is_back_soon_after_another_leader() {
         fs::metadata(path).and_then(|_| fs::remove_file(path)).expect("stat and unlink");
     }
     cluster.administer(&["node", "lead", &follower]);
-    wait_for("the mount to check in", Duration::from_secs(5), || (check_ins() > before).then_some(()));
+    wait_for("the mount to check in", back_within, || (check_ins() > before).then_some(()));
 }
 
 /// Creates a file whose attributes the kernel has cached, runs `grow` on it, and meanwhile waits until `probe` shows
@@ -352,7 +373,7 @@ fn assert_size_never_goes_back<H>(
         let begun = Instant::now();
         let probed = loop {
             match probe(&file) {
-                3 => assert!(begun.elapsed() < Duration::from_secs(20), "the file does not grow"),
+                3 => assert!(begun.elapsed() < TIMEOUT, "the file does not grow"),
                 size => break size,
             }
             std::thread::sleep(Duration::from_micros(100));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Seed, drop_caches, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Seed, drop_caches, require_program, wait_for};
 use rand::RngCore;
 
 const LOCAL: &str = "cairn_mount_local_read_bytes_total";
@@ -54,25 +54,38 @@ fn segments_of(pid: i32) -> usize {
     descriptors.filter(|one| fs::read_link(one.path()).is_ok_and(is_segment)).count()
 }
 
+/// A mount uses the network if a chunk server does not respond within 100 ms, and it closes files after a second. A busy
+/// machine can exceed both times, so the test may take several attempts.
 #[test]
 fn a_mount_reads_files_of_its_machine_and_holds_them_for_a_moment() {
+    read_local_files(10, Duration::from_secs(60));
+}
+
+#[test]
+fn a_mount_gets_and_closes_files_of_its_machine_in_time() {
+    read_local_files(1, Duration::from_secs(5));
+}
+
+/// Each attempt uses a new mount, because a mount has what it wrote or read in memory.
+fn read_local_files(attempts: usize, closed_within: Duration) {
     let cluster = DevCluster::start();
     let files = written(&cluster);
-    // The first one has what it wrote in memory.
-    let second = cluster.add_mount();
-    read_all(&second, &files);
-    let counted = |metric| cluster.counter("mount2", metric, "");
     let bytes: usize = files.iter().map(|(_, bytes)| bytes.len()).sum();
-    assert!(counted(LOCAL) >= bytes as f64 * 0.9, "{} of {bytes} bytes are from files", counted(LOCAL));
-    assert_eq!(counted(ALL), counted(LOCAL), "nothing came over the network");
-
-    let pid = cluster.pid("mount2").expect("it runs");
-    assert!(segments_of(pid) > 0, "they were open a moment ago");
-    wait_for("the files to be closed", Duration::from_secs(5), || (segments_of(pid) == 0).then_some(()));
+    let reader = (2..2 + attempts).find_map(|number| {
+        let (name, mount) = (format!("mount{number}"), cluster.add_mount());
+        let pid = cluster.pid(&name).expect("it runs");
+        read_all(&mount, &files);
+        let open = segments_of(pid);
+        let [local, all] = [LOCAL, ALL].map(|metric| cluster.counter(&name, metric, ""));
+        eprintln!("{name} read {all} bytes for {bytes}, {local} of them from files, and has {open} files open");
+        (local >= bytes as f64 * 0.9 && all == local && open > 0).then_some((mount, pid))
+    });
+    let (mount, pid) = reader.expect("a mount reads everything from files and keeps them open for a moment");
+    wait_for("the files to be closed", closed_within, || (segments_of(pid) == 0).then_some(()));
 
     cluster.kill9("chunk1");
     cluster.kill9("chunk2");
-    read_all(&second, &files);
+    read_all(&mount, &files);
 }
 
 #[test]
@@ -89,6 +102,7 @@ fn a_mount_that_is_told_so_reads_over_the_network() {
 
 #[test]
 fn who_could_not_open_the_files_gets_none() {
+    require_program("python3", "python3");
     let cluster = DevCluster::start();
     let config: toml::Table = fs::read_to_string(cluster.config("chunk1")).expect("read").parse().expect("TOML");
     let address = config["listen"].as_str().expect("an address");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{DevCluster, SharedMapping, size};
@@ -14,9 +14,17 @@ use cairn_cluster_tests::harness::{DevCluster, SharedMapping, size};
 /// Longest time that one step of a loop may take: a lease that is not given back is waited for 10 s.
 const STEP_MAX: Duration = Duration::from_secs(9);
 
-/// How long each pair of loops runs.
-fn duration() -> Duration {
-    Duration::from_secs(size("CAIRN_LOOP_SECONDS", (4, 60)) as u64)
+/// When a pair of loops ends.
+#[derive(Clone, Copy)]
+enum Until {
+    /// When each mount has made this many steps. The faster one continues until then.
+    Steps(u64),
+    /// After this time, in which each mount must have had several turns.
+    Elapsed(Duration),
+}
+
+fn enough_steps() -> Until {
+    Until::Steps(size("CAIRN_LOOP_STEPS", (100, 400, 5_000)) as u64)
 }
 
 struct Loops {
@@ -34,11 +42,12 @@ impl Loops {
     }
 
     /// Runs `step` with rising numbers on both mounts at once; answers how many each made.
-    fn run(&self, what: &str, step: impl Fn(usize, &Path, u64) + Sync) -> [u64; 2] {
+    fn run(&self, what: &str, until: Until, step: impl Fn(usize, &Path, u64) + Sync) -> [u64; 2] {
         let (over, begun) = (AtomicBool::new(false), Instant::now());
+        let progress = [0, 0].map(AtomicU64::new);
         let counts = std::thread::scope(|scope| {
             let loops = [0, 1].map(|actor| {
-                let (over, step, root) = (&over, &step, &self.roots[actor]);
+                let (over, step, root, progress) = (&over, &step, &self.roots[actor], &progress[actor]);
                 scope.spawn(move || {
                     let mut made = 0;
                     while !over.load(Ordering::Relaxed) {
@@ -47,11 +56,16 @@ impl Loops {
                         let took = start.elapsed();
                         assert!(took < STEP_MAX, "{what}: step {made} on mount {} took {took:?}", actor + 1);
                         made += 1;
+                        progress.store(made, Ordering::Relaxed);
                     }
                     made
                 })
             });
-            while begun.elapsed() < duration() && !loops.iter().any(|running| running.is_finished()) {
+            let is_enough = || match until {
+                Until::Steps(steps) => progress.iter().all(|made| made.load(Ordering::Relaxed) >= steps),
+                Until::Elapsed(duration) => begun.elapsed() >= duration,
+            };
+            while !is_enough() && !loops.iter().any(|running| running.is_finished()) {
                 std::thread::sleep(Duration::from_millis(20));
             }
             over.store(true, Ordering::Relaxed);
@@ -81,8 +95,7 @@ fn moved(from: &Path, to: &Path) -> bool {
     }
 }
 
-#[test]
-fn opposing_renames() {
+fn rename(until: Until) {
     let loops = Loops::start("renames");
     for folder in ["D1", "D2"] {
         fs::create_dir(loops.roots[0].join(folder)).expect("mkdir");
@@ -91,7 +104,7 @@ fn opposing_renames() {
     for name in &files {
         fs::write(loops.roots[0].join("D1").join(name), name).expect("write");
     }
-    loops.run("mv D1/x D2 against mv D2/y D1", |actor, root, number| {
+    loops.run("mv D1/x D2 against mv D2/y D1", until, |actor, root, number| {
         let (from, to) = if actor == 0 { ("D1", "D2") } else { ("D2", "D1") };
         let name = &files[number as usize % files.len()];
         moved(&root.join(from).join(name), &root.join(to).join(name));
@@ -108,10 +121,9 @@ fn opposing_renames() {
     }
 }
 
-#[test]
-fn creates_and_unlinks_in_one_directory() {
+fn create_and_unlink(until: Until) {
     let loops = Loops::start("names");
-    let counts = loops.run("create and unlink", |actor, root, number| {
+    let counts = loops.run("create and unlink", until, |actor, root, number| {
         let path = root.join(format!("of{actor}-{number}"));
         fs::write(&path, format!("{actor} {number}")).expect("write");
         // Every tenth stays.
@@ -135,10 +147,9 @@ fn creates_and_unlinks_in_one_directory() {
     }
 }
 
-#[test]
-fn appends_to_one_file() {
+fn append(until: Until) {
     let loops = Loops::start("appends");
-    let counts = loops.run("append", |actor, root, number| {
+    let counts = loops.run("append", until, |actor, root, number| {
         let mut file = File::options().append(true).create(true).open(root.join("log")).expect("open");
         file.write_all(format!("{actor} {number:010}\n").as_bytes()).expect("append");
     });
@@ -157,8 +168,7 @@ fn appends_to_one_file() {
 
 /// Each mount stores into its own pages of one file through a shared mapping. The last page wins, so
 /// nothing may be lost between pages that only one of them writes.
-#[test]
-fn stores_into_one_mapped_file() {
+fn store_into_mappings(until: Until) {
     const PAGE: usize = 4096;
     const PAGES: usize = 16;
     let loops = Loops::start("mapped");
@@ -167,7 +177,7 @@ fn stores_into_one_mapped_file() {
         let file = File::options().read(true).write(true).open(loops.roots[actor].join("map")).expect("open");
         std::sync::Mutex::new(SharedMapping::of(&file, PAGE * PAGES).expect("mmap"))
     });
-    let counts = loops.run("mmap and msync", |actor, _, number| {
+    let counts = loops.run("mmap and msync", until, |actor, _, number| {
         let mut mapping = mappings[actor].lock().expect("not poisoned");
         let page = (number as usize * 2 + actor) % PAGES;
         mapping.bytes_mut()[page * PAGE..page * PAGE + 8].copy_from_slice(&(number + 1).to_le_bytes());
@@ -184,5 +194,33 @@ fn stores_into_one_mapped_file() {
                 assert_eq!(stored, newest.unwrap_or(0), "page {page} of mount {}", actor + 1);
             }
         }
+    }
+}
+
+#[test]
+fn opposing_renames() {
+    rename(enough_steps());
+}
+
+#[test]
+fn creates_and_unlinks_in_one_directory() {
+    create_and_unlink(enough_steps());
+}
+
+#[test]
+fn appends_to_one_file() {
+    append(enough_steps());
+}
+
+#[test]
+fn stores_into_one_mapped_file() {
+    store_into_mappings(enough_steps());
+}
+
+#[test]
+fn both_mounts_get_their_turns_in_time() {
+    let until = Until::Elapsed(Duration::from_secs(size("CAIRN_LOOP_SECONDS", (4, 60)) as u64));
+    for run in [rename, create_and_unlink, append, store_into_mappings] {
+        run(until);
     }
 }

@@ -158,7 +158,8 @@ fn sparse_files(one: &Path, two: &Path) {
     let begun = std::time::Instant::now();
     assert_eq!(rustix::fs::seek(&far, rustix::fs::SeekFrom::Data(0)), Ok(last));
     assert_eq!(rustix::fs::seek(&far, rustix::fs::SeekFrom::Hole(1)), Ok(1));
-    assert!(begun.elapsed() < std::time::Duration::from_secs(5), "a search of {:?}", begun.elapsed());
+    // A search that walked through the hole would take days.
+    assert!(begun.elapsed() < std::time::Duration::from_secs(30), "a search of {:?}", begun.elapsed());
 }
 
 fn files_without_a_name(one: &Path, two: &Path) {

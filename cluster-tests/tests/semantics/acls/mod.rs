@@ -53,10 +53,7 @@ fn lists_do_what_they_do_on_a_local_file_system() {
     assert_programs_are_there();
     let cluster = DevCluster::start();
     let (mount, local) = (cluster.mount(1), cluster.outside());
-    if !is_on_ext4(&local) {
-        eprintln!("SKIPPED: {} is not on ext4, and there is nothing to compare with; set TMPDIR", local.display());
-        return;
-    }
+    assert!(is_on_ext4(&local), "{} is not on ext4; set TMPDIR to a directory that is", local.display());
     let mut faults = Vec::new();
     for (number, (what, script)) in scripts::ALL.iter().enumerate() {
         let [expected, found] = [&local, &mount].map(|root| {
@@ -81,6 +78,16 @@ fn a_list_that_one_mount_sets_counts_on_the_other() {
     cases.run(two_mounts::CASES, &one, &two);
     let leader_dies = |one: &Path, two: &Path| two_mounts::leader_dies_between(&cluster, one, two);
     cases.run(&[("the leader dies between", leader_dies)], &one, &two);
+    cases.finish();
+}
+
+/// This test must run alone, because other tests drop the kernel's caches.
+#[test]
+fn files_without_lists_cost_no_request() {
+    assert_programs_are_there();
+    let cluster = DevCluster::start();
+    let (one, two) = (cluster.mount(1), cluster.add_mount());
+    let mut cases = Cases::from_environment();
     let without_lists = |one: &Path, two: &Path| two_mounts::files_without_lists_cost_no_request(&cluster, one, two);
     cases.run(&[("files without lists", without_lists)], &one, &two);
     cases.finish();

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::DevCluster;
+use cairn_cluster_tests::harness::{DevCluster, size, wait_for};
 
 /// A case, given a folder on two mounts.
 type Case = fn(&Path, &Path);
@@ -20,8 +20,13 @@ pub(crate) const CASES: &[(&str, Case)] = &[
     ("lists of open files", open_files),
 ];
 
-const ROUNDS: usize = 25;
+/// Longer than the kernel caches attributes.
+const AFTER_THE_TTL: Duration = Duration::from_millis(1300);
 const ACCESS: &str = "system.posix_acl_access";
+
+fn rounds() -> usize {
+    size("CAIRN_ACL_ROUNDS", (6, 25, 25))
+}
 
 /// A user without privileges, in a process that is there already when it is asked.
 struct User {
@@ -86,7 +91,7 @@ fn closed(folder: &Path, name: &str) {
 fn next_call(one: &Path, two: &Path) {
     closed(one, "f");
     let mut users = [User::start(one), User::start(two)];
-    for round in 0..ROUNDS {
+    for round in 0..rounds() {
         let (setter, asked) = if round % 2 == 0 { (one, 1) } else { (two, 0) };
         assert!(!users[asked].may("read", "f"), "round {round}: nobody allowed it");
         setfacl(setter, &["-m", "u:4001:r", "f"]);
@@ -107,7 +112,7 @@ fn directories_on_the_way(one: &Path, two: &Path) {
     fs::write(one.join("d/f"), "text").expect("write");
     fs::set_permissions(one.join("d"), fs::Permissions::from_mode(0o710)).expect("chmod");
     let mut users = [User::start(one), User::start(two)];
-    for round in 0..ROUNDS {
+    for round in 0..rounds() {
         let (setter, asked) = if round % 2 == 0 { (one, 1) } else { (two, 0) };
         assert!(!users[asked].may("read", "d/f"));
         setfacl(setter, &["-m", "u:4001:x", "d"]);
@@ -123,7 +128,7 @@ fn default_lists(one: &Path, two: &Path) {
     for (number, (setter, maker)) in [(one, two), (two, one)].into_iter().enumerate() {
         let name = format!("d{number}");
         fs::create_dir(setter.join(&name)).expect("mkdir");
-        for round in 0..ROUNDS {
+        for round in 0..rounds() {
             setfacl(setter, &["-m", "d:u:4001:rwx,d:o::-", &name]);
             let (file, folder) = (format!("{name}/f{round}"), format!("{name}/s{round}"));
             fs::write(maker.join(&file), "text").expect("write");
@@ -147,7 +152,7 @@ fn modes(one: &Path, two: &Path) {
     setfacl(one, &["-m", "u:4001:rw", "f"]);
     let mut user = User::start(two);
     let mode = || fs::metadata(two.join("f")).expect("stat").mode() & 0o777;
-    for _ in 0..ROUNDS {
+    for _ in 0..rounds() {
         assert!(user.may("write", "f"));
         fs::set_permissions(one.join("f"), fs::Permissions::from_mode(0o640)).expect("chmod");
         assert!(!user.may("write", "f") && user.may("read", "f"), "the mask is r");
@@ -178,7 +183,7 @@ fn open_files(one: &Path, two: &Path) {
             assert!(now.is_some() && now != before, "{name}: {permissions}");
             before = now;
             // The kernel has forgotten the attributes by then, and keeps the list.
-            std::thread::sleep(Duration::from_millis(1300));
+            std::thread::sleep(AFTER_THE_TTL);
             assert_eq!(shown(), before);
         }
         setfacl(one, &["-b", name]);
@@ -215,8 +220,17 @@ pub(crate) fn files_without_lists_cost_no_request(cluster: &DevCluster, one: &Pa
         fs::write(one.join(format!("f{number}")), "text").expect("write");
     }
     let sent = || {
-        // It is published once a second.
-        std::thread::sleep(Duration::from_millis(2500));
+        // The counter is published once a second, together with the number of open files. When that number has risen and
+        // fallen again, the counter includes all earlier requests.
+        let wait_for_open_files = |are_open: bool| {
+            wait_for("the mount to publish its metrics", Duration::from_secs(60), || {
+                ((cluster.counter("mount2", "cairn_mount_open_files", "") > 0.0) == are_open).then_some(())
+            });
+        };
+        let file = File::open(two.join("f0")).expect("open");
+        wait_for_open_files(true);
+        drop(file);
+        wait_for_open_files(false);
         cluster.counter("mount2", "cairn_mount_cache_misses_total", "")
     };
     let lists = || cluster.counter("mount2", "cairn_mount_operations_total", "getxattr");
@@ -227,6 +241,7 @@ pub(crate) fn files_without_lists_cost_no_request(cluster: &DevCluster, one: &Pa
         assert!(user.may("read", &format!("f{number}")));
     }
     // Meanwhile the kernel forgets the attributes, and with them that there were no lists.
+    std::thread::sleep(AFTER_THE_TTL);
     let (before, lists_before) = (sent(), lists());
     for number in 0..FILES {
         assert!(user.may("read", &format!("f{number}")));

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Barrier;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_for};
 use cairn_common::tunables::Tunables;
 use rand::Rng;
 
@@ -65,13 +65,13 @@ fn more_tiny_writes_than_a_commit_has_extents_are_all_stored() {
 
 #[test]
 fn clients_with_more_threads_than_slots_take_files_from_each_other() {
-    const ROUNDS: usize = 6;
+    let rounds = size("CAIRN_SWAPS", (3, 6, 6));
     let cluster = DevCluster::with_shape(Shape::of(1));
     let mounts = [cluster.mount(1), cluster.add_mount()];
     let threads = usize::from(LIMITS.session_slots) * 7 / 4;
     let open_all = |mount: &Path| (0..2 * threads).map(|name| open(&mount.join(name.to_string()))).collect::<Vec<_>>();
     let files = [open_all(&mounts[0]), open_all(&mounts[1])];
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         let start = &Barrier::new(2 * threads);
         std::thread::scope(|scope| {
             for number in 0..2 * threads {
@@ -87,7 +87,7 @@ fn clients_with_more_threads_than_slots_take_files_from_each_other() {
     }
     for file in files.iter().flatten() {
         file.sync_all().expect("fsync");
-        assert_eq!(read_at(file, 0, ROUNDS), [b'x'; ROUNDS]);
+        assert_eq!(read_at(file, 0, rounds), vec![b'x'; rounds]);
     }
 }
 
@@ -113,7 +113,11 @@ fn an_open_file_with_several_pages_of_extents_is_readable_after_a_conversion() {
     let seen = File::options().read(true).custom_flags(libc::O_DIRECT).open(two.join("directory/log")).expect("open");
     rustix::fs::seek(&seen, rustix::fs::SeekFrom::Data(0)).expect("the client learns all extents");
     cluster.administer(&["replicas", "set", "--wait", "/directory", "2"]);
-    let replicas = || cluster.status().nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum::<u64>();
+    let replicas = || {
+        // The deletion takes seconds, and each look starts a process.
+        std::thread::sleep(Duration::from_millis(500));
+        cluster.status().nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum::<u64>()
+    };
     wait_for("the deletion of the old block", Duration::from_secs(90), || (replicas() == 2).then_some(()));
     assert!(read_at(&seen, 0, expected.len()) == expected);
 }

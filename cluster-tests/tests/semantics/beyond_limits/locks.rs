@@ -56,7 +56,19 @@ fn locally_granted_locks_count_towards_the_limit_of_the_session() {
 }
 
 #[test]
-fn a_contended_lock_passes_to_the_next_waiter_at_once() {
+fn a_contended_lock_passes_to_every_waiter() {
+    pass_a_lock_through_its_waiters();
+}
+
+/// `locks::wakeups` checks the same in paused time, without the kernel.
+#[test]
+fn a_contended_lock_passes_to_the_next_waiter_in_time() {
+    let took = pass_a_lock_through_its_waiters();
+    assert!(took < TURN, "a waiter waited for the end of a turn: {took:?}");
+}
+
+/// Returns the time from the holder's unlock until every waiter has had the lock.
+fn pass_a_lock_through_its_waiters() -> Duration {
     const WAITERS: usize = 6;
     let cluster = DevCluster::start();
     let path = cluster.mount(1).join("file");
@@ -84,7 +96,9 @@ fn a_contended_lock_passes_to_the_next_waiter_at_once() {
         flock(&holder, FlockOperation::Unlock).expect("unlock");
         Instant::now()
     });
-    assert!(released.elapsed() < TURN, "a waiter waited for the end of a turn: {:?}", released.elapsed());
+    let took = released.elapsed();
+    flock(&holder, FlockOperation::NonBlockingLockExclusive).expect("the last waiter has unlocked");
+    took
 }
 
 #[test]

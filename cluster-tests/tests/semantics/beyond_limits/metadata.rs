@@ -13,7 +13,7 @@ use cairn_common::telemetry::metric_names::{NAMESPACE_APPLY_SECONDS, NAMESPACE_S
 use cairn_common::tunables::Tunables;
 use rustix::fs::{FallocateFlags, fallocate};
 
-const BOUND: Duration = Duration::from_secs(20);
+const BOUND: Duration = Duration::from_secs(30);
 
 /// Writes one extent for each number, with holes between them.
 fn write_extents(file: &File, numbers: std::ops::Range<usize>) {
@@ -23,10 +23,20 @@ fn write_extents(file: &File, numbers: std::ops::Range<usize>) {
     file.sync_all().expect("fsync");
 }
 
-/// The cost is compared with that of the same writes into a new file, so the speed of the machine does not matter. The
-/// tests in `metadata-server/src/storage` count the steps.
 #[test]
-fn writes_into_a_punched_range_cost_about_as_much_as_the_first_ones() {
+fn a_punched_range_can_be_written_again() {
+    rewrite_a_punched_range();
+}
+
+/// The tests in `metadata-server/src/storage` count the steps instead of measuring the time.
+#[test]
+fn writes_into_a_punched_range_are_applied_in_time() {
+    let [first, again] = rewrite_a_punched_range();
+    assert!(again < 0.5 + 10.0 * first, "apply took {first} s in a new file and {again} s in a punched one");
+}
+
+/// Returns the seconds that the leader needed to apply the same writes in a new file and in a punched one.
+fn rewrite_a_punched_range() -> [f64; 2] {
     const REWRITTEN: usize = 4096;
     let extents = size("CAIRN_EXTENTS", (8192, 100_000));
     let cluster = DevCluster::start();
@@ -39,21 +49,33 @@ fn writes_into_a_punched_range_cost_about_as_much_as_the_first_ones() {
     let before = apply_seconds();
     write_extents(&file, extents - REWRITTEN..extents);
     let again = apply_seconds() - before;
-    assert!(again < 0.5 + 10.0 * first, "apply took {first} s in a new file and {again} s in a punched one");
     let slowest = cluster.counter(&leader, NAMESPACE_SLOWEST_COMMAND_SECONDS, "");
     assert!(slowest > 0.0 && slowest <= apply_seconds(), "the slowest commands took {slowest} s");
     assert_eq!(file.metadata().expect("stat").blocks(), REWRITTEN as u64);
+    [first, again]
 }
 
 #[test]
-fn a_directory_is_listed_as_fast_after_many_files_have_passed_through_it() {
+fn a_directory_is_listed_correctly_after_many_files_have_passed_through_it() {
+    list_a_used_and_a_new_directory(2_000);
+}
+
+/// The tests in `metadata-server/src/storage` count the steps instead of measuring the time.
+#[test]
+fn a_directory_that_many_files_have_passed_through_is_listed_in_time() {
+    let [used, new] = list_a_used_and_a_new_directory(size("CAIRN_ENTRIES", (40_000, 400_000)));
+    assert!(used < 2 * new + Duration::from_millis(1), "{used:?} after many files, {new:?} in a new directory");
+}
+
+/// Returns the time of the fastest listing of a directory that has had so many entries, and that of a new directory.
+fn list_a_used_and_a_new_directory(entries: usize) -> [Duration; 2] {
     let cluster = DevCluster::start();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     for directory in ["used", "new"] {
         fs::create_dir(one.join(directory)).expect("mkdir");
     }
     // The client makes and removes symbolic links in its own directory without a request for each.
-    for number in 0..size("CAIRN_ENTRIES", (40_000, 400_000)) {
+    for number in 0..entries {
         let path = one.join(format!("used/{number}"));
         std::os::unix::fs::symlink("target", &path).expect("symlink");
         fs::remove_file(path).expect("unlink");
@@ -66,10 +88,8 @@ fn a_directory_is_listed_as_fast_after_many_files_have_passed_through_it() {
         fs::remove_file(one.join(directory).join("job")).expect("unlink");
         took
     };
-    // The fastest of many listings does not depend on the load of the machine.
     let (used, new): (Vec<_>, Vec<_>) = (0..30).map(|_| (listing("used"), listing("new"))).unzip();
-    let [used, new] = [used, new].map(|times| times.into_iter().min().expect("there were listings"));
-    assert!(used < 2 * new + Duration::from_millis(1), "{used:?} after many files, {new:?} in a new directory");
+    [used, new].map(|times| times.into_iter().min().expect("there were listings"))
 }
 
 #[test]
@@ -132,9 +152,8 @@ fn a_file_that_was_moved_out_of_a_grant_fails_no_request_for_other_files() {
 /// Makes the client reserve inode numbers, after which it changes names in its own directories without waiting.
 fn begin_to_delay_changes(directory: &Path) {
     fs::create_dir_all(directory).expect("mkdir");
-    let begun = Instant::now();
     // There is no condition to wait for: a client may be refused the numbers, and no call shows that.
-    while begun.elapsed() < Duration::from_secs(1) {
+    for _ in 0..20 {
         fs::write(directory.join("probe"), b"").expect("write");
         fs::remove_file(directory.join("probe")).expect("unlink");
         std::thread::sleep(Duration::from_millis(50));

@@ -13,7 +13,7 @@ use crate::differential::roots::{LIMITS, MOUNTS, Roots, other};
 pub(crate) fn small_directory(_: &DevCluster, roots: &Roots) {
     let mut rng = roots.rng(0);
     let mut directory = MirroredDirectory::create(roots, 0, "small");
-    for _ in 0..size("CAIRN_DIFFERENTIAL_BURSTS", (20, 1000)) {
+    for _ in 0..size("CAIRN_DIFFERENTIAL_BURSTS", (10, 20, 1000)) {
         // A long run of changes lets a client hold the directory and change it without asking the servers.
         let mount = rng.random_range(0..2);
         for _ in 0..1 << rng.random_range(0..7) {

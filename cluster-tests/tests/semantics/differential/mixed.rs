@@ -73,7 +73,7 @@ impl Workload<'_> {
 pub(crate) fn random_operations(cluster: &DevCluster, roots: &Roots) {
     let mut rng = roots.rng(0);
     let mut workload = Workload { roots, files: Vec::new(), created: 0, steps_on_unlinked_files: 0 };
-    for _ in 0..size("CAIRN_DIFFERENTIAL_ROUNDS", (2, 40)) {
+    for _ in 0..size("CAIRN_DIFFERENTIAL_ROUNDS", (1, 2, 40)) {
         let leader = cluster.leader();
         workload.run(&mut rng, 400);
         workload.for_each_file(|file| file.history.record_event("the leader is killed"));

@@ -28,16 +28,26 @@ const CASES: &[(&str, Case)] = &[
     ("tiny writes", large_files::tiny_writes),
     ("alternating appends", mixed::alternating_appends),
     ("small directory", directories::small_directory),
-    ("large directory", directories::large_directory),
     ("random operations", mixed::random_operations),
     ("unlinked during failover", mixed::unlinked_during_failover),
     ("threads that append", threads::concurrent_appends),
     ("threads that swap files", threads::swapped_files),
-    ("fragmented file", large_files::fragmented_file),
 ];
+/// Cases that have no short form, because the limits that they cross are large.
+const LARGE_CASES: &[(&str, Case)] =
+    &[("large directory", directories::large_directory), ("fragmented file", large_files::fragmented_file)];
 
 #[test]
 fn two_mounts_behave_like_ext4_beyond_the_limits() {
+    compare_with_ext4(CASES);
+}
+
+#[test]
+fn two_mounts_behave_like_ext4_beyond_the_largest_limits() {
+    compare_with_ext4(LARGE_CASES);
+}
+
+fn compare_with_ext4(list: &[(&str, Case)]) {
     // Hundreds of threads have three descriptors each.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("setrlimit");
@@ -45,7 +55,7 @@ fn two_mounts_behave_like_ext4_beyond_the_limits() {
     let cluster = DevCluster::start();
     let mounts = [cluster.mount(1), cluster.add_mount()];
     let mut cases = Cases::from_environment();
-    for (number, (name, case)) in (0..).zip(CASES) {
+    for (number, (name, case)) in (0..).zip(list) {
         if !cases.selects(name) {
             continue;
         }

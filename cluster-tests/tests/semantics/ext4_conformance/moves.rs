@@ -7,6 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Barrier;
 
+use cairn_cluster_tests::harness::size;
+
 use super::Case2;
 use super::directories::read_some;
 use super::seen::{Seen, code};
@@ -14,9 +16,6 @@ use super::sys::{child, file, ignore, mkdir, rename};
 
 pub(super) const CASES_OF_TWO: &[(&str, Case2)] =
     &[("moved on one mount, used on the other", used_while_moved), ("moved into each other", into_each_other)];
-
-/// How often two directories are moved into each other.
-const ROUNDS: usize = 40;
 
 fn inode(path: impl AsRef<Path>) -> io::Result<u64> {
     fs::metadata(path).map(|found| found.ino())
@@ -56,7 +55,7 @@ fn used_while_moved(seen: &mut Seen, one: &Path, two: &Path) {
 /// At most one of two such moves may be made, whichever mount asks: the other would cut both off from the root.
 fn into_each_other(seen: &mut Seen, one: &Path, two: &Path) {
     let (mut moved_once, mut whole) = (0, 0);
-    for round in 0..ROUNDS {
+    for round in 0..size("CAIRN_EXT4_MOVES", (10, 40, 40)) {
         let folder = one.join(round.to_string());
         for name in ["", "a", "b", "a/x", "b/y"] {
             mkdir(folder.join(name), 0o755).expect("mkdir");

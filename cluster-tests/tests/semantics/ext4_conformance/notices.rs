@@ -6,6 +6,9 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
+
+use cairn_cluster_tests::harness::wait_for;
 
 use super::Case;
 use super::seen::Seen;
@@ -149,19 +152,16 @@ fn of_a_file(seen: &mut Seen, folder: &Path) {
     step("unlink of the last", &|| ignore(unlink(folder.join("renamed"))));
     step("write without a name", &|| ignore(pwrite(&own, b"y", 0)));
     drop(own);
-    seen.is("the last close, the end of the watch", told_within(&mut watch, "ignored"));
+    seen.is("the last close, the end of the watch", told_until(&mut watch, "ignored"));
 }
 
-/// Waits a moment: the kernel tells of the end of an inode behind the close.
-fn told_within(watch: &mut Watch, expected: &str) -> String {
-    let begun = std::time::Instant::now();
-    let mut text = String::new();
-    while !text.contains(expected) && begun.elapsed().as_secs() < 2 {
-        let more = watch.told();
-        text = [text, more].concat();
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    }
-    text
+/// Collects events until the expected one has come: the kernel reports the end of an inode after the close has returned.
+fn told_until(watch: &mut Watch, expected: &str) -> String {
+    let mut batches = Vec::new();
+    wait_for(&format!("the inotify event {expected:?}"), Duration::from_secs(60), || {
+        batches.extend(Some(watch.told()).filter(|events| !events.is_empty()));
+        Some(batches.join(" ")).filter(|events| events.contains(expected))
+    })
 }
 
 /// What name_to_handle_at(2) fills in.

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::Case;
 use super::seen::Seen;
@@ -67,6 +67,7 @@ fn changes_of(seen: &mut Seen, what: &str, which: &str, paths: &[&Path], operati
 
 fn new_things(seen: &mut Seen, folder: &Path) {
     let in_folder = |name: &str| folder.join(name);
+    let now = || UNIX_EPOCH.elapsed().expect("after 1970").as_secs() as i64;
     type Maker = fn(&Path);
     let makers: &[(&str, Maker)] = &[
         ("create", |path| ignore(File::create_new(path).expect("create"))),
@@ -77,7 +78,9 @@ fn new_things(seen: &mut Seen, folder: &Path) {
     ];
     for (what, make) in makers {
         let path = in_folder(what);
+        let before = now();
         changes(seen, what, &[folder], || make(&path));
+        let after = now();
         let [a, m, c] = times(&path).expect("made");
         seen.is(format!("{what}: all three are equal"), a == m && m == c);
         // ext4 reads the clock twice, and now and then it ticks in between.
@@ -88,8 +91,8 @@ fn new_things(seen: &mut Seen, folder: &Path) {
             times(folder).expect("there")[1] == times(&path).expect("made")[1]
         });
         seen.is(format!("{what}: and the folder's"), is_the_folders);
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
-        seen.is(format!("{what}: it is now"), (now.as_secs() as i64 - m.0).abs() <= 2);
+        // The clock of a file system is coarse, so it may still show the previous second.
+        seen.is(format!("{what}: it is now"), (before - 1..=after + 1).contains(&m.0));
     }
     changes(seen, "open of what is there", &[folder, &in_folder("create")], || {
         ignore(open(in_folder("create"), libc::O_RDWR | libc::O_CREAT, 0o644).expect("open"));

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use cairn_cluster_tests::harness::{DevCluster, drop_caches};
 
@@ -115,9 +116,10 @@ fn mapped(seen: &mut Seen, folder: &Path) {
     mapping.store(5_000, 7);
     seen.code("msync", mapping.sync());
     seen.is("read of it again", mapping.load(5_000));
-    fs::copy("/usr/bin/sleep", folder.join("sleep")).expect("copy");
-    let mut running = std::process::Command::new(folder.join("sleep")).arg("0.3").spawn().expect("starts");
-    unlink(folder.join("sleep")).expect("unlink");
+    fs::copy("/usr/bin/cat", folder.join("cat")).expect("copy");
+    // It runs until `wait` closes its input.
+    let mut running = Command::new(folder.join("cat")).stdin(Stdio::piped()).spawn().expect("starts");
+    unlink(folder.join("cat")).expect("unlink");
     drop_caches();
     seen.got("a program without a name ends", running.wait().map(|status| status.to_string()));
 }

@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::checker::{Operation, check, shorten};
-use cairn_cluster_tests::harness::{DevCluster, Seed, size};
+use cairn_cluster_tests::harness::{DevCluster, Seed, size, wait_for};
 use rand::Rng;
 
 mod content;
@@ -53,8 +53,8 @@ const OBJECTS_SHOWN: usize = 3;
 fn nothing_fails() {
     let seed = Seed::new("linearizable nothing_fails");
     let cluster = DevCluster::start();
-    let operations = size("CAIRN_LINEARIZABLE", (15_000, 100_000)) as u64;
-    let seen = run(&cluster, seed, Duration::ZERO, operations, || false);
+    let operations = size("CAIRN_LINEARIZABLE", (4_000, 15_000, 100_000)) as u64;
+    let seen = run(&cluster, seed, Duration::ZERO, operations, |_| false);
     assert_eq!(seen.unknown, 0, "calls without a definite outcome though nothing failed");
     judge(&cluster, seen, LONGEST);
 }
@@ -63,12 +63,14 @@ fn nothing_fails() {
 fn leader_and_chunk_server_are_killed() {
     let seed = Seed::new("linearizable leader_and_chunk_server_are_killed");
     let cluster = DevCluster::start();
-    let operations = size("CAIRN_LINEARIZABLE_KILLED", (2_000, 10_000)) as u64;
-    let kills = size("CAIRN_LINEARIZABLE_KILLS", (3, 20));
+    let operations = size("CAIRN_LINEARIZABLE_KILLED", (1_000, 2_000, 10_000)) as u64;
+    let kills = size("CAIRN_LINEARIZABLE_KILLS", (1, 3, 20));
     let mut dice = seed.rng(0);
     let mut killed = 0;
-    let seen = run(&cluster, seed, Duration::from_millis(10), operations, || {
-        std::thread::sleep(Duration::from_millis(dice.random_range(100..600)));
+    let seen = run(&cluster, seed, Duration::from_millis(10), operations, |shared| {
+        let begun = || shared.begun.load(Ordering::Relaxed);
+        let goal = begun() + dice.random_range(50..400);
+        wait_for("operations before the next kill", Duration::from_secs(120), || (begun() >= goal).then_some(()));
         let names = [cluster.leader(), format!("chunk{}", dice.random_range(1..=3))];
         cluster.kill9_all(&names);
         std::thread::sleep(Duration::from_millis(dice.random_range(0..2_000)));
@@ -83,7 +85,13 @@ fn leader_and_chunk_server_are_killed() {
 
 /// Runs programs on two mounts until there are enough operations and `disturb` has answered that it is
 /// done; then looks at everything on both.
-fn run(cluster: &DevCluster, seed: Seed, rest: Duration, operations: u64, mut disturb: impl FnMut() -> bool) -> Seen {
+fn run(
+    cluster: &DevCluster,
+    seed: Seed,
+    rest: Duration,
+    operations: u64,
+    mut disturb: impl FnMut(&Shared) -> bool,
+) -> Seen {
     cluster.add_mount();
     let sites = [0, 1].map(|number| Site::new(number, &cluster.mount(number as usize + 1)));
     let shared = Shared { rest, ..Shared::default() };
@@ -99,7 +107,7 @@ fn run(cluster: &DevCluster, seed: Seed, rest: Duration, operations: u64, mut di
             })
             .collect();
         // Also when a worker has failed: the others end then, and the test with them.
-        while threads.iter().all(|thread| !thread.is_finished()) && disturb() {}
+        while threads.iter().all(|thread| !thread.is_finished()) && disturb(&shared) {}
         disturbing.store(false, Ordering::Relaxed);
         threads.into_iter().for_each(|thread| seen.merge(thread.join().expect("a worker")));
     });

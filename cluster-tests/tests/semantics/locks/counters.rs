@@ -5,12 +5,15 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Locker, has_sqlite, size};
+use cairn_cluster_tests::harness::{DevCluster, Locker, require_sqlite, size, wait_for};
+
+use super::TIMEOUT;
 
 const BOUND: Duration = Duration::from_secs(600);
 
-/// Two processes on each of two mounts count up in one file, each under its lock.
-pub(super) fn count(one: &Path, two: &Path, how: &str, rounds: u64, meanwhile: impl FnOnce()) {
+/// Two processes on each of two mounts count up in one file, each under its lock. `meanwhile` gets a function that
+/// waits until they have made some progress, or have finished.
+pub(super) fn count(one: &Path, two: &Path, how: &str, rounds: u64, meanwhile: impl FnOnce(&dyn Fn())) {
     let name = format!("counter-{how}");
     fs::write(one.join(&name), 0_u64.to_le_bytes()).expect("write");
     let mut lockers: Vec<Locker> = (0..4).map(|_| Locker::start()).collect();
@@ -19,13 +22,17 @@ pub(super) fn count(one: &Path, two: &Path, how: &str, rounds: u64, meanwhile: i
         let path = if number % 2 == 0 { one } else { two }.join(&name);
         locker.tell(&format!("count {how} {rounds} {}", path.display()));
     }
-    meanwhile();
+    let counted = || u64::from_le_bytes(fs::read(two.join(&name)).expect("read").try_into().expect("eight bytes"));
+    meanwhile(&|| {
+        let goal = (counted() + 8).min(4 * rounds);
+        // If a count is lost, the total is never reached.
+        wait_for(&format!("the counter under {how} to reach {goal}"), TIMEOUT, || (counted() >= goal).then_some(()));
+    });
     for locker in &lockers {
         assert_eq!(locker.answer(BOUND).as_deref(), Some("ok"), "a counter under {how}");
     }
     let took = begun.elapsed();
-    let bytes = fs::read(two.join(&name)).expect("read");
-    let total = u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
+    let total = counted();
     eprintln!("locks: {total} of {} counted under {how} in {took:?}", 4 * rounds);
     assert_eq!(total, 4 * rounds, "counts were lost under {how}");
 }
@@ -35,7 +42,7 @@ fn nothing_is_lost_under_a_lock() {
     let cluster = DevCluster::start();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     for how in ["flock", "posix", "ofd"] {
-        count(&one, &two, how, size("CAIRN_LOCK_COUNTS", (100, 2_000)) as u64, || {});
+        count(&one, &two, how, size("CAIRN_LOCK_COUNTS", (25, 100, 2_000)) as u64, |_| {});
     }
 }
 
@@ -50,14 +57,11 @@ for _ in range(rounds):
     db.execute('commit')
 ";
 
-/// A real program that locks: a database that two mounts write at once. Left out where Python is not.
+/// A real program that locks: a database that two mounts write at once.
 #[test]
 fn sqlite_on_two_mounts_loses_no_transaction() {
-    if !has_sqlite() {
-        eprintln!("locks: no Python with sqlite3 here");
-        return;
-    }
-    let rounds = size("CAIRN_LOCK_TRANSACTIONS", (30, 500));
+    require_sqlite();
+    let rounds = size("CAIRN_LOCK_TRANSACTIONS", (10, 30, 500));
     let cluster = DevCluster::start();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let python = |path: &Path, script: &str| {

@@ -1,10 +1,11 @@
 //! What ends a lock besides an unlock.
 
 use std::path::Path;
+use std::time::Duration;
 
 use cairn_cluster_tests::harness::Locker;
 
-use super::{WOKEN, two_lockers};
+use super::two_lockers;
 
 const KEPT_OUT: i32 = libc::EAGAIN;
 
@@ -26,7 +27,7 @@ pub(super) fn closes(one: &Path, two: &Path) {
     c.expect("flock f ex try", "ok");
 }
 
-pub(super) fn duplicates_and_children(one: &Path, two: &Path) {
+pub(super) fn duplicates_and_children(one: &Path, two: &Path, within: Duration) {
     let (mut a, mut b) = two_lockers(one, two, "f");
     a.expect("dup f g", "ok");
     a.expect("flock f ex try", "ok");
@@ -38,7 +39,7 @@ pub(super) fn duplicates_and_children(one: &Path, two: &Path) {
     a.expect("close g", "ok");
     b.waits("flock f ex wait");
     kill(child);
-    assert!(b.wakes("ok") < WOKEN);
+    assert!(b.wakes("ok") < within);
 
     let (mut a, mut b) = two_lockers(one, two, "g");
     a.expect("posix f wr 0 10 try", "ok");
@@ -49,13 +50,13 @@ pub(super) fn duplicates_and_children(one: &Path, two: &Path) {
     let child: i32 = a.ask("fork").parse().expect("a process");
     b.waits("posix f wr 0 10 wait");
     a.kill();
-    assert!(b.wakes("ok") < WOKEN, "the child has the file open, and no lock");
+    assert!(b.wakes("ok") < within, "the child has the file open, and no lock");
     kill(child);
 }
 
 /// Also what was locked through a descriptor that cannot write goes with its close, and with the end of the
 /// process while a child has it open.
-pub(super) fn readers(one: &Path, two: &Path) {
+pub(super) fn readers(one: &Path, two: &Path, within: Duration) {
     let (mut a, mut b) = two_lockers(one, two, "f");
     a.expect("posix f rd 40 1 try", "ok");
     a.open("r", "r", &one.join("f"));
@@ -81,11 +82,11 @@ pub(super) fn readers(one: &Path, two: &Path) {
     let child: i32 = a.ask("fork").parse().expect("a process");
     c.waits("posix f wr 0 10 wait");
     a.kill();
-    assert!(c.wakes("ok") < WOKEN, "the child has the file open, and no lock");
+    assert!(c.wakes("ok") < within, "the child has the file open, and no lock");
     kill(child);
 }
 
-pub(super) fn kill_of_the_holder(one: &Path, two: &Path) {
+pub(super) fn kill_of_the_holder(one: &Path, two: &Path, within: Duration) {
     for kind in ["flock f ex", "posix f wr 5 10", "ofd f wr 5 10"] {
         let (mut a, mut b) = two_lockers(one, two, "f");
         a.expect(&format!("{kind} try"), "ok");
@@ -94,7 +95,7 @@ pub(super) fn kill_of_the_holder(one: &Path, two: &Path) {
         let took = a.kill();
         let woken = b.wakes("ok");
         eprintln!("locks: {kind}: gone {took:?} after kill -9, the other mount has it {woken:?} later");
-        assert!(woken < WOKEN, "{kind}: {woken:?}");
+        assert!(woken < within, "{kind}: {woken:?}");
     }
 }
 

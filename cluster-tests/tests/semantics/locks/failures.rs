@@ -2,19 +2,30 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Locker, size};
-use cairn_common::limits::SESSION_TIMEOUT;
+use cairn_cluster_tests::harness::{DevCluster, Locker, Shape, size};
+use cairn_common::telemetry::metric_names::SESSIONS_EXPIRED;
 
 use super::counters::count;
-use super::{file, two_lockers};
+use super::{TIMEOUT, file, two_lockers};
 
-/// A wait through the loss of a leader.
+/// How long a wait through the loss of a leader may take on an idle machine.
 const FAILOVER: Duration = Duration::from_secs(10);
 
 /// The mount of a holder dies with its session, and only then the lock goes.
 #[test]
 fn kill_of_a_mount_frees_its_locks_when_its_session_ends() {
-    let cluster = DevCluster::start();
+    kill_the_mount_of_a_holder(TIMEOUT);
+}
+
+#[test]
+fn kill_of_a_mount_frees_its_locks_in_time() {
+    kill_the_mount_of_a_holder(FAILOVER);
+}
+
+/// The locks must be free at most `margin` after the session timeout.
+fn kill_the_mount_of_a_holder(margin: Duration) {
+    const SESSION_TIMEOUT: Duration = Duration::from_secs(12);
+    let cluster = DevCluster::with_shape(Shape::STANDARD.with_timeouts("session_ms=12000"));
     cluster.add_mount();
     let (one, two) = (cluster.mount(1), cluster.mount(2));
     let (mut a, mut b) = two_lockers(&two, &one, "f");
@@ -24,8 +35,13 @@ fn kill_of_a_mount_frees_its_locks_when_its_session_ends() {
     let begun = Instant::now();
     cluster.kill9("mount2");
     let mut c = Locker::with("f", "w", &one.join("f"));
-    c.refused("flock f sh try", libc::EAGAIN);
-    assert_eq!(b.answer(SESSION_TIMEOUT + FAILOVER).as_deref(), Some("ok"));
+    let answer = c.ask("flock f sh try");
+    // On a very slow machine the session may have ended by now.
+    let has_expired =
+        || ["meta1", "meta2", "meta3"].iter().any(|name| cluster.counter(name, SESSIONS_EXPIRED, "") > 0.0);
+    let is_refused = answer == format!("errno {}", libc::EAGAIN);
+    assert!(is_refused || (answer == "ok" && has_expired()), "{answer}, although the holder's session has not ended");
+    assert_eq!(b.answer(SESSION_TIMEOUT + margin).as_deref(), Some("ok"));
     let took = begun.elapsed();
     eprintln!("locks: {took:?} after kill -9 of a mount its locks are free");
     c.expect("flock f ex wait", "ok");
@@ -35,7 +51,8 @@ fn kill_of_a_mount_frees_its_locks_when_its_session_ends() {
 /// Whoever mounts the same point of the same host again is in the place of the dead one.
 #[test]
 fn a_mount_that_is_started_anew_frees_the_locks_of_the_dead_one() {
-    let cluster = DevCluster::start();
+    // The session of the dead mount cannot time out during the test.
+    let cluster = DevCluster::with_shape(Shape::STANDARD.with_timeouts("session_ms=3600000"));
     cluster.add_mount();
     let (one, two) = (cluster.mount(1), cluster.mount(2));
     let (mut a, mut b) = two_lockers(&two, &one, "f");
@@ -44,7 +61,7 @@ fn a_mount_that_is_started_anew_frees_the_locks_of_the_dead_one() {
     cluster.kill9("mount2");
     let begun = Instant::now();
     cluster.up();
-    assert_eq!(b.answer(FAILOVER).as_deref(), Some("ok"));
+    assert_eq!(b.answer(TIMEOUT).as_deref(), Some("ok"));
     eprintln!("locks: free {:?} after the dead mount was started anew", begun.elapsed());
     // The open file of the dead mount is no way to the new one.
     a.refused("flock f sh try", libc::ENOTCONN);
@@ -53,6 +70,15 @@ fn a_mount_that_is_started_anew_frees_the_locks_of_the_dead_one() {
 /// The leader dies while a lock is held and others wait: the lock stays, and the waits end as ever.
 #[test]
 fn locks_and_waits_outlive_the_leader() {
+    kill_the_leader_during_waits(TIMEOUT, TIMEOUT);
+}
+
+#[test]
+fn waits_that_outlive_the_leader_end_in_time() {
+    kill_the_leader_during_waits(Duration::from_secs(2), FAILOVER);
+}
+
+fn kill_the_leader_during_waits(killed_within: Duration, woken_within: Duration) {
     let cluster = DevCluster::start();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let (here, there) = file(&one, &two, "f");
@@ -70,11 +96,11 @@ fn locks_and_waits_outlive_the_leader() {
     c.refused("posix f rd 5 1 try", libc::EAGAIN);
     c.refused("flock f sh try", libc::EAGAIN);
     let took = dead.kill();
-    assert!(took < Duration::from_secs(2), "a waiter was killed after {took:?}");
+    assert!(took < killed_within, "a waiter was killed after {took:?}");
     a.expect("posix f un 0 10 try", "ok");
-    assert!(waiters[0].wakes("ok") < FAILOVER);
+    assert!(waiters[0].wakes("ok") < woken_within);
     a.kill();
-    assert!(waiters[1].wakes("ok") < FAILOVER);
+    assert!(waiters[1].wakes("ok") < woken_within);
     c.refused("posix f rd 5 1 try", libc::EAGAIN);
     c.refused("flock f sh try", libc::EAGAIN);
 }
@@ -84,14 +110,15 @@ fn locks_and_waits_outlive_the_leader() {
 fn nothing_is_lost_under_a_lock_while_leaders_die() {
     let cluster = DevCluster::start();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
-    let kills = size("CAIRN_LOCK_KILLS", (2, 10));
+    let kills = size("CAIRN_LOCK_KILLS", (1, 2, 10));
     for how in ["flock", "posix"] {
-        count(&one, &two, how, size("CAIRN_LOCK_COUNTS", (100, 2_000)) as u64, || {
+        count(&one, &two, how, size("CAIRN_LOCK_COUNTS", (40, 100, 2_000)) as u64, |wait_for_progress| {
             for _ in 0..kills {
-                std::thread::sleep(Duration::from_millis(500));
-                cluster.kill9(&cluster.leader());
+                let leader = cluster.leader();
+                wait_for_progress();
+                cluster.kill9(&leader);
                 cluster.leader();
-                std::thread::sleep(Duration::from_millis(500));
+                wait_for_progress();
                 cluster.up();
             }
         });

@@ -6,19 +6,25 @@ mod failures;
 mod kinds;
 mod unseen;
 mod waits;
+mod wakeups;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, Locker, program};
+use cairn_cluster_tests::harness::{Cases, DevCluster, Locker, program, wait_for};
 
 /// A case, given a folder on two mounts.
 type Case = fn(&Path, &Path);
 
-/// A wait on one mount that an unlock on the other ends is over within this.
+/// A case that also gets the time within which each of its waits must end.
+type WakingCase = fn(&Path, &Path, Duration);
+
+/// How soon a wait on one mount ends after an unlock on the other, if the machine is idle.
 const WOKEN: Duration = Duration::from_millis(1000);
+/// Only turns a hang into a failure.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A file, from both mounts.
 fn file(one: &Path, two: &Path, name: &str) -> (PathBuf, PathBuf) {
@@ -43,18 +49,36 @@ const ORDINARY: &[(&str, Case)] = &[
     ("another process namespace", kinds::another_process_namespace),
     ("a file without a name", kinds::a_file_without_a_name),
     ("closes", ends::closes),
+];
+/// Waits that end as on every file system of Linux.
+const WAKING: &[(&str, WakingCase)] = &[
     ("duplicates and children", ends::duplicates_and_children),
     ("readers", ends::readers),
     ("kill of the holder", ends::kill_of_the_holder),
     ("waits are woken", waits::woken),
-    ("deadlock", waits::deadlock),
     ("interrupted waits", waits::interrupted),
     ("killed waits", waits::killed),
 ];
-/// What two mounts show, and one file system does not: no process of another machine, and an order of
-/// waits that Linux does not promise.
-const OURS: &[(&str, Case)] =
-    &[("who is in the way", kinds::who_is_in_the_way), ("the order of waits", waits::in_order)];
+
+fn run_waking(cases: &mut Cases, one: &Path, two: &Path, within: Duration) {
+    for (name, case) in WAKING {
+        cases.run(&[(*name, |one: &Path, two: &Path| case(one, two, within))], one, two);
+    }
+}
+
+/// Returns the report of `cairnctl locks`.
+fn report(cluster: &DevCluster, arguments: &[&str]) -> serde_json::Value {
+    let mut command = Command::new(program("cairnctl"));
+    command.args(["locks", "--json"]).args(arguments).arg("--data").arg(cluster.data());
+    serde_json::from_slice(&command.output().expect("cairnctl starts").stdout).expect("JSON")
+}
+
+/// Waits until the leader has queued the request in which a process is blocked.
+fn wait_until_queued(cluster: &DevCluster, waiter: &Locker) {
+    wait_for("the leader to queue a request for a lock", TIMEOUT, || {
+        report(cluster, &[])["waiting"].as_array()?.iter().any(|lock| lock["pid"] == waiter.pid()).then_some(())
+    });
+}
 
 #[test]
 fn locks_hold_across_mounts_and_end_with_their_owner() {
@@ -62,8 +86,24 @@ fn locks_hold_across_mounts_and_end_with_their_owner() {
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let mut cases = Cases::from_environment();
     cases.run(ORDINARY, &one, &two);
-    cases.run(OURS, &one, &two);
+    run_waking(&mut cases, &one, &two, TIMEOUT);
+    let queued = |waiter: &Locker| wait_until_queued(&cluster, waiter);
+    cases.run(&[("deadlock", |one: &Path, two: &Path| waits::deadlock(one, two, queued))], &one, &two);
+    // A local file system has no processes of other machines, and Linux does not promise an order of waits.
+    cases.run(&[("who is in the way", kinds::who_is_in_the_way)], &one, &two);
+    cases.run(&[("the order of waits", |one: &Path, two: &Path| waits::in_order(one, two, queued))], &one, &two);
     cases.run(&[("shown to administrators", |one: &Path, two: &Path| shown(&cluster, one, two))], &one, &two);
+    cases.finish();
+}
+
+/// The time includes the kernel and the delivery of signals. `wakeups` checks the client and the leader in paused time.
+#[test]
+fn waits_end_in_time() {
+    let cluster = DevCluster::start();
+    let (one, two, local) = (cluster.mount(1), cluster.add_mount(), cluster.outside());
+    let mut cases = Cases::from_environment();
+    run_waking(&mut cases, &local, &local, WOKEN);
+    run_waking(&mut cases, &one, &two, WOKEN);
     cases.finish();
 }
 
@@ -72,11 +112,8 @@ fn shown(cluster: &DevCluster, one: &Path, two: &Path) {
     let (mut a, mut b) = two_lockers(one, two, "file");
     a.expect("posix f wr 5 10 try", "ok");
     b.waits("posix f rd 0 0 wait");
-    let locks = |path: &str| -> serde_json::Value {
-        let mut command = Command::new(program("cairnctl"));
-        command.args(["locks", "--json", "--path", path, "--data"]).arg(cluster.data());
-        serde_json::from_slice(&command.output().expect("cairnctl starts").stdout).expect("JSON")
-    };
+    wait_until_queued(cluster, &b);
+    let locks = |path: &str| report(cluster, &["--path", path]);
     let told = locks("/shown-to-administrators/file");
     let lock = |kind: &str| {
         assert_eq!(told[kind].as_array().map(Vec::len), Some(1), "{told}");
@@ -94,6 +131,10 @@ fn shown(cluster: &DevCluster, one: &Path, two: &Path) {
 fn a_local_file_system_behaves_like_that() {
     let folder = tempfile::tempdir().expect("temporary folder");
     let mut cases = Cases::from_environment();
-    cases.run(ORDINARY, folder.path(), folder.path());
+    let folder = folder.path();
+    cases.run(ORDINARY, folder, folder);
+    run_waking(&mut cases, folder, folder, TIMEOUT);
+    // The kernel has queued a request as soon as its process is blocked.
+    cases.run(&[("deadlock", |one: &Path, two: &Path| waits::deadlock(one, two, |_| ()))], folder, folder);
     cases.finish();
 }

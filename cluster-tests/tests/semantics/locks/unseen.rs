@@ -6,10 +6,13 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{DevCluster, Locker, program, wait_for};
+use cairn_common::limits::CALL_TIMEOUT;
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::TIMEOUT;
+
 const KEPT_OUT: i32 = libc::EAGAIN;
-/// What such a mount is told to be the longest call.
+/// The call timeout of the mount on which a wait must time out.
 const CALL: Duration = Duration::from_secs(3);
 
 /// A mount of a process namespace of its own.
@@ -19,20 +22,20 @@ struct Inside {
 }
 
 impl Inside {
-    fn start(cluster: &DevCluster) -> Self {
-        let point = cluster.outside().join("inside");
+    fn start(cluster: &DevCluster, call_timeout: Duration) -> Self {
+        let point = cluster.outside().join(format!("inside-{}", call_timeout.as_secs()));
         std::fs::create_dir(&point).expect("mkdir");
         let unshare = Command::new("unshare")
             .args(["--pid", "--fork", "--kill-child"])
             .arg(program("cairn-mount"))
             .arg("--config")
             .arg(cluster.config("mount2"))
-            .args(["--metrics", "127.0.0.1:0", "--call-timeout-s", &CALL.as_secs().to_string()])
+            .args(["--metrics", "127.0.0.1:0", "--call-timeout-s", &call_timeout.as_secs().to_string()])
             .arg(&point)
             .spawn()
             .expect("unshare starts");
         let inside = Self { unshare, point };
-        wait_for("the mount", Duration::from_secs(30), || inside.is_mounted().then_some(()));
+        wait_for("the mount", TIMEOUT, || inside.is_mounted().then_some(()));
         inside
     }
 
@@ -57,7 +60,7 @@ impl Drop for Inside {
 fn whole_files_of_unseen_callers_exclude_every_kind_of_lock() {
     let cluster = DevCluster::start();
     cluster.add_mount();
-    let inside = Inside::start(&cluster);
+    let inside = Inside::start(&cluster, CALL_TIMEOUT);
     let (one, two) = (cluster.mount(1), &inside.point);
     for (seen, unseen) in
         [("flock f ex", "posix f wr 0 0"), ("posix f wr 0 0", "flock f ex"), ("ofd f rd 7 1", "flock f ex")]
@@ -81,6 +84,11 @@ fn whole_files_of_unseen_callers_exclude_every_kind_of_lock() {
     b.expect("close h", "ok");
     a.expect("posix f rd 9 1 try", "ok");
     // Nobody could end such a wait, so it ends by itself.
+    drop(b);
+    let short = Inside::start(&cluster, CALL);
+    let (mut b, open) = (Locker::start(), format!("open f w {}", short.point.join("g").display()));
+    // On a slow machine, the open may time out too.
+    wait_for("the open", TIMEOUT, || (b.ask(&open) == "ok").then_some(()));
     let begun = Instant::now();
     b.refused("posix f wr 9 1 wait", libc::ETIMEDOUT);
     eprintln!("locks: a wait of an unseen caller ends after {:?}", begun.elapsed());

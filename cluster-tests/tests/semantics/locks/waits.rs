@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::Locker;
+use cairn_cluster_tests::harness::{Locker, is_alive, wait_for};
 
-use super::{WOKEN, file, two_lockers};
+use super::{file, two_lockers};
 
 const KEPT_OUT: i32 = libc::EAGAIN;
 
-pub(super) fn woken(one: &Path, two: &Path) {
+pub(super) fn woken(one: &Path, two: &Path, within: Duration) {
     // Taken with a wait: the end of an open file of the round before may come late.
     let calls = [
         ("flock f ex wait", "flock f ex wait", "flock f un try"),
@@ -28,16 +28,16 @@ pub(super) fn woken(one: &Path, two: &Path) {
             waiter.waits(wait);
             a.tell(end);
             let took = waiter.wakes("ok");
-            assert_eq!(a.answer(WOKEN).as_deref(), Some("ok"));
+            assert_eq!(a.answer(within).as_deref(), Some("ok"));
             eprintln!("locks: {wait} is woken by {end} after {took:?}");
-            assert!(took < WOKEN, "{wait}: {took:?}");
+            assert!(took < within, "{wait}: {took:?}");
             waiter.expect("close f", "ok");
         }
     }
 }
 
 /// Longer than a poll of the leader, so that a place in the queue is kept from one to the next.
-pub(super) fn in_order(one: &Path, two: &Path) {
+pub(super) fn in_order(one: &Path, two: &Path, wait_until_queued: impl Fn(&Locker)) {
     let (here, there) = file(one, two, "f");
     let mut holder = Locker::with("f", "w", &here);
     holder.expect("posix f wr 0 10 try", "ok");
@@ -45,6 +45,7 @@ pub(super) fn in_order(one: &Path, two: &Path) {
         (0..5).map(|number| Locker::with("f", "w", if number % 2 == 0 { &there } else { &here })).collect();
     for waiter in &mut waiters {
         waiter.waits("posix f wr 5 10 wait");
+        wait_until_queued(waiter);
     }
     std::thread::sleep(Duration::from_millis(1500));
     holder.expect("posix f un 0 0 try", "ok");
@@ -57,7 +58,7 @@ pub(super) fn in_order(one: &Path, two: &Path) {
     }
 }
 
-pub(super) fn deadlock(one: &Path, two: &Path) {
+pub(super) fn deadlock(one: &Path, two: &Path, wait_until_queued: impl Fn(&Locker)) {
     let (mut a, mut b) = two_lockers(one, two, "f");
     file(one, two, "g");
     a.open("g", "w", &one.join("g"));
@@ -65,6 +66,7 @@ pub(super) fn deadlock(one: &Path, two: &Path) {
     a.expect("posix f wr 0 1 try", "ok");
     b.expect("posix g wr 0 1 try", "ok");
     a.waits("posix g wr 0 1 wait");
+    wait_until_queued(&a);
     b.refused("posix f wr 0 1 wait", libc::EDEADLK);
     b.expect("posix g un 0 1 try", "ok");
     a.wakes("ok");
@@ -72,14 +74,16 @@ pub(super) fn deadlock(one: &Path, two: &Path) {
     let mut c = Locker::with("f", "w", &one.join("f"));
     c.expect("posix f wr 7 1 try", "ok");
     a.waits("posix f wr 7 1 wait");
+    wait_until_queued(&a);
     b.waits("posix g wr 0 1 wait");
+    wait_until_queued(&b);
     c.expect("posix f un 7 1 try", "ok");
     a.wakes("ok");
     a.expect("close g", "ok");
     b.wakes("ok");
 }
 
-pub(super) fn interrupted(one: &Path, two: &Path) {
+pub(super) fn interrupted(one: &Path, two: &Path, within: Duration) {
     for (lock, wait) in [("flock f ex try", "flock f ex wait"), ("posix f wr 0 9 try", "posix f wr 0 9 wait")] {
         let (mut a, mut b) = two_lockers(one, two, "f");
         a.expect(lock, "ok");
@@ -88,7 +92,7 @@ pub(super) fn interrupted(one: &Path, two: &Path) {
         b.interrupt();
         let took = b.wakes(&format!("errno {}", libc::EINTR));
         eprintln!("locks: {wait} ends {took:?} after SIGINT");
-        assert!(took < WOKEN, "{took:?}");
+        assert!(took < within, "{took:?}");
         b.refused(lock, KEPT_OUT);
         // It waits no more: nothing is given to it.
         a.expect("close f", "ok");
@@ -98,7 +102,7 @@ pub(super) fn interrupted(one: &Path, two: &Path) {
     }
 }
 
-pub(super) fn killed(one: &Path, two: &Path) {
+pub(super) fn killed(one: &Path, two: &Path, within: Duration) {
     for (lock, wait) in [("flock f ex try", "flock f ex wait"), ("ofd f wr 0 9 try", "thread ofd f wr 0 9 wait")] {
         let (mut a, mut b) = two_lockers(one, two, "f");
         let (mut c, mut d) = (Locker::with("f", "w", &two.join("f")), Locker::with("f", "w", &two.join("f")));
@@ -108,15 +112,11 @@ pub(super) fn killed(one: &Path, two: &Path) {
         d.waits(wait);
         let took = b.kill();
         eprintln!("locks: {wait} ends {took:?} after kill -9");
-        assert!(took < WOKEN, "{took:?}");
+        assert!(took < within, "{took:?}");
         // Without a handler ^C ends the process.
         c.interrupt();
-        let begun = std::time::Instant::now();
-        while cairn_cluster_tests::harness::is_alive(c.pid()) {
-            assert!(begun.elapsed() < WOKEN, "^C has not ended a waiter");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_for("^C to end a waiter", within, || (!is_alive(c.pid())).then_some(()));
         a.tell("close f");
-        assert!(d.wakes("ok") < WOKEN, "those that are gone are in nobody's way");
+        assert!(d.wakes("ok") < within, "those that are gone are in nobody's way");
     }
 }

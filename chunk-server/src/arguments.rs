@@ -9,7 +9,7 @@ use clap::Parser;
 
 /// Keeps blocks on the disks of one machine.
 #[derive(Parser)]
-#[command(name = "cairn-chunk", version)]
+#[command(name = "cairn-chunk", version = cairn_common::program_version::text())]
 pub struct Arguments {
     /// The configuration, a TOML file. Flags go over it.
     #[arg(long)]

@@ -16,6 +16,7 @@ use cairn_common::client::{KnownServers, RENEWED, keep_renewed};
 use cairn_common::config::{self, NodeConfig};
 use cairn_common::identity::Identity;
 use cairn_common::listen_address;
+use cairn_common::program_version;
 use cairn_common::protocol::Role;
 use cairn_common::service_notify::{self, Probe};
 use cairn_common::telemetry::{self, metric_names};
@@ -29,6 +30,7 @@ use tokio::signal::unix::{SignalKind, signal};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> anyhow::Result<()> {
+    program_version::set_commit(program_version::commit_id!());
     let arguments = Arguments::parse();
     let mut config = config::load(&arguments.config)?;
     let mut options = StoreOptions::default();

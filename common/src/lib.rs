@@ -28,6 +28,7 @@ pub mod persistent;
 pub mod pools;
 pub mod posix_acl;
 pub mod printable;
+pub mod program_version;
 pub mod protocol;
 pub mod rooted_ids;
 pub mod service_notify;

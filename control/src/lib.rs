@@ -41,7 +41,7 @@ use crate::error::ControlError;
 
 /// Control of Cairn, a distributed file system.
 #[derive(Parser)]
-#[command(name = "cairnctl", version, arg_required_else_help = true)]
+#[command(name = "cairnctl", version = cairn_common::program_version::text(), arg_required_else_help = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

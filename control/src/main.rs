@@ -2,6 +2,9 @@
 
 use std::process::ExitCode;
 
+use cairn_common::program_version;
+
 fn main() -> anyhow::Result<ExitCode> {
+    program_version::set_commit(program_version::commit_id!());
     cairn_control::run()
 }

@@ -8,7 +8,7 @@ use clap::Parser;
 
 /// Mounts a Cairn cluster as an ordinary directory.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version = cairn_common::program_version::text())]
 pub struct Arguments {
     /// Configuration file (TOML)
     #[arg(long)]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use cairn_common::service_notify::{self, Probe};
-use cairn_common::{config, listen_address, telemetry, workers};
+use cairn_common::{config, listen_address, program_version, telemetry, workers};
 use cairn_mount::arguments::Arguments;
 use cairn_mount::background::Waiting;
 use cairn_mount::fuse_adapter::FuseAdapter;
@@ -33,6 +33,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 fn main() -> ExitCode {
+    program_version::set_commit(program_version::commit_id!());
     let called: Vec<_> = std::env::args_os().collect();
     if let Some(work) = called.first().and_then(|name| mount_helper::called_as(name)) {
         return work(called);

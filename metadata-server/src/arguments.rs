@@ -9,7 +9,7 @@ use clap::{Args, Parser, Subcommand};
 
 /// Metadata server of the Cairn distributed file system.
 #[derive(Parser)]
-#[command(name = "cairn-meta", version, args_conflicts_with_subcommands = true)]
+#[command(name = "cairn-meta", version = cairn_common::program_version::text(), args_conflicts_with_subcommands = true)]
 pub struct Arguments {
     /// Anything but serving.
     #[command(subcommand)]

@@ -17,6 +17,7 @@ use cairn_common::durable_file;
 use cairn_common::identity::Identity;
 use cairn_common::ids::MetadataNodeId;
 use cairn_common::listen_address;
+use cairn_common::program_version;
 use cairn_common::protocol::Role;
 use cairn_common::protocol::admin::MetadataMember;
 use cairn_common::service_notify::{self, Probe};
@@ -68,6 +69,7 @@ fn is_final(error: &anyhow::Error) -> bool {
 }
 
 fn start() -> anyhow::Result<()> {
+    program_version::set_commit(program_version::commit_id!());
     let arguments = Arguments::parse();
     match (arguments.command, arguments.run) {
         (Some(Command::Format(arguments)), _) => format(&arguments),

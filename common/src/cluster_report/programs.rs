@@ -27,9 +27,8 @@ pub struct Programs(BTreeMap<Option<ProgramView>, Vec<String>>);
 
 impl ProgramView {
     pub fn of(program: &Program) -> Self {
-        let Program { release, wire, feature_level } = program;
         let text = |text: &str| Printable(text).to_string();
-        Self { release: text(release), wire: text(wire), feature_level: *feature_level }
+        Self { release: text(program.release_name()), wire: text(&program.wire), feature_level: program.feature_level }
     }
 }
 
@@ -92,6 +91,21 @@ mod tests {
     fn member(name: &str, program: Option<Program>) -> Member {
         let role = if name.starts_with("meta") { Role::Metadata } else { Role::Chunk };
         Member { role, name: name.into(), session: None, program, room: None }
+    }
+
+    #[test]
+    fn release_0_2_0_is_recognized_by_its_wire_version() {
+        let speaking_v2 =
+            |release: &str| Program { release: release.into(), wire: "cairn/2".into(), feature_level: None };
+        let members = [
+            member("chunk1", Some(Program::first_release(None))),
+            member("chunk2", Some(speaking_v2("0.1.0"))),
+            member("chunk3", Some(speaking_v2("0.3.0"))),
+        ];
+        assert_eq!(
+            Programs::of(&members).different(),
+            ["0.1.0 with cairn/1 on chunk1", "0.2.0 with cairn/2 on chunk2", "0.3.0 with cairn/2 on chunk3"]
+        );
     }
 
     #[test]

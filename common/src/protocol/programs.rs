@@ -12,7 +12,7 @@ pub const MAX_PROGRAM_TEXT: usize = 64;
 /// A program as it describes itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
-    /// Its release, as `--version` prints it.
+    /// Its version number, without the commit. See [`Program::release_name`].
     pub release: String,
     /// The newest wire version that it speaks.
     pub wire: String,
@@ -29,6 +29,12 @@ impl Program {
     /// A program that is too old to describe itself.
     pub fn first_release(feature_level: Option<u32>) -> Self {
         Self { release: "0.1.0".to_owned(), ..Self::speaking(WireVersion::V1, feature_level) }
+    }
+
+    /// Returns the release that the program belongs to. The programs of release 0.2.0 report the version 0.1.0, and
+    /// differ from those of release 0.1.0 by speaking `cairn/2`.
+    pub fn release_name(&self) -> &str {
+        if self.release == "0.1.0" && self.wire == WireVersion::V2.to_string() { "0.2.0" } else { &self.release }
     }
 
     fn speaking(wire: WireVersion, feature_level: Option<u32>) -> Self {

@@ -30,7 +30,7 @@ pub fn init(program: &'static str, name: &str) {
     prometheus::install(program, name);
     if started.is_ok() {
         panics::log_and_count();
-        tracing::info!(program, name, version = env!("CARGO_PKG_VERSION"), pid = std::process::id(), "starting");
+        tracing::info!(program, name, version = crate::program_version::text(), pid = std::process::id(), "starting");
         if let Some(error) = invalid {
             tracing::warn!(%error, "CAIRN_LOG={wish:?} is no valid filter; logging at info");
         }

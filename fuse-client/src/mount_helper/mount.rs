@@ -18,7 +18,7 @@ use crate::background;
 
 /// Mounts a Cairn cluster: mount(8) calls this for the type cairn
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version = cairn_common::program_version::text())]
 pub(super) struct MountCall {
     /// NAME:/FOLDER, where NAME stands for /etc/cairn/NAME.toml; or the path of a configuration in its place
     source: String,

@@ -19,7 +19,7 @@ const BOUND: Duration = Duration::from_secs(60);
 
 /// Unmounts a Cairn cluster: umount(8) calls this for the type fuse.cairn
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version = cairn_common::program_version::text())]
 pub(super) struct UnmountCall {
     /// Where it is mounted
     directory: PathBuf,

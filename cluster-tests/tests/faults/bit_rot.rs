@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Flipper, OwnMount, Seed, drop_caches, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Flipper, OwnMount, Seed, Stopped, drop_cached_pages, size, wait_for};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
 
@@ -27,8 +27,8 @@ fn flipped_bytes_are_read_around_shown_and_repaired() {
         &["--metrics", "127.0.0.1:0", "--local-files=false"],
     );
     let mut files: Vec<(PathBuf, Vec<u8>)> = Vec::new();
-    for (number, size) in [(13 << 20) + 7, 5 << 20, 300 << 10, 40_000, 16_385].into_iter().cycle().take(25).enumerate()
-    {
+    let sizes = [(13 << 20) + 7, 5 << 20, 300 << 10, 40_000, 16_385].into_iter().cycle();
+    for (number, size) in sizes.take(size("CAIRN_ROT_FILES", (5, 25, 25))).enumerate() {
         let mut bytes = vec![0; size];
         rng.fill_bytes(&mut bytes);
         let path = mount.join(format!("file{number}"));
@@ -43,23 +43,11 @@ fn flipped_bytes_are_read_around_shown_and_repaired() {
         let flipper = Flipper::flip(&cluster.data().join(&name), STEP, &mut rng).expect("flip");
         eprintln!("{name}: {} bytes flipped", flipper.count());
         assert!(flipper.count() > 500, "{name}: nothing to flip was found");
-        drop_caches();
+        // One file is read from the disks of this machine, and one over the network.
+        assert_damage_is_shown(&cluster, &name, &files[..2]);
         for (path, bytes) in &files {
             check(path, bytes, &name, &mut rng);
         }
-        // Damage is found by reads; status shows it until it is repaired.
-        let shown = wait_for(&format!("status to show damage on {name}"), Duration::from_secs(30), || {
-            for (path, bytes) in &files {
-                check_random_part(path, bytes, &name, &mut rng);
-            }
-            let status = cluster.status();
-            let node = status.nodes.iter().find(|node| node.name == name)?;
-            let damaged: u64 = node.disks.iter().map(|disk| disk.damaged_blocks).sum();
-            (damaged > 0 || node.state == "degraded" || status.under_replicated != Some(0)).then(|| {
-                format!("{} with {damaged} damaged, {:?} under-replicated", node.state, status.under_replicated)
-            })
-        });
-        eprintln!("{name}: {shown}");
         wait_for("repair", Duration::from_secs(60), || {
             let status = cluster.status();
             (status.under_replicated == Some(0) && status.damaged_blocks() == 0).then_some(())
@@ -68,17 +56,38 @@ fn flipped_bytes_are_read_around_shown_and_repaired() {
         flipper.undo().expect("undo");
         cluster.wait_healthy();
     }
-    drop_caches();
     for (path, bytes) in &files {
         check(path, bytes, "at the end", &mut rng);
     }
 }
 
+/// Reads files while only the damaged server responds. The reads must then meet the damage, and repair cannot remove it
+/// before status shows it. They complete when the other servers continue.
+fn assert_damage_is_shown(cluster: &DevCluster, damaged: &str, files: &[(PathBuf, Vec<u8>)]) {
+    files.iter().for_each(|(path, _)| drop_cached_pages(path));
+    let others = cluster.servers().into_iter().filter(|name| name.starts_with("chunk") && name != damaged);
+    std::thread::scope(|scope| {
+        let _stopped: Vec<_> = others.map(|name| Stopped::new(cluster.pid(&name).expect("it runs"))).collect();
+        for (path, bytes) in files {
+            scope.spawn(move || check_whole(path, bytes, damaged));
+        }
+        wait_for(&format!("status to show damage on {damaged}"), Duration::from_secs(30), || {
+            let node = cluster.status().nodes.into_iter().find(|node| node.name == damaged)?;
+            node.disks.iter().any(|disk| disk.damaged_blocks > 0).then_some(())
+        });
+    });
+}
+
 fn check(path: &Path, bytes: &[u8], when: &str, rng: &mut StdRng) {
-    let found = fs::read(path).unwrap_or_else(|error| panic!("{when}: {}: {error}", path.display()));
-    assert!(found == bytes, "{when}: {}: a whole read gives other bytes", path.display());
+    drop_cached_pages(path);
+    check_whole(path, bytes, when);
     check_random_part(path, bytes, when, rng);
     check_mapped(path, bytes, when);
+}
+
+fn check_whole(path: &Path, bytes: &[u8], when: &str) {
+    let found = fs::read(path).unwrap_or_else(|error| panic!("{when}: {}: {error}", path.display()));
+    assert!(found == bytes, "{when}: {}: a whole read gives other bytes", path.display());
 }
 
 fn check_random_part(path: &Path, bytes: &[u8], when: &str, rng: &mut StdRng) {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, has_sqlite, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, require_sqlite, size, wait_for};
 use rand::Rng;
 
 /// Adds rows with the numbers that follow, a transaction each, and prints each once it is committed. With a rollback
@@ -48,6 +48,13 @@ fn python(script: &str, path: &Path, arguments: &[&str]) -> Command {
     command
 }
 
+/// Waits until the writer has reported `count` more transactions in the file `printed`.
+fn wait_for_transactions(printed: &Path, count: usize) {
+    let reported = || fs::read_to_string(printed).expect("the writer's output").lines().count();
+    let target = reported() + count;
+    wait_for(&format!("{count} transactions"), Duration::from_secs(180), || (reported() >= target).then_some(()));
+}
+
 fn end(mut writer: Child) {
     // It may have ended itself, with an error.
     let _ = writer.kill();
@@ -56,22 +63,18 @@ fn end(mut writer: Child) {
 
 #[test]
 fn sqlite_keeps_every_transaction_when_anything_is_killed() {
-    if !has_sqlite() {
-        eprintln!("databases: no Python with sqlite3 here");
-        return;
-    }
+    require_sqlite();
     let seed = Seed::new("databases");
     let cluster = DevCluster::with_shape(Shape::STANDARD.on_small_disks(512));
     let printed = cluster.outside().join("printed");
     let mut dice = seed.rng(0);
+    let most_transactions = size("CAIRN_DATABASE_TRANSACTIONS", (100, 600, 600));
     for round in 0..size("CAIRN_DATABASE_ROUNDS", (1, 20)) {
         for (mode, killed) in ["delete", "wal"].iter().flat_map(|mode| KILLS.map(|killed| (*mode, killed))) {
             let path = cluster.mount(1).join(format!("{mode}.db"));
             let output = File::create(&printed).expect("a file");
             let writer = python(WRITER, &path, &[mode]).stdout(output).spawn().expect("python");
-            let written = || fs::metadata(&printed).is_ok_and(|file| file.len() > 0).then_some(());
-            wait_for("the first transaction", Duration::from_secs(60), written);
-            std::thread::sleep(Duration::from_millis(dice.random_range(0..2_000)));
+            wait_for_transactions(&printed, dice.random_range(1..=most_transactions));
             let names = killed.iter().flat_map(|name| match *name {
                 "leader" => vec![cluster.leader()],
                 "everything" => cluster.everything(),
@@ -81,7 +84,7 @@ fn sqlite_keeps_every_transaction_when_anything_is_killed() {
             cluster.up();
             if killed.contains(&"leader") {
                 // Its program has noticed nothing, and goes on.
-                std::thread::sleep(Duration::from_millis(dice.random_range(500..2_000)));
+                wait_for_transactions(&printed, dice.random_range(most_transactions / 4..=most_transactions));
             }
             end(writer);
             let said = fs::read_to_string(&printed).expect("what was printed");

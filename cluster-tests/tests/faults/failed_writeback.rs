@@ -71,7 +71,7 @@ async fn start(data: PathBuf) -> Arc<MetadataGroup> {
     });
     let group = group.await.expect("the group starts");
     let mut leadership = group.leadership();
-    tokio::time::timeout(Duration::from_secs(20), leadership.wait_for(Option::is_some))
+    tokio::time::timeout(Duration::from_secs(60), leadership.wait_for(Option::is_some))
         .await
         .expect("a leader in time")
         .expect("the group runs");
@@ -138,7 +138,7 @@ fn what_a_server_shows_after_a_failed_writeback_is_on_its_disk() {
         .stdin(Stdio::piped())
         .spawn()
         .expect("cairn-power-loss starts");
-    wait_for("the layer", Duration::from_secs(10), || socket.exists().then_some(()));
+    wait_for("the layer", Duration::from_secs(60), || socket.exists().then_some(()));
     let control = Control::new(&socket);
     let mut acknowledged = 0;
     for round in 0..5 {

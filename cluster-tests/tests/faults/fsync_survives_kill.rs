@@ -2,15 +2,22 @@
 //! acknowledged is there, whole; nothing is there that was never written; and of what was not
 //! synced the newest is lost, not the middle. Then the same with the power gone.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_for};
 use cairn_cluster_tests::oracle::journal::Journal;
 use rand::Rng;
 use rand::seq::SliceRandom;
 
 /// Threads that write.
 const WRITERS: u64 = 3;
+/// Calls of fsync that succeed in each round before the random delay of the kill begins.
+const FSYNCS_BEFORE_KILL: f64 = 10.0;
+
+fn successful_fsyncs(cluster: &DevCluster) -> f64 {
+    cluster.counter("mount1", "cairn_mount_operations_total", r#"operation="fsync",outcome="ok""#)
+}
 
 fn rounds(what: &str, rounds: usize, power_loss: bool) {
     let seed = Seed::new(what);
@@ -21,16 +28,24 @@ fn rounds(what: &str, rounds: usize, power_loss: bool) {
     let mut losses = (0, 0);
     for round in 0..rounds {
         let mut rng = seed.rng(round as u64);
-        let delay = Duration::from_millis(rng.random_range(20..1_500));
+        let delay = Duration::from_millis(rng.random_range(0..1_500));
         let mut order = cluster.everything();
         order.shuffle(&mut rng);
+        let enough = successful_fsyncs(&cluster) + FSYNCS_BEFORE_KILL;
         std::thread::scope(|scope| {
             for (writer, journal) in journals.iter_mut().enumerate() {
                 let mut rng = seed.rng((round as u64) << 8 | (writer as u64 + 1));
                 scope.spawn(move || journal.write_until_error(&mut rng));
             }
+            // The writers end only with the kill, so it must happen even if the wait fails.
+            let waited = catch_unwind(AssertUnwindSafe(|| {
+                wait_for("the first fsyncs", Duration::from_secs(60), || {
+                    (successful_fsyncs(&cluster) >= enough).then_some(())
+                });
+            }));
             std::thread::sleep(delay);
             cluster.kill9_all(&order);
+            waited.unwrap_or_else(|panic| resume_unwind(panic));
         });
         if power_loss {
             let loss = cluster.power_loss().lose_power(rng.random());
@@ -56,10 +71,10 @@ fn rounds(what: &str, rounds: usize, power_loss: bool) {
 
 #[test]
 fn fsync_survives_kill_of_every_process() {
-    rounds("kill of everything", size("CAIRN_ROUNDS", (8, 1_000)), false);
+    rounds("kill of everything", size("CAIRN_ROUNDS", (3, 8, 1_000)), false);
 }
 
 #[test]
 fn fsync_survives_power_loss() {
-    rounds("power loss", size("CAIRN_POWER_ROUNDS", (5, 200)), true);
+    rounds("power loss", size("CAIRN_POWER_ROUNDS", (3, 5, 200)), true);
 }

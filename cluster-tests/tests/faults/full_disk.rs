@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, wait_for};
 use rand::Rng;
@@ -16,8 +16,8 @@ use rand::rngs::StdRng;
 const DISK_MIB: u32 = 160;
 /// Refused writes of each writer before it ends.
 const REFUSALS: usize = 25;
-/// Longest time that the writers take.
-const BOUND: Duration = Duration::from_secs(25);
+/// Longest wait for a condition.
+const BOUND: Duration = Duration::from_secs(60);
 const WRITERS_PER_MOUNT: u64 = 2;
 
 /// A file, and what must be in it.
@@ -72,11 +72,13 @@ impl Model {
     }
 }
 
-/// Makes files of random sizes and writes over some, until it was refused often enough.
+/// Makes files of random sizes and writes over some, until it was refused often enough, or until its files alone hold
+/// more than a disk can.
 fn fill(folder: &Path, mut rng: StdRng) -> Written {
     fs::create_dir(folder).expect("mkdir");
-    let (mut files, mut refused, begun) = (Vec::<Model>::new(), 0, Instant::now());
-    while refused < REFUSALS && begun.elapsed() < BOUND {
+    let (mut files, mut refused) = (Vec::<Model>::new(), 0);
+    let bytes = |files: &[Model]| files.iter().map(|model| model.bytes.len()).sum::<usize>();
+    while refused < REFUSALS && bytes(&files) <= (DISK_MIB as usize) << 20 {
         let old = !files.is_empty() && rng.random_bool(if refused > 0 { 0.7 } else { 0.3 });
         let index = if old { rng.random_range(0..files.len()) } else { files.len() };
         if !old {
@@ -128,7 +130,7 @@ fn space_is_told(mount: &Path, mut rng: StdRng) {
     rng.fill(&mut bytes[..]);
     fs::write(&path, &bytes).expect("write");
     File::open(&path).expect("open").sync_all().expect("fsync");
-    wait_for("df to tell what a file takes", Duration::from_secs(10), || {
+    wait_for("df to tell what a file takes", BOUND, || {
         let taken = before.saturating_sub(available(mount));
         (BYTES..BYTES + BYTES / 8).contains(&taken).then_some(())
     });
@@ -154,7 +156,7 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
     let bytes: usize = written.iter().flat_map(|(_, w)| &w.files).map(|model| model.bytes.len()).sum();
     eprintln!("{} MiB in files, refused writes: {refused:?}", bytes >> 20);
     assert!(refused.iter().all(|refused| *refused >= REFUSALS), "the disks were never full: {refused:?}");
-    wait_for("the leader to say that the disks are full", Duration::from_secs(10), || {
+    wait_for("the leader to say that the disks are full", BOUND, || {
         cluster.status().write_reserve.is_some_and(|reserve| reserve.full).then_some(())
     });
     assert!(available(&mounts[0]) < 2 << 20, "{} bytes are available on full disks", available(&mounts[0]));

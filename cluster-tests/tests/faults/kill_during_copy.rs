@@ -12,6 +12,8 @@ use rand::Rng;
 
 /// Longest pause that is accepted (for now; the goal is 2 s for a leader and 1 s for a chunk server).
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// The file that was open before the kill gets at least this many writes after it, with a sync after every 20.
+const WRITES_AFTER_KILL: u64 = 200;
 
 fn copies_survive(what: &str, usage: u64, victim: impl Fn(&DevCluster, usize) -> String) {
     let seed = Seed::new(what);
@@ -19,13 +21,13 @@ fn copies_survive(what: &str, usage: u64, victim: impl Fn(&DevCluster, usize) ->
     let cluster = DevCluster::start();
     let mount = cluster.mount(1);
     let source = cluster.outside().join("source");
-    tree::generate(&source, size("CAIRN_KILL_FILES", 250), &mut rng).expect("source tree");
+    tree::generate(&source, size("CAIRN_KILL_FILES", (120, 250, 250)), &mut rng).expect("source tree");
     let start = Instant::now();
     assert_eq!(tree::copy(&source, &mount.join("rehearsal")), (true, String::new()));
     let rehearsal = start.elapsed();
 
     let mut worst = Pauses::default();
-    for round in 0..size("CAIRN_KILLS", (2, 20)) {
+    for round in 0..size("CAIRN_KILLS", (1, 2, 20)) {
         let name = victim(&cluster, round);
         let opened = File::options().read(true).write(true).create_new(true).open(mount.join(format!("open{round}")));
         let opened = opened.expect("a file opened before the kill");
@@ -35,8 +37,8 @@ fn copies_survive(what: &str, usage: u64, victim: impl Fn(&DevCluster, usize) ->
         let mut written = 0_u64;
         std::thread::scope(|scope| {
             let copying = scope.spawn(|| tree::copy(&source, &copy));
-            let write_until = |written: &mut u64, done: &dyn Fn() -> bool| {
-                while !done() {
+            let write_until = |written: &mut u64, done: &dyn Fn(u64) -> bool| {
+                while !done(*written) {
                     let slot = Slot { file: round as u64, index: *written, version: 1 };
                     let place = *written * SLOT_BYTES as u64;
                     opened.write_all_at(&slot.encode(), place).expect("write through the kill");
@@ -48,10 +50,10 @@ fn copies_survive(what: &str, usage: u64, victim: impl Fn(&DevCluster, usize) ->
                 }
             };
             let start = Instant::now();
-            write_until(&mut written, &|| start.elapsed() >= delay);
+            write_until(&mut written, &|_| start.elapsed() >= delay);
             cluster.kill9(&name);
-            let killed = Instant::now();
-            write_until(&mut written, &|| copying.is_finished() && killed.elapsed() > Duration::from_secs(1));
+            let enough = written + WRITES_AFTER_KILL;
+            write_until(&mut written, &|written| copying.is_finished() && written >= enough);
             let (ok, said) = copying.join().expect("cp was started");
             assert!(ok, "round {round}: cp -a failed after kill -9 of {name}: {said}");
         });

@@ -18,15 +18,15 @@ fn three_mounts_wait_little_when_the_leader_dies() {
     (1..MOUNTS).for_each(|_| drop(cluster.add_mount()));
     let mut pauses = Vec::new();
     let mut operations = 0;
-    for round in 0..size("CAIRN_LEADER_KILLS", (3, 50)) {
+    for round in 0..size("CAIRN_LEADER_KILLS", (2, 3, 50)) {
         let folder = |mount: usize| cluster.mount(mount).join(format!("work{mount}"));
         let meters: Vec<PauseMeter> = (1..=MOUNTS).map(|mount| PauseMeter::start(&folder(mount))).collect();
-        std::thread::sleep(Duration::from_millis(rng.random_range(200..800)));
+        meters[round % MOUNTS].wait_for_operations(rng.random_range(30..120));
         let leader = cluster.leader();
         cluster.kill9(&leader);
         // Until there is another, and then some ordinary work.
         cluster.leader();
-        std::thread::sleep(Duration::from_millis(1500));
+        meters.iter().for_each(|meter| meter.wait_for_operations(60));
         let measured: Vec<_> = meters.into_iter().map(PauseMeter::stop).collect();
         operations += measured.iter().map(|pauses| pauses.operations).sum::<u64>();
         let longest = measured.iter().max_by_key(|pauses| pauses.longest).expect("three meters");

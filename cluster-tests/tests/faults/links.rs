@@ -12,17 +12,27 @@ use cairn_common::ids::{ClusterId, RequestId};
 use cairn_common::protocol::{Role, Service, ServiceError};
 use cairn_common::transport::quic::{QuicServer, QuicTransport};
 use cairn_common::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport};
+use tokio::sync::Notify;
 
-/// An answer takes so long: more than the client needs to notice its new address, less than a silent connection lives.
-const WORK: Duration = Duration::from_millis(1500);
+/// The response follows the change of address by this long: more than the client needs to notice its new address, less
+/// than a silent connection lives.
+const WORK: Duration = Duration::from_millis(1350);
 
-/// Answers after [`WORK`].
-struct Works;
+/// Holds the request "under way" until the client's address has changed.
+#[derive(Default)]
+struct Works {
+    arrived: Notify,
+    moved: Notify,
+}
 
 #[async_trait]
 impl RequestHandler for Works {
     async fn handle(&self, _: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
-        tokio::time::sleep(WORK).await;
+        if incoming.header == "under way" {
+            self.arrived.notify_one();
+            self.moved.notified().await;
+            tokio::time::sleep(WORK).await;
+        }
         Ok(Answer { header: incoming.header, payload: Vec::new() })
     }
 }
@@ -46,19 +56,21 @@ fn a_request_under_way_survives_a_new_address() {
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("runtime");
     runtime.block_on(async {
-        let server = QuicServer::serve((NEAR, 0).into(), &identity(Role::Metadata, "meta1"), Arc::new(Works));
+        let works = Arc::new(Works::default());
+        let server = QuicServer::serve((NEAR, 0).into(), &identity(Role::Metadata, "meta1"), works.clone());
         let server = server.expect("serves");
         let transport = QuicTransport::new(&identity(Role::Mount, "mount1")).expect("transport");
         let call = |address: SocketAddr, word: &'static str| {
-            let (service, request, timeout) = (Service::Metadata, RequestId::random(), Duration::from_secs(5));
+            let (service, request, timeout) = (Service::Metadata, RequestId::random(), Duration::from_secs(60));
             let (header, payload, version) = (Bytes::from_static(word.as_bytes()), Vec::new(), Default::default());
             transport.call(address, Call { service, request, timeout, header, payload, version })
         };
         call(server.local_address(), "connects").await.expect("an answer");
         let moves = async {
-            tokio::time::sleep(WORK / 10).await;
+            tokio::time::timeout(Duration::from_secs(60), works.arrived.notified()).await.expect("the request arrives");
             reach_from("192.0.2.3");
             ip("address del 192.0.2.2/32 dev lo");
+            works.moved.notify_one();
         };
         let (answer, ()) = tokio::join!(call(server.local_address(), "under way"), moves);
         assert_eq!(&answer.expect("the connection goes on").header[..], b"under way");

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, is_alive, program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, is_alive, program, said, wait_for};
 
-/// The default bound of a call, and what a busy machine may add.
-const BOUND: Duration = Duration::from_secs(30);
+/// The call timeout of the mount under test, and what a busy machine may add. A call that waits twice exceeds their sum.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 const SLACK: Duration = Duration::from_secs(6);
 
 /// A mount may answer from memory while its leases last, exclusive ones for 10 s.
@@ -30,7 +30,10 @@ const CALLS: &[Call] = &[
 #[test]
 fn calls_time_out_unmount_returns_and_work_goes_on() {
     let cluster = DevCluster::start();
-    let (mount, second) = (cluster.mount(1), cluster.add_mount());
+    let own = OwnMount::with_call_timeout(&cluster, "short", CALL_TIMEOUT);
+    let (mount, second) = (own.point().to_owned(), cluster.add_mount());
+    let kept = cluster.mount(1).join("kept");
+    fs::write(&kept, b"kept").expect("write");
     fs::write(mount.join("file"), b"before").expect("write");
     fs::create_dir(mount.join("folder")).expect("mkdir");
     let (leader, follower) = (cluster.leader(), cluster.follower());
@@ -69,14 +72,16 @@ fn calls_time_out_unmount_returns_and_work_goes_on() {
             let code = result.expect_err("there is no quorum").raw_os_error();
             assert_eq!(code, Some(libc::ETIMEDOUT), "{what}");
             assert!(took > Duration::from_secs(3), "{what} did not wait: {took:?}");
-            assert!(took < BOUND + SLACK, "{what} took {took:?}");
+            assert!(took < CALL_TIMEOUT + SLACK, "{what} took {took:?}");
         }
     });
 
-    // A call that began without a quorum ends well when there is one in time.
+    // A call that began without a quorum ends well when there is one in time. It runs on the mount with the default
+    // timeout, which leaves the server enough time to start.
     std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| timed(|| fs::read(mount.join("file")).map(|_| ())));
+        let waiting = scope.spawn(|| timed(|| fs::read(&kept).map(|_| ())));
         std::thread::sleep(Duration::from_secs(2));
+        assert!(!waiting.is_finished(), "the call did not wait for a quorum");
         back.go();
         let (result, took) = waiting.join().expect("the call does not panic");
         eprintln!("read across the return of a server: {result:?} after {took:?}");
@@ -92,6 +97,14 @@ fn calls_time_out_unmount_returns_and_work_goes_on() {
     drop(opened);
     cluster.up();
     cluster.wait_healthy();
+}
+
+/// The test above shortens the timeout with this flag; its default is the one that the guarantees state.
+#[test]
+fn calls_time_out_after_30_seconds_by_default() {
+    let (_, help) = said(Command::new(program("cairn-mount")).arg("--help"));
+    let default = help.split_once("--call-timeout-s").and_then(|(_, rest)| rest.split_once("[default: "));
+    assert!(default.is_some_and(|(_, value)| value.starts_with("30]")), "{help}");
 }
 
 /// Two of three metadata servers are lost with their disks. The third goes on alone with all that it has, and others can be
@@ -124,7 +137,7 @@ fn the_last_server_goes_on_alone_if_somebody_decides_it() {
     let done = recover(&["--alone"]);
     assert!(done.status.success(), "{done:?}");
     cluster.prepare_start(&left).go();
-    let bytes = wait_for("the file", 3 * BOUND, || fs::read(&file).ok());
+    let bytes = wait_for("the file", Duration::from_secs(90), || fs::read(&file).ok());
     assert_eq!(bytes, vec![5; 700_000]);
     fs::write(mount.join("new"), "it goes on").expect("write");
     let mut listed = Command::new(program("cairnctl"));

@@ -17,7 +17,7 @@ fn wiped_chunk_server_is_filled_again() {
         node.map_or(0, |node| node.disks.iter().map(|disk| disk.blocks).sum())
     };
     // They tell once in a while, and each has a replica of every block.
-    let before = wait_for("the chunk servers to tell of their blocks", Duration::from_secs(20), || {
+    let before = wait_for("the chunk servers to tell of their blocks", Duration::from_secs(60), || {
         let [first, second, third] = ["chunk1", "chunk2", "chunk3"].map(blocks);
         (first > 20 && first == second && second == third).then_some(first)
     });

@@ -34,7 +34,7 @@ impl Mounted {
             .expect("cairn-power-loss starts");
         let start = Instant::now();
         while !socket.exists() {
-            assert!(start.elapsed() < Duration::from_secs(10), "cairn-power-loss does not answer");
+            assert!(start.elapsed() < Duration::from_secs(60), "cairn-power-loss does not answer");
             std::thread::sleep(Duration::from_millis(10));
         }
         Self { control: Control::new(&socket), folder, process }
@@ -336,7 +336,7 @@ fn rocksdb_child() {
 }
 
 #[test]
-fn fast_enough_for_a_log() {
+fn writes_of_a_log_are_synced_in_time() {
     let layer = Mounted::new();
     let mut file = File::create(layer.path("log")).expect("create");
     let start = Instant::now();

@@ -10,7 +10,7 @@ use cairn_cluster_tests::harness::{DevCluster, FarMachine, Link, NEAR, OwnMount,
 use rand::RngCore;
 
 /// A call may be without progress for so long: less than what is written here takes.
-const CALL_TIMEOUT_S: &str = "2";
+const CALL_TIMEOUT_S: &str = "5";
 
 fn write(path: &Path, bytes: &[u8], sync: bool) {
     let mut file = File::create(path).expect("create");
@@ -41,7 +41,7 @@ fn both_ways(link: Link, seed: Seed) {
 
 #[test]
 fn a_mount_behind_a_thin_link_is_slow_and_not_dead() {
-    let link = Link { delay: Duration::from_millis(10), mbit: 20.0, lost_percent: 0.0 };
+    let link = Link { delay: Duration::from_millis(10), mbit: 8.0, lost_percent: 0.0 };
     both_ways(link, Seed::new("thin_link"));
 }
 

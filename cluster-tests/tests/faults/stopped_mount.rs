@@ -80,8 +80,8 @@ fn a_stopped_mount_holds_nobody_up_and_never_shows_the_past() {
             assert!(!see(&stopped).unwrap_or_else(|error| panic!("{what}: {error}")), "{what}: nothing changed yet");
         }
     }
-    dirty.write_all_at(b"never committed", 0).expect("write");
     let pid = cluster.pid("mount1").expect("mount1 runs");
+    dirty.write_all_at(b"never committed", 0).expect("write");
 
     let stop = Stopped::new(pid);
     let begun = Instant::now();

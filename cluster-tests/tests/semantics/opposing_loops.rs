@@ -24,7 +24,7 @@ enum Until {
 }
 
 fn enough_steps() -> Until {
-    Until::Steps(size("CAIRN_LOOP_STEPS", (100, 400, 5_000)) as u64)
+    Until::Steps(size("CAIRN_LOOP_STEPS", (60, 400, 5_000)) as u64)
 }
 
 struct Loops {

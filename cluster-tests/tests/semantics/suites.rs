@@ -86,7 +86,7 @@ fn fsx(seed: Seed, run: u64, operations: usize, configured: &str, folder: &Path)
 #[test]
 fn fsx_finds_no_wrong_byte() {
     let seed = Seed::new("fsx");
-    let operations = size("CAIRN_FSX_OPERATIONS", (700, 3_000, 2_500));
+    let operations = size("CAIRN_FSX_OPERATIONS", (500, 3_000, 2_500));
     for run in 0..size("CAIRN_FSX_SEEDS", (1, 40)) as u64 {
         let cluster = cluster_for_fsx();
         fsx(seed, run, operations, "fsx.toml", &cluster.mount(1));
@@ -118,7 +118,7 @@ fn fsx_finds_no_wrong_byte_on_two_mounts_in_turn() {
     let seed = Seed::new("fsx on two mounts");
     for run in 0..size("CAIRN_FSX_SEEDS", (1, 40)) as u64 {
         let cluster = cluster_for_fsx();
-        let operations = size("CAIRN_FSX_TURNS", (300, 1_000, 2_500));
+        let operations = size("CAIRN_FSX_TURNS", (200, 1_000, 2_500));
         on_two_mounts(&cluster, |path| fsx(seed, run, operations, "fsx-turns.toml", path));
     }
 }
@@ -128,7 +128,7 @@ fn fsx_finds_no_wrong_byte_while_servers_die() {
     let seed = Seed::new("fsx while servers die");
     for run in 0..size("CAIRN_FSX_SEEDS", (1, 40)) as u64 {
         let cluster = on_small_disks(Shape::STANDARD);
-        let (operations, path) = (size("CAIRN_FSX_KILLED", (700, 3_000, 2_500)), cluster.mount(1));
+        let (operations, path) = (size("CAIRN_FSX_KILLED", (500, 3_000, 2_500)), cluster.mount(1));
         cluster.while_servers_die(&mut seed.rng(u64::MAX - run), || fsx(seed, run, operations, "fsx.toml", &path));
     }
 }

@@ -31,11 +31,13 @@ const CASES: &[(&str, Case)] = &[
     ("random operations", mixed::random_operations),
     ("unlinked during failover", mixed::unlinked_during_failover),
     ("threads that append", threads::concurrent_appends),
-    ("threads that swap files", threads::swapped_files),
 ];
 /// Cases that have no short form, because the limits that they cross are large.
-const LARGE_CASES: &[(&str, Case)] =
-    &[("large directory", directories::large_directory), ("fragmented file", large_files::fragmented_file)];
+const LARGE_CASES: &[(&str, Case)] = &[
+    ("large directory", directories::large_directory),
+    ("threads that swap files", threads::swapped_files),
+    ("fragmented file", large_files::fragmented_file),
+];
 
 #[test]
 fn two_mounts_behave_like_ext4_beyond_the_limits() {

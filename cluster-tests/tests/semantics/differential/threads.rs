@@ -46,9 +46,7 @@ pub(crate) fn swapped_files(cluster: &DevCluster, roots: &Roots) {
         (file, Generator::for_small_files(roots.rng(index as u64)))
     };
     let mut files: Vec<_> = (0..2 * THREADS).map(create).collect();
-    // A short run omits the first rounds, which are all alike, so that it still includes the failover.
-    let rounds = size("CAIRN_DIFFERENTIAL_SWAPS", (3, 6, 120));
-    for round in (6_usize.saturating_sub(rounds)..).take(rounds) {
+    for round in 0..size("CAIRN_DIFFERENTIAL_SWAPS", (6, 120)) {
         let mut swap = || {
             all_at_once(&mut files, |index, (file, generator)| {
                 let mount = (index + round) % 2;

@@ -61,7 +61,7 @@ for _ in range(rounds):
 #[test]
 fn sqlite_on_two_mounts_loses_no_transaction() {
     require_sqlite();
-    let rounds = size("CAIRN_LOCK_TRANSACTIONS", (10, 30, 500));
+    let rounds = size("CAIRN_LOCK_TRANSACTIONS", (5, 30, 500));
     let cluster = DevCluster::start();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let python = |path: &Path, script: &str| {

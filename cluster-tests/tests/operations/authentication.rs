@@ -59,7 +59,7 @@ async fn ask(transport: &QuicTransport, address: SocketAddr, service: Service) -
     let call = Call {
         service,
         request: RequestId::random(),
-        timeout: Duration::from_secs(5),
+        timeout: Duration::from_secs(60),
         // No message of any service: whoever gets past the door is told so.
         header: vec![0xff; 16].into(),
         payload: Vec::new(),

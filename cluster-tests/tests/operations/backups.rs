@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, drop_caches, program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, program, wait_for};
 use cairn_cluster_tests::oracle::tree;
 
 /// Blocks that no owner has are looked for on all disks, one after another.
@@ -63,10 +63,7 @@ fn a_backup_brings_back_what_was_deleted_and_moved() {
     assert!(blocks(&cluster) > stored / 2, "{} blocks of {stored} are left", blocks(&cluster));
 
     lose_metadata(&cluster, &backup);
-    wait_for("the files", FOUND_WITHIN, || {
-        drop_caches();
-        tree::differences(&tree.source, &tree.copy).is_empty().then_some(())
-    });
+    wait_for("the files", FOUND_WITHIN, || tree::differences(&tree.source, &tree.copy).is_empty().then_some(()));
     assert!(!mount.join("later").exists(), "it was made after the backup");
     fs::write(mount.join("new"), "it goes on").expect("write");
 

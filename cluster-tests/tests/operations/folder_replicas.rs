@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, Shape, drop_caches, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, Shape, wait_for};
 use rand::Rng;
 use rand::rngs::StdRng;
 use serde_json::Value;
@@ -64,7 +64,7 @@ fn the_disks_hold_as_many_copies_as_folders_ask_for() {
     let changed = held.metadata().and_then(|metadata| metadata.modified()).expect("stat");
     cluster.administer(&["replicas", "set", "--wait", "/top/few", "1"]);
     until_copies(&cluster, FILES);
-    drop_caches();
+    rustix::fs::fadvise(&held, 0, None, rustix::fs::Advice::DontNeed).expect("fadvise");
     let mut bytes = vec![0; FILE_BYTES];
     held.read_exact_at(&mut bytes, 0).expect("read");
     assert!(bytes == old[0] && held.metadata().and_then(|metadata| metadata.modified()).expect("stat") == changed);

@@ -73,7 +73,7 @@ impl Client {
         let begun = Instant::now();
         loop {
             for server in &self.servers {
-                let (id, timeout) = (RequestId::random(), Duration::from_secs(5));
+                let (id, timeout) = (RequestId::random(), BOUND);
                 match request(&self.transport, *server, Service::Metadata, id, timeout, message, Vec::new()).await {
                     Ok((reply, _)) => return Ok(reply),
                     Err(TransportError::Refused { error: ServiceError::NotLeader { .. }, .. })
@@ -325,7 +325,7 @@ async fn a_revoked_certificate_is_worthless_at_once_and_a_new_one_is_not() {
     let (disk, location) = table.disks.iter().next().expect("a disk");
     let has = ChunkRequest::Has { disk: *disk, blocks: Vec::new() };
     let ask_chunk = || async {
-        let (id, timeout) = (RequestId::random(), Duration::from_secs(5));
+        let (id, timeout) = (RequestId::random(), BOUND);
         request::<_, ChunkReply>(&client.transport, location.address, Service::Chunk, id, timeout, &has, Vec::new())
             .await
     };

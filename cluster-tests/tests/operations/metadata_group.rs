@@ -3,12 +3,11 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, program, run, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, free_address, program, run, wait_for};
 use cairn_common::config;
 
 /// Longest time until a new server has caught up, on a busy machine.
@@ -41,8 +40,7 @@ fn start(cluster: &DevCluster, name: &str) -> Joined {
 /// Kills a server and starts it at another address; done when it has led from there.
 fn move_away(cluster: &DevCluster, name: &str) -> Joined {
     let mut own = config::load(&cluster.config(name)).expect("its configuration");
-    let free = UdpSocket::bind((own.listen.expect("it listens").ip(), 0)).and_then(|free| free.local_addr());
-    let address = free.expect("a free port");
+    let address = free_address(own.listen.expect("it listens").ip());
     (own.listen, own.metadata) = (Some(address), vec![address]);
     fs::write(cluster.outside().join(format!("{name}.toml")), own.to_toml().expect("TOML")).expect("write");
     cluster.kill9(name);
@@ -63,8 +61,7 @@ fn add(cluster: &DevCluster, name: &str) -> Joined {
         .args(["cluster", "issue", "--role", "metadata", "--name", name, "--dir"])
         .arg(&pki));
     let mut own = config::load(&cluster.config("meta1")).expect("the configuration of meta1");
-    let free = UdpSocket::bind((own.listen.expect("it listens").ip(), 0)).expect("a free port");
-    let address = free.local_addr().expect("an address");
+    let address = free_address(own.listen.expect("it listens").ip());
     (own.name, own.listen, own.metrics, own.data) = (name.to_owned(), Some(address), None, Some(folder.join(name)));
     (own.identity.certificate, own.identity.key) = (pki.join(format!("{name}.pem")), pki.join(format!("{name}.key")));
     fs::write(folder.join(format!("{name}.toml")), own.to_toml().expect("TOML")).expect("write the configuration");
@@ -74,7 +71,6 @@ fn add(cluster: &DevCluster, name: &str) -> Joined {
         cairnctl(cluster, &["node", "add", "--metadata", &new]).stdout(Stdio::piped()).spawn().expect("starts");
     let mut said = BufReader::new(adding.stdout.take().expect("piped")).lines().map(|line| line.expect("text"));
     let format = said.by_ref().find(|line| line.contains("cairn-meta format")).expect("it says what to run");
-    drop(free);
     let mut words = format.split_whitespace();
     let program: PathBuf = program(words.next().expect("the program"));
     run(Command::new(&program).args(words).current_dir(&folder));

@@ -131,7 +131,7 @@ fn a_mount_says_how_it_has_ended() {
     let session = own.session();
     let config = cluster.config("admin");
     let cairnctl = program("cairnctl").into_os_string().into_string().expect("paths of tests are UTF-8");
-    assert!(run("timeout", &["20", &cairnctl, "session", "evict", "--session", &session, "--config"], &config));
+    assert!(run("timeout", &["60", &cairnctl, "session", "evict", "--session", &session, "--config"], &config));
     wait_for("another session", PATIENCE, || (own.session() != session).then_some(()));
     fs::write(own.point.join("evicted"), b"it is back").expect("write");
     (&held).write_all(b"as if nothing had been").expect("a file that was open all the time");

@@ -3,13 +3,13 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{Stopped, program, wait_for};
+use cairn_cluster_tests::harness::{Stopped, free_address, own_loopback, program, wait_for};
 use cairn_common::config::{self, NodeConfig};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
@@ -24,14 +24,13 @@ struct Lone {
 
 impl Lone {
     fn new() -> Self {
-        Self::at(Ipv4Addr::LOCALHOST)
+        Self::at(own_loopback())
     }
 
     /// One that is to listen at this address of its machine.
-    fn at(ip: Ipv4Addr) -> Self {
+    fn at(ip: IpAddr) -> Self {
         let folder = tempfile::Builder::new().prefix("cairn-lone-").tempdir().expect("temporary folder");
-        let free = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a free port");
-        let address = SocketAddr::from((ip, free.port()));
+        let address = SocketAddr::new(ip, free_address(own_loopback()).port());
         let this = Self { log: folder.path().join("log"), folder };
         let made = this.cairnctl(&["cluster", "init", "--dir", "pki", "--metadata", &format!("meta1={address}")]);
         let admin = config::load(&this.path("pki/admin.toml")).expect("an administrator's configuration");
@@ -183,7 +182,7 @@ fn a_server_says_that_it_works_and_a_stopped_one_does_not() {
 #[test]
 fn an_address_that_comes_late_is_waited_for() {
     let ip = Ipv4Addr::new(192, 0, 2, 7);
-    let lone = Lone::at(ip);
+    let lone = Lone::at(ip.into());
     lone.format();
     let socket = UnixDatagram::bind(lone.path("notify")).expect("socket");
     socket.set_read_timeout(Some(BOUND)).expect("a bound");

@@ -209,7 +209,8 @@ fn nothing_grows_but_the_data() {
         let mut dice = seed.rng(100);
         let (start, pause) = (Instant::now(), length / SAMPLES);
         let mut last_unrest = Instant::now();
-        while start.elapsed() < length {
+        // A slow machine runs longer, so that the medians always have enough samples.
+        while start.elapsed() < length || samples.len() < SAMPLES as usize / 2 {
             std::thread::sleep(pause.min(Duration::from_secs(30)));
             samples.push((start.elapsed().as_secs_f64(), cluster.usage()));
             if last_unrest.elapsed() > Duration::from_secs(4).max(length / 200) {

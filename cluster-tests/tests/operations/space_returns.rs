@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, drop_caches, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, drop_cached_pages, size, wait_for};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -51,6 +51,13 @@ fn write(path: &Path, rng: &mut StdRng, every: usize) {
     file.sync_all().expect("fsync");
 }
 
+/// A chunk server returns space slowly while any process writes to its device, and other tests do. So in the default tier
+/// each server gets a file system in memory. The release tier uses the machine's disk (size 0) and runs these tests alone.
+fn start_for_removals() -> DevCluster {
+    let mib = size("CAIRN_SPACE_DISK_MIB", (8192, 0, 0)) as u32;
+    DevCluster::with_shape(Shape { disk_mib: (mib > 0).then_some(mib), ..Shape::STANDARD })
+}
+
 /// Writes files, overwrites half of them and removes them all; `meanwhile` is called between two removals. What the
 /// disks took before must be all that they take in the end, but for a tenth of what was written.
 fn gives_back(cluster: &DevCluster, seed: &Seed, meanwhile: impl Fn()) {
@@ -60,7 +67,7 @@ fn gives_back(cluster: &DevCluster, seed: &Seed, meanwhile: impl Fn()) {
     File::open(mount.join(KEPT)).expect("open").sync_all().expect("fsync");
     cluster.wait_healthy();
     let before = taken(cluster);
-    let count = (size("CAIRN_SPACE_MIB", 600) << 20) / FILE_BYTES;
+    let count = (size("CAIRN_SPACE_MIB", (420, 600, 600)) << 20) / FILE_BYTES;
     let paths: Vec<_> = (0..count).map(|number| mount.join(format!("f{number}"))).collect();
     paths.iter().for_each(|path| write(path, &mut rng, 1));
     let written = taken(cluster);
@@ -88,7 +95,7 @@ fn gives_back(cluster: &DevCluster, seed: &Seed, meanwhile: impl Fn()) {
         mib(taken(cluster)),
         removed.elapsed().as_secs_f64()
     );
-    drop_caches();
+    drop_cached_pages(&mount.join(KEPT));
     assert!(fs::read(mount.join(KEPT)).expect("read") == kept, "what was not removed is there");
     cluster.wait_healthy();
 }
@@ -116,18 +123,19 @@ fn overwrite(file: &File, rng: &mut StdRng, writes: usize) -> Duration {
 #[test]
 fn a_file_that_is_overwritten_for_long_takes_little_more_than_its_size() {
     const WRITES_AT_ONCE: usize = 50;
+    const PARTS: usize = 10;
     let (cluster, mut rng) = (DevCluster::start(), Seed::new("overwrites").rng(0));
     let before = taken(&cluster);
     let [file, plain] = [cluster.mount(1).join("overwritten"), cluster.data().join("plain")]
         .map(|path| File::options().write(true).create_new(true).open(&path).expect("create"));
-    let (begun, seconds) = (Instant::now(), size("CAIRN_OVERWRITE_SECONDS", (20, 600)) as u64);
+    // Even the smallest number writes more than the limit, so the test fails if no space is returned.
+    let rounds = size("CAIRN_OVERWRITES", (3_500, 12_000, 360_000)).div_ceil(PARTS * WRITES_AT_ONCE);
     let (mut rates, mut plain_rates, mut most) = (Vec::new(), Vec::new(), 0);
-    while begun.elapsed().as_secs() < seconds {
-        let (since, mut rounds, mut took) = (Instant::now(), 0, [Duration::ZERO; 2]);
-        while since.elapsed() < Duration::from_secs((seconds / 10).clamp(1, 60)) {
+    for _ in 0..PARTS {
+        let mut took = [Duration::ZERO; 2];
+        for _ in 0..rounds {
             took[0] += overwrite(&file, &mut rng, WRITES_AT_ONCE);
             took[1] += overwrite(&plain, &mut rng, WRITES_AT_ONCE);
-            rounds += 1;
             let now = taken(&cluster).into_iter().zip(&before).map(|(now, before)| now.saturating_sub(*before));
             most = now.max().unwrap_or(0).max(most);
             assert!(most < 3 * OVERWRITTEN_BYTES, "{} MiB on a disk", most >> 20);
@@ -145,8 +153,8 @@ fn a_file_that_is_overwritten_for_long_takes_little_more_than_its_size() {
 /// A cluster that is nearly full, and has half of it removed, takes as much again.
 #[test]
 fn a_full_cluster_is_filled_again_and_again() {
-    const DISK_MIB: u32 = 768;
-    let cluster = DevCluster::with_shape(Shape::STANDARD.on_small_disks(DISK_MIB));
+    let disk_mib = size("CAIRN_FILL_DISK_MIB", (256, 768, 768)) as u32;
+    let cluster = DevCluster::with_shape(Shape::STANDARD.on_small_disks(disk_mib));
     let (mount, mut rng) = (cluster.mount(1), Seed::new("filled again").rng(0));
     let used = || {
         let space = rustix::fs::statvfs(&mount).expect("statvfs");
@@ -169,8 +177,8 @@ fn a_full_cluster_is_filled_again_and_again() {
             paths.push((path, blake3::hash(&bytes)));
         }
         eprintln!("round {round}: {made} files so far, {:.0} % used", used() * 100.0);
-        drop_caches();
         for (path, hash) in &paths {
+            drop_cached_pages(path);
             assert!(blake3::hash(&fs::read(path).expect("read")) == *hash, "{} has other bytes", path.display());
         }
         paths.drain(..paths.len() / 2).for_each(|(path, _)| fs::remove_file(path).expect("unlink"));
@@ -179,13 +187,13 @@ fn a_full_cluster_is_filled_again_and_again() {
 
 #[test]
 fn removed_files_leave_nothing_on_the_disks() {
-    let (cluster, seed) = (DevCluster::start(), Seed::new("space_returns"));
+    let (cluster, seed) = (start_for_removals(), Seed::new("space_returns"));
     gives_back(&cluster, &seed, || ());
 }
 
 #[test]
 fn removed_files_leave_nothing_when_servers_die_meanwhile() {
-    let (cluster, seed) = (DevCluster::start(), Seed::new("space_returns_killed"));
+    let (cluster, seed) = (start_for_removals(), Seed::new("space_returns_killed"));
     gives_back(&cluster, &seed, || {
         cluster.kill9_all(&[cluster.leader(), "chunk2".to_owned()]);
         // Half of the files are gone, and this server has not heard of it.

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, require_program, wait_for};
 
 /// What a browser would run if it took a name for markup.
 const MARKUP: &str = "<img src=x onerror=document.title=1>";
@@ -28,6 +28,7 @@ fn seen(cluster: &DevCluster, server: &str) -> String {
 
 #[test]
 fn every_metadata_server_shows_the_cluster() {
+    require_program("chromium", "chromium");
     let cluster = DevCluster::start();
     let name = MARKUP.replace('/', "");
     let _mount = OwnMount::nearby(&cluster, &name, &cluster.config("mount1"), &["--metrics", "127.0.0.1:0"]);

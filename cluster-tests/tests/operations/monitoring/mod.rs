@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, require_program, wait_for};
 use cairn_common::telemetry::metric_names;
 use files::{folder, panel_expressions, read};
 use serde_json::{Value, json};
@@ -92,18 +92,12 @@ fn alerts() -> BTreeSet<String> {
     rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).map(str::to_owned).collect()
 }
 
-/// Runs promtool on a file. False: there is none here.
-fn promtool(arguments: &[&str], file: &Path) -> bool {
-    let output = match Command::new("promtool").args(arguments).arg(file).output() {
-        Ok(output) => output,
-        Err(error) => {
-            eprintln!("monitoring: no promtool here ({error}): deploy/test installs it");
-            return false;
-        }
-    };
+/// Runs promtool on a file; it must succeed.
+fn promtool(arguments: &[&str], file: &Path) {
+    require_program("promtool", "prometheus");
+    let output = Command::new("promtool").args(arguments).arg(file).output().expect("promtool starts");
     let text = [output.stdout, output.stderr].concat();
     assert!(output.status.success(), "promtool {arguments:?}: {}", String::from_utf8_lossy(&text));
-    true
 }
 
 fn case(expected: &[&str], changes: &[Series]) -> Value {

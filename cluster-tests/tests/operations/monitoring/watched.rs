@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, PauseMeter, Shape, size, wait_for};
+use cairn_cluster_tests::harness::{
+    DevCluster, OwnMount, PauseMeter, Shape, free_address, own_loopback, require_program, size, wait_for,
+};
 use serde_json::{Value, json};
 
 use crate::monitoring::files::{folder, panel_expressions, read};
@@ -24,8 +26,7 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    /// None: there is none here.
-    fn watch(cluster: &DevCluster) -> Option<Self> {
+    fn watch(cluster: &DevCluster) -> Self {
         let targets: Vec<SocketAddr> = cluster.everything().iter().map(|name| cluster.metrics_address(name)).collect();
         let configuration = json!({
             "global": {"scrape_interval": "3s", "evaluation_interval": "3s"},
@@ -34,17 +35,18 @@ impl Prometheus {
         });
         let own = cluster.outside();
         fs::write(own.join("prometheus.yml"), configuration.to_string()).expect("write");
-        let address = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
+        let address = free_address(own_loopback());
         let mut command = Command::new("prometheus");
         command.arg(format!("--config.file={}/prometheus.yml", own.display()));
         command.arg(format!("--storage.tsdb.path={}/series", own.display()));
         command.arg(format!("--web.listen-address={address}"));
-        let process = command.stderr(File::create(own.join("prometheus.log")).expect("log")).spawn().ok()?;
+        let process =
+            command.stderr(File::create(own.join("prometheus.log")).expect("log")).spawn().expect("Prometheus starts");
         let prometheus = Self { process, address };
         wait_for("Prometheus to reach every program", BOUND, || {
             (prometheus.try_series("up == 1")?.len() == targets.len()).then_some(())
         });
-        Some(prometheus)
+        prometheus
     }
 
     fn try_series(&self, expression: &str) -> Option<Vec<Value>> {
@@ -91,12 +93,11 @@ fn move_data(cluster: &DevCluster, other: &Path) {
 
 #[test]
 fn prometheus_is_silent_until_servers_die() {
+    require_program("prometheus", "prometheus");
+    require_program("promtool", "prometheus");
     let cluster = DevCluster::with_shape(Shape::STANDARD.on_small_disks(1024));
     let other = cluster.add_mount();
-    let Some(prometheus) = Prometheus::watch(&cluster) else {
-        eprintln!("monitoring: no Prometheus here: deploy/test installs it");
-        return;
-    };
+    let prometheus = Prometheus::watch(&cluster);
     move_data(&cluster, &other);
     let (begun, healthy) = (Instant::now(), Duration::from_secs(size("CAIRN_HEALTHY_SECONDS", (10, 3_600)) as u64));
     let dashboard = serde_json::from_str(&read("cairn-dashboard.json")).expect("JSON");
@@ -104,7 +105,7 @@ fn prometheus_is_silent_until_servers_die() {
     while begun.elapsed() < healthy || (!empty.is_empty() && begun.elapsed() < BOUND) {
         // Programs work for a while, and rest for a while.
         let meter = PauseMeter::start(&cluster.mount(1).join("work"));
-        std::thread::sleep(Duration::from_secs(5));
+        meter.wait_for_operations(750);
         meter.stop();
         std::thread::sleep(healthy / 120);
         empty.retain(|expression| prometheus.series(expression).is_empty());

@@ -150,7 +150,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_a_program_whose_work_goes_on_says_so() {
         notified(vec![Probe::new("works", || async {})]).await;
         let disk = DiskWait::default();
@@ -163,7 +163,7 @@ mod tests {
         assert!(tokio::time::timeout(PAUSE * 20, watch).await.is_err());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_part_that_answers_again_is_believed_again() {
         let (stuck, rounds) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicUsize::new(0)));
         let (asked, asks) = (stuck.clone(), rounds.clone());

@@ -372,7 +372,7 @@ mod tests {
         AdminClient::new(Arc::new(Scripted(script)), vec![address(1), address(2), address(3)].into())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_silent_server_does_not_hold_the_answer_up() {
         let follower = Err(ServiceError::NotLeader { leader: Some(address(3)) });
         let client = client(vec![(2, follower), (3, Ok(AdminReply::Status(Box::new(empty_status()))))]);
@@ -381,7 +381,7 @@ mod tests {
         assert_eq!((from, found.term), (address(3), 5));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn without_a_leader_every_server_is_named() {
         let client = client(vec![(2, Err(ServiceError::NotLeader { leader: None }))]);
         let error = client.status(Duration::from_millis(50)).await.unwrap_err().to_string();

@@ -1,9 +1,10 @@
 //! When access times are sent to the cluster: a little later than the reads, many in one message.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// Times the sending. What is to be sent is with the leases.
 #[derive(Debug, Default)]

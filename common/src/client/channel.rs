@@ -283,7 +283,7 @@ mod tests {
 
     /// In a failover calls wait for one server after another. One that they were called away from may be the
     /// next leader: taken for dead, it was not asked for a second, and the whole cluster waited.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_server_that_is_given_up_for_another_does_not_count_as_dead() {
         let channel = channel();
         let calling = {
@@ -298,7 +298,7 @@ mod tests {
     }
 
     /// The last attempt of a call may have a millisecond left, and meet the new leader.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_server_that_had_no_time_to_answer_does_not_count_as_dead() {
         let channel = channel();
         let short = call(&channel, Duration::from_millis(5)).await;

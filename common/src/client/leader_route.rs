@@ -2,10 +2,11 @@
 //! leaving out those that failed a moment ago. Keeps no connection and waits for nothing.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::known_servers::KnownServers;
 

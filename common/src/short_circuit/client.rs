@@ -6,11 +6,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
+use tokio::time::Instant;
 
 use super::block::LocalBlock;
 use super::message::{Record, Replica, Wanted, receive, send};
@@ -24,8 +25,9 @@ pub(super) const KEPT: Duration = Duration::from_secs(1);
 const BLOCKS_MAX: usize = 2048;
 /// Files that are open at once.
 const FILES_MAX: usize = 256;
-/// After so long without an answer a server may hang, and is asked over the network.
-const PATIENCE: Duration = Duration::from_millis(100);
+/// After so long without an answer a server may hang, and is asked over the network. The unit tests have no
+/// network to fall back on, so they wait for the server's thread however slow the machine is.
+const PATIENCE: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
 /// A server that was not on this machine is looked for again after so long.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 

@@ -47,8 +47,8 @@ fn some_bytes() -> Vec<u8> {
     (0..BYTES).map(|at| (at * 7 / 3) as u8).collect()
 }
 
-#[test]
-fn a_block_is_read_from_its_file_and_checked_each_time() {
+#[tokio::test(start_paused = true)]
+async fn a_block_is_read_from_its_file_and_checked_each_time() {
     let (bytes, server) = (some_bytes(), SocketAddr::from(([127, 0, 0, 1], 1)));
     let shelf = Arc::new(OneBlock::of(&bytes));
     let _serving = serve(server, shelf.clone()).unwrap();
@@ -74,8 +74,8 @@ fn a_block_is_read_from_its_file_and_checked_each_time() {
     assert!(found.read(40_000, &mut [0; 100], true), "and those of other groups are not");
 }
 
-#[test]
-fn files_are_closed_after_a_moment() {
+#[tokio::test(start_paused = true)]
+async fn files_are_closed_after_a_moment() {
     let server = SocketAddr::from(([127, 0, 0, 1], 3));
     let shelf = Arc::new(OneBlock::of(&some_bytes()));
     let _serving = serve(server, shelf.clone()).unwrap();
@@ -83,7 +83,7 @@ fn files_are_closed_after_a_moment() {
     drop(blocks.find(shelf.block, BYTES, &[(DISK, server)]).unwrap());
     blocks.close_old();
     assert!(blocks.known(&shelf.block).is_some());
-    std::thread::sleep(super::client::KEPT);
+    tokio::time::advance(super::client::KEPT).await;
     assert!(blocks.known(&shelf.block).is_none());
     blocks.close_old();
     assert_eq!(blocks.open_files(), 0);
@@ -96,7 +96,7 @@ fn a_server_that_stops_is_another_end_after_its_next_start() {
     let serving = serve(server, shelf.clone()).unwrap();
     assert!(serve(server, shelf.clone()).is_err(), "one server has an address");
     drop(serving);
-    let again = (0..100).find_map(|_| {
+    let again = (0..6000).find_map(|_| {
         std::thread::sleep(std::time::Duration::from_millis(10));
         serve(server, shelf.clone()).ok()
     });

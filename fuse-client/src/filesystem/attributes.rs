@@ -1,7 +1,6 @@
 //! Attributes: read, changed, and the truncation of files.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
@@ -10,6 +9,7 @@ use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{
     AttributeChanges, Attributes, Mutation, MutationResult, Query, QueryResult, Statfs,
 };
+use tokio::time::Instant;
 
 use super::{Caller, Filesystem};
 use crate::backend::unexpected;

@@ -2,11 +2,12 @@
 //! grant presses. Starts the upload of full blocks while the program still writes.
 
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_common::client::ClientError;
 use cairn_common::ids::RequestId;
 use cairn_common::persistent;
+use tokio::time::Instant;
 
 use crate::blocks::upload::Upload;
 use crate::filesystem::Filesystem;

@@ -3,7 +3,7 @@
 //! on stable storage in both places (P2).
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_common::client::ClientError;
 use cairn_common::extent::{Extent, NewExtent};
@@ -11,6 +11,7 @@ use cairn_common::ids::{DataVersion, Generation, RequestId};
 use cairn_common::protocol::metadata::{Attributes, Mutation, MutationResult};
 use cairn_common::tunables::tunables;
 use futures::future::try_join_all;
+use tokio::time::Instant;
 
 use super::lost::Lost;
 use crate::backend::unexpected;

@@ -4,7 +4,7 @@
 
 use std::collections::HashSet;
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_common::block::BlockId;
 use cairn_common::client::ClientError;
@@ -12,6 +12,7 @@ use cairn_common::extent::{Extent, ExtentContent};
 use cairn_common::ids::{PoolId, RequestId};
 use cairn_common::protocol::folder_replicas::MAX_POOL_OF_INODES;
 use cairn_common::protocol::metadata::Query;
+use tokio::time::Instant;
 
 use super::Filesystem;
 use crate::backend::unexpected;

@@ -5,12 +5,13 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_common::client::ClientError;
 use cairn_common::ids::InodeId;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::writes::Place;
 use super::{Caller, Filesystem};

@@ -3,7 +3,7 @@
 //! with it. Also gives back shared leases that the cache has no room for.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
@@ -11,6 +11,7 @@ use cairn_common::persistent;
 use cairn_common::protocol::metadata::{Mutation, OpenMode};
 use cairn_common::tunables::tunables;
 use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
 
 use crate::filesystem::Filesystem;
 use crate::open_files::{FileInner, FileState};

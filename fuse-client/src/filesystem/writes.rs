@@ -3,7 +3,6 @@
 //! committed before they return, and fail with ENOSPC where that finds no room.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use cairn_common::client::{Charge, ClientError};
@@ -14,6 +13,7 @@ use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{Mutation, MutationResult};
 use cairn_common::tunables::tunables;
 use futures::future::try_join_all;
+use tokio::time::Instant;
 
 use super::background_flush::Scope;
 use super::{Caller, Filesystem};

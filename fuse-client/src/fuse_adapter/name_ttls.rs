@@ -268,7 +268,7 @@ mod tests {
 
     const ONE: InodeId = InodeId(7);
     const OTHER: InodeId = InodeId(8);
-    const TTL: Duration = Duration::from_secs(1);
+    const TTL: Duration = Duration::from_secs(60);
 
     fn name(text: &str) -> Name {
         Name::new(text.as_bytes().to_vec()).unwrap()

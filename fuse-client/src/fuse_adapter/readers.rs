@@ -140,12 +140,16 @@ mod tests {
     fn a_thread_that_ends_is_missed() {
         let readers = Arc::new(Readers::default());
         let reading = readers.clone();
+        let begun = Instant::now();
         let panicked = std::thread::spawn(move || {
             reading.at_work(|| {});
             assert!(reading.ended.lock().is_some(), "fuser has a defect");
         });
         assert!(panicked.join().is_err());
-        assert!(readers.ended.lock().is_some() && !readers.lack_one(), "the others may end, too");
+        assert!(readers.ended.lock().is_some_and(|ended| ended >= begun));
+        // No time has passed since a moment in the future, however slow the machine is.
+        *readers.ended.lock() = Some(Instant::now() + Duration::from_secs(3600));
+        assert!(!readers.lack_one(), "the others may end, too");
         *readers.ended.lock() = Instant::now().checked_sub(TOGETHER);
         assert!(readers.lack_one());
     }

@@ -6,9 +6,10 @@
 //! kept: then an answer is waited for that is about another.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_common::ids::InodeId;
+use tokio::time::Instant;
 
 /// Places. So many that on a busy mount few hold a note about another inode.
 const PLACES: usize = 1 << 16;
@@ -71,8 +72,8 @@ fn about(inode: InodeId) -> u64 {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_note_ends_and_is_not_lost_with_that_of_another_inode() {
+    #[tokio::test(start_paused = true)]
+    async fn a_note_ends_and_is_not_lost_with_that_of_another_inode() {
         let replies = RecentReplies::default();
         let (one, other, third) = (InodeId(5), InodeId(5 + PLACES as u64), InodeId(6));
         assert!(replies.left(one).is_zero());
@@ -85,7 +86,7 @@ mod tests {
         replies.forget(other);
         assert!(replies.left(other).is_zero());
         replies.note(one);
-        std::thread::sleep(TAKES_EFFECT_WITHIN + Duration::from_millis(20));
+        tokio::time::advance(TAKES_EFFECT_WITHIN + Duration::from_millis(20)).await;
         assert!(replies.left(one).is_zero(), "its answer has taken effect long ago");
     }
 }

@@ -57,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_a_program_that_unmounts_is_answered_early() {
         let late = || async {
             tokio::time::sleep(PATIENCE + Duration::from_millis(300)).await;

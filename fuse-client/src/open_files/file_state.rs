@@ -2,7 +2,6 @@
 //! registrations with the cluster, failures to report. Shared by all handles of the inode.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use cairn_common::client::ClientError;
@@ -12,6 +11,7 @@ use cairn_common::mode;
 use cairn_common::protocol::metadata::{Attributes, OpenMode};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::file_guard::{FileGuard, Interruptible};
 use crate::lease::ExclusiveLease;

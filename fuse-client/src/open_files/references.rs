@@ -3,11 +3,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
 
 use cairn_common::ids::InodeId;
 use cairn_common::protocol::metadata::OpenMode;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::file_state::FileState;
 use crate::lease_book::LeaseBook;

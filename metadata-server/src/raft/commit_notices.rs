@@ -28,7 +28,7 @@ pub(super) fn coalesced<R>(
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_notices_that_another_request_follows_are_left_out() {
         let requests = futures::stream::iter([0, 1, 2, 4, 5, 7, 8]).chain(futures::stream::pending());
         let sent: Vec<u32> = coalesced(requests, |number| number % 2 == 0).take(5).collect().await;

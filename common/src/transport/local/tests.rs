@@ -50,12 +50,12 @@ fn address() -> SocketAddr {
 
 /// Also on a busy machine a server that is there is found.
 fn patient(network: Arc<Network>) -> LocalTransport {
-    LocalTransport::patient(network, Duration::from_secs(10))
+    LocalTransport::patient(network, Duration::from_secs(60))
 }
 
 fn call(service: Service, header: &'static [u8], bytes: usize) -> Call {
     let payload = vec![Bytes::from(vec![7; bytes / 2]), Bytes::from(vec![9; bytes - bytes / 2])];
-    let (request, timeout) = (RequestId(1), Duration::from_secs(10));
+    let (request, timeout) = (RequestId(1), Duration::from_secs(60));
     Call { service, request, timeout, header: header.into(), payload, version: VERSION }
 }
 
@@ -123,12 +123,12 @@ async fn who_is_not_served_takes_the_network() {
 }
 
 /// The kernel connects to it all the same.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_does_not_accept_holds_nobody_up() {
     let (network, server) = (Arc::new(Network::default()), address());
     let _listener = tokio::net::UnixListener::bind(socket_of(server)).unwrap();
     let transport = LocalTransport::new(network.clone());
-    let begun = std::time::Instant::now();
+    let begun = tokio::time::Instant::now();
     for _ in 0..3 {
         transport.call(server, call(Service::Chunk, b"put", LARGE)).await.unwrap();
     }

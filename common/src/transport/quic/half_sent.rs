@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Endpoint, TransportConfig};
 
-use super::{QuicServer, QuicTransport};
+use super::{QuicServer, QuicTransport, Tuning};
 use crate::identity::{ClusterAuthority, Identity, client_config, server_name};
 use crate::ids::{ClusterId, RequestId};
 use crate::limits::MAX_PAYLOAD_BYTES;
@@ -20,6 +20,10 @@ use crate::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Tra
 const REQUESTS: usize = 48;
 /// A peer's room, a connection's window, and what is on its way.
 const MOST_TAKEN: usize = 220 << 20;
+/// What the peer may send in any case.
+const LEAST_TAKEN: usize = 64 << 20;
+/// This only turns a hang into a failure.
+const LIMIT: Duration = Duration::from_secs(60);
 
 struct Echo;
 
@@ -35,8 +39,9 @@ async fn half_sent_requests_take_a_peers_share_and_no_more() {
     let folder = tempfile::tempdir().unwrap();
     let authority = ClusterAuthority::generate(ClusterId::random()).unwrap();
     let identity = |role, name| Identity::load(&authority.issue_into(folder.path(), role, name).unwrap()).unwrap();
-    let server = QuicServer::serve("127.0.0.1:0".parse().unwrap(), &identity(Role::Chunk, "chunk1"), Arc::new(Echo));
-    let server = server.unwrap();
+    let tuning = Tuning { connect_timeout: LIMIT, idle_timeout: LIMIT, ..Tuning::default() };
+    let (address, served) = ("127.0.0.1:0".parse().unwrap(), identity(Role::Chunk, "chunk1"));
+    let server = QuicServer::serve_with(address, &served, Arc::new(Echo), tuning.clone()).unwrap();
 
     let tls = QuicClientConfig::try_from(client_config(&identity(Role::Mount, "greedy")).unwrap()).unwrap();
     let (mut config, mut transport) = (ClientConfig::new(Arc::new(tls)), TransportConfig::default());
@@ -50,13 +55,14 @@ async fn half_sent_requests_take_a_peers_share_and_no_more() {
         service: Service::Chunk,
         header_bytes: 1,
         payload_bytes: MAX_PAYLOAD_BYTES,
-        timeout: Duration::from_secs(5),
+        timeout: LIMIT,
         request: RequestId(7),
     };
+    let mut senders = Vec::new();
     for _ in 0..REQUESTS {
         let (mut stream, answer) = greedy.open_bi().await.unwrap();
         let (sent, fixed) = (sent.clone(), frame.encode().unwrap());
-        tokio::spawn(async move {
+        senders.push(tokio::spawn(async move {
             stream.write_all(&fixed).await.unwrap();
             let piece = vec![7; 1 << 20];
             for _ in 0..15 {
@@ -65,18 +71,25 @@ async fn half_sent_requests_take_a_peers_share_and_no_more() {
             }
             std::future::pending::<()>().await;
             drop(answer);
-        });
+        }));
     }
+    let taken = async {
+        while sent.load(Ordering::Relaxed) < LEAST_TAKEN {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, taken).await.expect("the server takes the peer's share");
     let mut before = usize::MAX;
     while before != sent.load(Ordering::Relaxed) {
         before = sent.load(Ordering::Relaxed);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    assert!((64 << 20..MOST_TAKEN).contains(&before), "{} MiB were taken", before >> 20);
+    assert!(before < MOST_TAKEN, "{} MiB were taken", before >> 20);
 
-    let modest = QuicTransport::new(&identity(Role::Mount, "modest")).unwrap();
-    let (service, request, timeout) = (Service::Chunk, RequestId::random(), Duration::from_secs(2));
+    let modest = QuicTransport::with_tuning(&identity(Role::Mount, "modest"), tuning).unwrap();
+    let (service, request, timeout) = (Service::Chunk, RequestId::random(), LIMIT);
     let (header, payload) = (vec![1].into(), vec![vec![0; MAX_PAYLOAD_BYTES].into()]);
     let call = Call { service, request, timeout, header, payload, version: Default::default() };
     modest.call(server.local_address(), call).await.expect("others have their own share");
+    assert!(!senders.iter().any(|sender| sender.is_finished()), "the call waited until requests were given up");
 }

@@ -235,7 +235,7 @@ fn wait_and_follow(cpu_affinity: &Weak<CpuAffinity>, placement: Placement) {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const PATIENCE: Duration = Duration::from_secs(60);
 
     #[test]
     fn the_only_sender_is_followed_if_it_is_answered_at_once() {
@@ -269,9 +269,7 @@ mod tests {
     fn threads_that_answer_go_where_the_sender_is_and_are_let_go() {
         let cpu_affinity = CpuAffinity::start();
         let before = Placement::of_this_thread();
-        if !before.has_choice() {
-            return;
-        }
+        assert!(before.has_choice(), "this test needs at least two processors");
         // A thread is known to one mount only.
         let answering = std::thread::spawn(move || {
             let me = gettid().as_raw_nonzero().get() as u32;

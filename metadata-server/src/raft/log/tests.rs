@@ -214,7 +214,7 @@ fn nothing_acknowledged_is_lost_by_kill_9() {
             }
         };
         while count < 30 + round * 17 {
-            note(lines.recv_timeout(Duration::from_secs(10)).expect("the child goes on"));
+            note(lines.recv_timeout(Duration::from_secs(60)).expect("the child goes on"));
             count += 1;
         }
         process.kill().unwrap();

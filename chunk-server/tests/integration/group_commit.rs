@@ -32,7 +32,7 @@ fn fixture(options: StoreOptions) -> Fixture {
 #[tokio::test]
 async fn concurrent_puts_share_fdatasyncs() {
     let f = fixture(quiet());
-    f.disk.set_sync_time(Duration::from_millis(5));
+    f.disk.set_sync_time(Duration::from_millis(200));
     let blocks: Vec<Bytes> = (0..200).map(|seed| bytes(4096, seed)).collect();
     let outcomes = join_all(blocks.iter().map(|block| put(&f.store, block))).await;
     assert!(outcomes.iter().all(|outcome| *outcome == PutOutcome::Durable));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::support::cluster::{Cluster, Running};
-use crate::support::{bytes, name_of, quiet};
+use crate::support::{LIMIT, bytes, name_of, quiet};
 use bytes::Bytes;
 use cairn_chunk::block_store::Progress;
 use cairn_chunk::disk_set::DiskSet;
@@ -126,7 +126,9 @@ async fn damage_is_reported_and_repaired_from_another_server() {
     rot(&cluster, "chunk1", &rotten);
     assert_eq!(cluster.get(&one, name_of(&rotten), 0, u32::MAX).await.0, GotRange::Damaged);
     // Heartbeats are lost for a while; what they reported is not.
-    tokio::time::sleep(Duration::from_millis(700)).await;
+    // The first of these may have been on its way before the damage was found.
+    let refused = cluster.leader.0.lock().refused_reports;
+    cluster.wait_for("two reports are refused", |state| state.refused_reports >= refused + 2).await;
     assert!(cluster.leader.0.lock().damaged.is_empty());
     cluster.leader.0.lock().refuses_reports = false;
     let damaged = (name_of(&rotten), one.disk);
@@ -181,6 +183,7 @@ async fn a_disk_that_fails_for_a_moment_is_opened_again() {
     let (data, more) = (bytes(5000, 1), bytes(5000, 2));
     let server = cluster.chunk("chunk1").await;
     cluster.put(&server, 0, std::slice::from_ref(&data)).await;
+    cluster.wait_for("a first report", |state| state.reported == [server.disk]).await;
     let (index, away) = (cluster.path("chunk1").join("disk1/index"), cluster.path("chunk1").join("away"));
     std::fs::rename(&index, &away).unwrap();
     let slot = &server.disks.slots()[0];
@@ -188,8 +191,11 @@ async fn a_disk_that_fails_for_a_moment_is_opened_again() {
     assert!(slot.report().failure.is_some() && slot.can_return());
     assert_eq!(cluster.put(&server, 0, std::slice::from_ref(&more)).await, [PutOutcome::NoDisk]);
     std::fs::rename(&away, &index).unwrap();
-    let reopening = tokio::spawn(reopening::run(server.disks.clone(), quiet()));
+    // It notices the failure, and continues only when the leader has had a report.
+    let mut reopening = Box::pin(reopening::run(server.disks.clone(), quiet()));
+    assert!(futures::poll!(&mut reopening).is_pending());
     cluster.wait_for("a report without the disk: no failure", |state| state.reported.is_empty()).await;
+    let reopening = tokio::spawn(reopening);
     cluster.wait_for("a report with the disk", |state| state.reported == [server.disk]).await;
     assert_eq!(slot.report().failure, None);
     assert_eq!(cluster.put(&server, 0, std::slice::from_ref(&more)).await, [PutOutcome::Durable]);
@@ -206,7 +212,7 @@ async fn until_free(mut disks: Arc<DiskSet>, data: DataFolder) {
     drop(data);
     while let Err(shared) = Arc::try_unwrap(disks).map(drop) {
         disks = shared;
-        assert!(began.elapsed() < Duration::from_secs(5), "somebody keeps the disks");
+        assert!(began.elapsed() < LIMIT, "somebody keeps the disks");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -234,9 +240,10 @@ async fn a_server_that_is_looked_for_elsewhere_registers_again() {
     let cluster = Cluster::start().await;
     let server = cluster.chunk("chunk1").await;
     let address = server.server.local_address();
+    let elsewhere = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     {
         let mut state = cluster.leader.0.lock();
-        state.servers[0].2 = "127.0.0.1:9".parse().unwrap();
+        state.servers[0].2 = elsewhere.local_addr().unwrap();
         state.epoch += 1;
     }
     cluster.wait_for("it registers again", |state| state.servers[0].2 == address).await;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, GotRange, PutBlock
 use cairn_common::protocol::{ServiceError, WireVersion};
 use cairn_common::transport::{Answer, Call, Transport, TransportError};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Mood {
@@ -237,7 +238,7 @@ fn block(bytes: usize, seed: u8) -> (BlockId, Bytes) {
     (BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&bytes) }, bytes)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_silent_server_costs_one_grace_and_is_named() {
     let servers = Servers::new();
     servers.mood(2, Mood::Silent);
@@ -266,7 +267,7 @@ async fn a_silent_server_costs_one_grace_and_is_named() {
     assert!(begun.elapsed() < Duration::from_millis(90), "known to be silent: {:?}", begun.elapsed());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn without_a_quorum_a_put_waits_until_there_is_one_or_the_time_is_over() {
     let servers = Servers::new();
     servers.mood(1, Mood::Dead);
@@ -289,7 +290,7 @@ async fn without_a_quorum_a_put_waits_until_there_is_one_or_the_time_is_over() {
     assert!(begun.elapsed() < Duration::from_secs(6), "{:?}", begun.elapsed());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn two_full_disks_of_three_are_no_space() {
     let servers = Servers::new();
     servers.mood(1, Mood::Full);
@@ -311,7 +312,7 @@ async fn two_full_disks_of_three_are_no_space() {
     assert_eq!(acknowledged.map(|placed| placed.missed), Ok(vec![]), "the reserve is for what a program was told");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_full_disk_and_a_dead_server_are_no_space_soon() {
     let servers = Servers::new();
     servers.mood(1, Mood::Full);
@@ -324,7 +325,7 @@ async fn a_full_disk_and_a_dead_server_are_no_space_soon() {
     assert!((1900..3500).contains(&took.as_millis()), "a server that is back soon costs no error: {took:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_moved_partition_is_found_in_the_next_table() {
     let servers = Servers::new();
     servers.mood(1, Mood::NotOwner);
@@ -342,7 +343,7 @@ async fn a_moved_partition_is_found_in_the_next_table() {
     assert!(servers.blocks.lock().contains_key(&(4, id)));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn after_a_refused_commit_a_newer_table_is_used() {
     let servers = Servers::new();
     *servers.next_table.lock() = Some(table(2, [3, 4, 1]));
@@ -355,7 +356,7 @@ async fn after_a_refused_commit_a_newer_table_is_used() {
     assert!(servers.blocks.lock().contains_key(&(4, id)));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn equal_data_is_not_sent_again() {
     let servers = Servers::new();
     let (id, bytes) = block(100_000, 1);
@@ -375,7 +376,7 @@ async fn equal_data_is_not_sent_again() {
     assert!(servers.blocks.lock().contains_key(&(3, id)), "whoever lacks it gets it");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn behind_a_thin_link_a_block_is_sent_once() {
     let servers = Servers::new();
     let client = servers.client();
@@ -404,7 +405,7 @@ async fn behind_a_thin_link_a_block_is_sent_once() {
     assert_eq!(put(4).await, 3, "they are near");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn after_a_refused_commit_replicas_are_newer() {
     let servers = Servers::new();
     let (client, (id, bytes)) = (servers.client(), block(5000, 1));
@@ -417,7 +418,7 @@ async fn after_a_refused_commit_replicas_are_newer() {
     assert_eq!(*servers.received.lock(), 20_000, "bytes go only where they are gone");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_old_server_counts_as_new_as_was_known_before_the_put() {
     let servers = Servers::new();
     let client = servers.client();
@@ -437,7 +438,7 @@ async fn an_old_server_counts_as_new_as_was_known_before_the_put() {
     assert_eq!(put(3).await.generation, NEWEST, "the other servers have told it");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn during_a_move_both_rows_need_a_quorum() {
     let servers = Servers::new();
     let mut moving = table(1, [1, 2, 3]);
@@ -458,7 +459,7 @@ async fn during_a_move_both_rows_need_a_quorum() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn small_blocks_share_requests() {
     let servers = Servers::new();
     let client = servers.client();
@@ -478,7 +479,7 @@ async fn small_blocks_share_requests() {
     assert!(requests < 300, "{requests} requests for 300 blocks on three servers");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn wrong_and_missing_replicas_are_read_around_and_reported() {
     let servers = Servers::new();
     let client = servers.client();
@@ -503,7 +504,7 @@ async fn wrong_and_missing_replicas_are_read_around_and_reported() {
     assert!(matches!(failed, Err(ClientError::NoReplica { .. })), "{failed:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_block_of_another_length_than_its_extent_says_is_refused() {
     let servers = Servers::new();
     let client = servers.client();
@@ -513,7 +514,7 @@ async fn a_block_of_another_length_than_its_extent_says_is_refused() {
     assert!(failed.is_err());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_slow_read_is_hedged_and_a_dead_server_is_remembered() {
     let servers = Servers::new();
     let client = servers.client();

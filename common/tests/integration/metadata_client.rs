@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use cairn_common::protocol::{FsError, ServiceError};
 use cairn_common::transport::{Answer, Call, Transport, TransportError};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 fn mutated(result: Result<MutationResult, FsError>) -> MetadataReply {
     MetadataReply::Mutated { result, effects: ChangeEffects::default() }
@@ -154,7 +155,7 @@ fn open(inode: u64) -> Mutation {
 async fn lost_answers_and_new_leaders_change_nothing_twice() {
     let group = Arc::new(Group::default());
     group.state.lock().leader = Some(3);
-    let client = client(&group, Duration::from_secs(20)).await;
+    let client = client(&group, Duration::from_secs(60)).await;
     group.state.lock().lose_every = 4;
     let tasks: Vec<_> = (1..=60)
         .map(|inode| {
@@ -177,7 +178,7 @@ async fn lost_answers_and_new_leaders_change_nothing_twice() {
     assert_eq!(applied, (1..=60).collect::<Vec<_>>(), "each exactly once");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn without_a_quorum_calls_end_in_time_and_the_change_is_settled_later() {
     let group = Arc::new(Group::default());
     group.state.lock().leader = Some(1);
@@ -201,7 +202,7 @@ async fn without_a_quorum_calls_end_in_time_and_the_change_is_settled_later() {
     assert_eq!(group.state.lock().applied.len(), 9, "each exactly once");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_change_goes_on_when_its_caller_does_not_wait() {
     let group = Arc::new(Group::default());
     group.state.lock().leader = Some(1);
@@ -216,7 +217,7 @@ async fn a_change_goes_on_when_its_caller_does_not_wait() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_fenced_session_is_dead() {
     let group = Arc::new(Group::default());
     group.state.lock().leader = Some(1);
@@ -230,7 +231,7 @@ async fn a_fenced_session_is_dead() {
     assert!(group.state.lock().applied.is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leases_of_a_leader_count_after_the_check_in_and_end_with_the_next_leader() {
     let group = Arc::new(Group::default());
     group.state.lock().leader = Some(1);

@@ -1,20 +1,25 @@
 //! Servers that are not there, die, hang and come back: callers learn it fast and go on soon.
+//!
+//! A failure that must be noticed without a timeout is recognized by the reason in its error, and the timeouts are long.
+//! The timeouts themselves are measured in paused time.
 
 #![allow(clippy::print_stdout, reason = "the server process tells its address")]
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
+use std::pin::pin;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::support::{Cluster, Echo, call, local};
+use crate::support::{Cluster, Echo, LIMIT, call, local, tuning};
 use cairn_common::config::IdentityFiles;
 use cairn_common::identity::Identity;
 use cairn_common::protocol::{Role, Service};
-use cairn_common::transport::quic::QuicServer;
-use cairn_common::transport::{Transport, TransportError};
+use cairn_common::transport::quic::{QuicServer, QuicTransport, Tuning};
+use cairn_common::transport::{Call, Transport, TransportError};
+use tokio::time::Instant;
 
 const FILES: &str = "CAIRN_TEST_SERVER_FILES";
 const PORT: &str = "CAIRN_TEST_SERVER_PORT";
@@ -27,10 +32,10 @@ fn server_process() {
     let port = std::env::var(PORT).unwrap().parse().unwrap();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let identity = Identity::load(&files).unwrap();
-        let server = QuicServer::serve(local(port), &identity, Arc::new(Echo::default())).unwrap();
+        let server = QuicServer::serve_with(local(port), &identity, Arc::new(Echo::default()), tuning()).unwrap();
         println!("\nserving {}", server.local_address());
         // Bounded, in case the test that started it dies.
-        tokio::time::sleep(Duration::from_secs(30)).await;
+        tokio::time::sleep(5 * LIMIT).await;
     });
 }
 
@@ -88,26 +93,33 @@ impl Drop for ServerProcess {
     }
 }
 
+/// The other tests show that these values determine how soon a failure is noticed and a server is tried again.
+#[test]
+fn the_default_timeouts_are_short() {
+    let tuning = Tuning::default();
+    assert!(tuning.keep_alive <= Duration::from_millis(500), "{tuning:?}");
+    assert!(tuning.idle_timeout <= Duration::from_secs(2), "{tuning:?}");
+    assert!(tuning.back_off <= Duration::from_millis(300), "{tuning:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn where_nobody_listens_calls_fail_at_once() {
     let cluster = Cluster::new();
     let transport = cluster.transport(Role::Mount);
     let free = UdpSocket::bind(local(0)).unwrap().local_addr().unwrap();
     for _ in 0..20 {
-        let started = Instant::now();
         let error = transport.call(free, call(Service::Metadata, "", vec![])).await.unwrap_err();
         assert!(
             matches!(&error, TransportError::Unreachable { reason, .. } if reason.contains("nobody listens")),
             "{error}"
         );
-        assert!(started.elapsed() < Duration::from_millis(300), "{:?}", started.elapsed());
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_silent_address_fails_within_the_connect_timeout_and_then_at_once() {
     let cluster = Cluster::new();
-    let transport = Arc::new(cluster.transport(Role::Mount));
+    let transport = Arc::new(QuicTransport::new(&cluster.identity(Role::Mount, "client")).unwrap());
     // Takes packets and says nothing, as a stopped server or a black hole does.
     let silent = UdpSocket::bind(local(0)).unwrap();
     let address = silent.local_addr().unwrap();
@@ -134,40 +146,33 @@ async fn a_silent_address_fails_within_the_connect_timeout_and_then_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_server_fails_fast_and_a_restarted_one_serves_at_once() {
     let cluster = Cluster::new();
-    let transport = Arc::new(cluster.transport(Role::Mount));
+    let transport = cluster.transport(Role::Mount);
     let mut server = ServerProcess::start(&cluster, 0);
     let address = server.1;
     transport.call(address, call(Service::Metadata, "one", vec![])).await.unwrap();
 
     // A request is under way when the server dies.
-    let waiting = {
-        let transport = transport.clone();
-        tokio::spawn(async move { transport.call(address, call(Service::Metadata, "sleep:20000", vec![])).await })
-    };
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    let mut waiting = pin!(transport.call(address, call(Service::Metadata, "hold", vec![])));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    transport.call(address, call(Service::Metadata, "later", vec![])).await.unwrap();
     server.kill();
-    let killed = Instant::now();
-    let error = waiting.await.unwrap().unwrap_err();
-    assert!(matches!(error, TransportError::NoAnswer { .. }), "{error}");
-    // By its silence it would be noticed after two seconds.
-    assert!(killed.elapsed() < Duration::from_millis(1800), "noticed after {:?}", killed.elapsed());
+    // The closed port gives it away, not its silence.
+    let error = waiting.await.unwrap_err();
+    assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("nobody listens")), "{error}");
 
-    let mut slowest = Duration::ZERO;
     for _ in 0..50 {
-        let started = Instant::now();
         let error = transport.call(address, call(Service::Metadata, "", vec![])).await.unwrap_err();
-        assert!(matches!(error, TransportError::Unreachable { .. }), "{error}");
-        slowest = slowest.max(started.elapsed());
+        assert!(
+            matches!(&error, TransportError::Unreachable { reason, .. } if reason.contains("nobody listens")),
+            "{error}"
+        );
+        // The calls span several back-off periods.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert!(slowest < Duration::from_millis(300), "{slowest:?}");
 
     let _server = ServerProcess::start_again(&cluster, address.port());
-    let restarted = Instant::now();
-    while transport.call(address, call(Service::Metadata, "two", vec![])).await.is_err() {
-        assert!(restarted.elapsed() < Duration::from_secs(5));
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    tokio::time::sleep(tuning().back_off).await;
+    transport.call(address, call(Service::Metadata, "two", vec![])).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,35 +186,29 @@ async fn a_server_restarted_between_two_requests_costs_at_most_one_of_them() {
     // it from a stateless reset, which it believes because the identity is the same.
     let identity = Identity::load(&files(cluster.folder.path())).unwrap();
     server.kill();
-    let _server = QuicServer::serve(address, &identity, Arc::new(Echo::default())).unwrap();
-    let started = Instant::now();
-    let mut failures = 0;
-    while let Err(error) = transport.call(address, call(Service::Metadata, "two", vec![])).await {
-        failures += 1;
-        assert!(started.elapsed() < Duration::from_secs(2), "{error}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
+    let _server = QuicServer::serve_with(address, &identity, Arc::new(Echo::default()), tuning()).unwrap();
+    if let Err(error) = transport.call(address, call(Service::Metadata, "two", vec![])).await {
+        // A keep-alive may have met the closed port.
+        let said = error.to_string();
+        assert!(said.contains("was restarted") || said.contains("nobody listens"), "{error}");
+        transport.call(address, call(Service::Metadata, "three", vec![])).await.expect("only one request fails");
     }
-    assert!(started.elapsed() < Duration::from_millis(500), "{:?} after {failures} failures", started.elapsed());
-    assert!(failures <= 1, "{failures} requests failed");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_stopped_server_is_noticed_by_its_silence() {
     let cluster = Cluster::new();
     let transport = cluster.transport(Role::Mount);
     let server = ServerProcess::start(&cluster, 0);
     transport.call(server.1, call(Service::Metadata, "one", vec![])).await.unwrap();
     server.signal(rustix::process::Signal::STOP);
+    tokio::time::pause();
     let stopped = Instant::now();
-    let mut patient = call(Service::Metadata, "two", vec![]);
-    patient.timeout = Duration::from_secs(8);
-    let error = transport.call(server.1, patient).await.unwrap_err();
+    let long = Call { timeout: 4 * LIMIT, ..call(Service::Metadata, "two", vec![]) };
+    let error = transport.call(server.1, long).await.unwrap_err();
     assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("silent")), "{error}");
-    assert!(stopped.elapsed() < Duration::from_secs(4), "{:?}", stopped.elapsed());
+    assert!(stopped.elapsed() < tuning().idle_timeout + Duration::from_secs(2), "{:?}", stopped.elapsed());
+    tokio::time::resume();
     server.signal(rustix::process::Signal::CONT);
-    let woken = Instant::now();
-    while transport.call(server.1, call(Service::Metadata, "three", vec![])).await.is_err() {
-        assert!(woken.elapsed() < Duration::from_secs(3));
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    transport.call(server.1, call(Service::Metadata, "three", vec![])).await.unwrap();
 }

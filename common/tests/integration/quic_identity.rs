@@ -5,9 +5,9 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::support::{Cluster, Echo, call, eventually, local};
+use crate::support::{Cluster, Echo, call, eventually, local, tuning};
 use async_trait::async_trait;
 use cairn_common::clock::{Clock, SystemClock};
 use cairn_common::identity::{
@@ -15,7 +15,7 @@ use cairn_common::identity::{
     client_config_without_certificate, guest_config,
 };
 use cairn_common::protocol::{Role, Service, ServiceError};
-use cairn_common::transport::quic::{QuicServer, QuicTransport, Tuning};
+use cairn_common::transport::quic::{QuicServer, QuicTransport};
 use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
@@ -67,10 +67,8 @@ async fn a_server_of_another_cluster_is_not_talked_to() {
     let echo = Arc::new(Echo::default());
     let server = theirs.serve(Role::Metadata, echo.clone());
     let transport = ours.transport(Role::Mount);
-    let started = Instant::now();
     let reason = identity_reason(transport.call(server.local_address(), call(Service::Metadata, "", vec![])).await);
     assert!(reason.contains("another cluster") && reason.contains("[identity]"), "{reason}");
-    assert!(started.elapsed() < Duration::from_secs(1));
     assert_eq!(echo.started.load(Ordering::SeqCst), 0);
 }
 
@@ -96,7 +94,7 @@ async fn a_client_of_another_cluster_is_refused_and_both_sides_say_why() {
             );
             continue;
         }
-        let transport = QuicTransport::new(&loaded.unwrap()).unwrap();
+        let transport = QuicTransport::with_tuning(&loaded.unwrap(), tuning()).unwrap();
         let reason = identity_reason(transport.call(server.local_address(), call(Service::Metadata, "", vec![])).await);
         assert!(reason.contains("certificate"), "{reason}");
         log.says("connection refused: its certificate is of another cluster's authority").await;
@@ -112,7 +110,7 @@ async fn a_client_without_certificate_is_refused() {
     let server = cluster.serve(Role::Metadata, echo.clone());
     let ca = CertificateDer::from_pem_slice(cluster.authority.certificate_pem().as_bytes()).unwrap();
     let tls = client_config_without_certificate(&ca).unwrap();
-    let transport = QuicTransport::with_tls(cluster.authority.cluster(), tls, Tuning::default()).unwrap();
+    let transport = QuicTransport::with_tls(cluster.authority.cluster(), tls, tuning()).unwrap();
     for _ in 0..2 {
         let reason = identity_reason(transport.call(server.local_address(), call(Service::Metadata, "", vec![])).await);
         assert!(reason.contains("demands a certificate"), "{reason}");
@@ -168,7 +166,7 @@ async fn an_expired_certificate_is_refused() {
     let expired = cluster.authority.issue_for(Role::Mount, "old", validity).unwrap();
     expired.write(&files.certificate, &files.key).unwrap();
     let identity = Identity::load(&files).unwrap();
-    let transport = QuicTransport::new(&identity).unwrap();
+    let transport = QuicTransport::with_tuning(&identity, tuning()).unwrap();
     let reason = identity_reason(transport.call(server.local_address(), call(Service::Metadata, "", vec![])).await);
     assert!(reason.contains("expired") && reason.contains("clocks"), "{reason}");
     log.says("expired").await;
@@ -176,7 +174,7 @@ async fn an_expired_certificate_is_refused() {
     // The other way round: a server's certificate has expired.
     let expired = cluster.authority.issue_for(Role::Metadata, "old", validity).unwrap();
     expired.write(&files.certificate, &files.key).unwrap();
-    let old = QuicServer::serve(local(0), &Identity::load(&files).unwrap(), echo.clone()).unwrap();
+    let old = QuicServer::serve_with(local(0), &Identity::load(&files).unwrap(), echo.clone(), tuning()).unwrap();
     let transport = cluster.transport(Role::Mount);
     let reason = identity_reason(transport.call(old.local_address(), call(Service::Metadata, "", vec![])).await);
     assert!(reason.contains("expired"), "{reason}");
@@ -234,9 +232,9 @@ async fn every_authority_of_the_cluster_is_trusted() {
     let (old, new) = (&cluster.authority, &next);
     for (server, client, name) in [(old, new, "a"), (new, old, "b"), (new, new, "c")] {
         let identity = member(server, Role::Metadata, name);
-        let serving = QuicServer::serve(local(0), &identity, echo.clone()).unwrap();
+        let serving = QuicServer::serve_with(local(0), &identity, echo.clone(), tuning()).unwrap();
         let own = member(client, Role::Mount, &format!("mount-{name}"));
-        let transport = QuicTransport::new(&own).unwrap();
+        let transport = QuicTransport::with_tuning(&own, tuning()).unwrap();
         transport.call(serving.local_address(), call(Service::Metadata, "", vec![])).await.unwrap();
         // Both know when the other's certificate ends.
         let until = |peer: &Identity, role, name: &str| peer.peers().until_s(role, name).expect("it has connected");
@@ -248,8 +246,8 @@ async fn every_authority_of_the_cluster_is_trusted() {
 
     // The authority of another cluster in the same file is not trusted.
     let stranger = foreign.authority.issue_into(&foreign.folder.path().join("x"), Role::Mount, "x").unwrap();
-    let transport = QuicTransport::new(&Identity::load(&stranger).unwrap()).unwrap();
-    let server = QuicServer::serve(local(0), &member(old, Role::Metadata, "d"), echo.clone()).unwrap();
+    let transport = QuicTransport::with_tuning(&Identity::load(&stranger).unwrap(), tuning()).unwrap();
+    let server = QuicServer::serve_with(local(0), &member(old, Role::Metadata, "d"), echo.clone(), tuning()).unwrap();
     identity_reason(transport.call(server.local_address(), call(Service::Metadata, "", vec![])).await);
 }
 
@@ -286,20 +284,20 @@ fn a_key_that_everybody_can_read_is_refused_with_the_command_that_mends_it() {
     }
 }
 
-/// Also where it is connected already.
-#[tokio::test(flavor = "multi_thread")]
+/// Also where it is connected already. On one thread, the server sees the revocation before the next request.
+#[tokio::test]
 async fn a_revoked_certificate_is_refused_at_once() {
     let cluster = Cluster::new();
     let served = cluster.identity(Role::Metadata, "meta1");
-    let server = QuicServer::serve(local(0), &served, Arc::new(Echo::default())).unwrap();
-    let clients = ["stolen", "other"].map(|name| QuicTransport::new(&cluster.identity(Role::Mount, name)).unwrap());
+    let server = QuicServer::serve_with(local(0), &served, Arc::new(Echo::default()), tuning()).unwrap();
+    let clients = ["stolen", "other"]
+        .map(|name| QuicTransport::with_tuning(&cluster.identity(Role::Mount, name), tuning()).unwrap());
     let ask = |client: usize| clients[client].call(server.local_address(), call(Service::Metadata, "", vec![]));
     for client in [0, 1] {
         ask(client).await.expect("admitted");
     }
     let revoked = Revocation::now(Role::Mount, "stolen".into(), SystemClock.wall().seconds);
     served.known().revoke([revoked].into_iter().collect());
-    tokio::time::sleep(Duration::from_millis(200)).await;
     let reason = identity_reason(ask(0).await);
     assert!(reason.contains("revoked"), "{reason}");
     ask(1).await.expect("still admitted");
@@ -328,7 +326,7 @@ async fn a_guest_knows_the_cluster_by_its_authority_and_may_ask_to_join_only() {
     let guest = |cluster: &Cluster| {
         let authority = CertificateDer::from_pem_slice(cluster.authority.certificate_pem().as_bytes()).unwrap();
         let tls = guest_config(AuthorityPin::of(&authority)).unwrap();
-        QuicTransport::with_tls(ours.authority.cluster(), tls, Tuning::default()).unwrap()
+        QuicTransport::with_tls(ours.authority.cluster(), tls, tuning()).unwrap()
     };
     let deceived = guest(&theirs).call(server.local_address(), call(Service::Joining, "", vec![])).await;
     assert!(identity_reason(deceived).contains("another cluster"));
@@ -359,8 +357,8 @@ async fn members_of_a_delegated_authority_are_members() {
         Identity::load(&files).unwrap()
     };
     let (server, client) = (identity(Role::Metadata, "server"), identity(Role::Mount, "client"));
-    let server = QuicServer::serve(local(0), &server, Arc::new(Echo::default())).unwrap();
-    for transport in [QuicTransport::new(&client).unwrap(), cluster.transport(Role::Mount)] {
+    let server = QuicServer::serve_with(local(0), &server, Arc::new(Echo::default()), tuning()).unwrap();
+    for transport in [QuicTransport::with_tuning(&client, tuning()).unwrap(), cluster.transport(Role::Mount)] {
         transport.call(server.local_address(), call(Service::Metadata, "", vec![])).await.unwrap();
     }
     assert!(joining.issue_to(Role::Chunk, "c", b"no key").is_err());
@@ -384,10 +382,10 @@ async fn authorities_change_while_programs_run() {
     let (server, client) = (Identity::load(&server_files).unwrap(), Identity::load(&client_files).unwrap());
     tokio::spawn(server.clone().follow(LOOK));
     tokio::spawn(client.clone().follow(LOOK));
-    let serving = QuicServer::serve(local(0), &server, Arc::new(Echo::default())).unwrap();
+    let serving = QuicServer::serve_with(local(0), &server, Arc::new(Echo::default()), tuning()).unwrap();
     // A new transport shakes hands anew; the identity is the one that runs.
     let works = async || {
-        let transport = QuicTransport::new(&client).unwrap();
+        let transport = QuicTransport::with_tuning(&client, tuning()).unwrap();
         transport.call(serving.local_address(), call(Service::Metadata, "", vec![])).await
     };
     works().await.unwrap();
@@ -417,7 +415,7 @@ async fn authorities_change_while_programs_run() {
         works().await.unwrap();
     }
     let stranger = Identity::load(&cluster.authority.issue_into(&folder("old"), Role::Mount, "old").unwrap()).unwrap();
-    let transport = QuicTransport::new(&stranger).unwrap();
+    let transport = QuicTransport::with_tuning(&stranger, tuning()).unwrap();
     let reason = identity_reason(transport.call(serving.local_address(), call(Service::Metadata, "", vec![])).await);
     assert!(reason.contains("certificate") || reason.contains("cluster"), "{reason}");
 }

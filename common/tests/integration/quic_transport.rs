@@ -1,14 +1,16 @@
 //! The transport over a real loopback: what is sent arrives, many at once, within the time allowed.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use crate::support::{Cluster, Echo, call, eventually};
+use crate::support::{Cluster, Echo, LIMIT, call, eventually};
 use bytes::Bytes;
 use cairn_common::limits::{MAX_HEADER_BYTES, MAX_PAYLOAD_BYTES};
 use cairn_common::protocol::{Role, Service, ServiceError};
-use cairn_common::transport::{Transport, TransportError};
+use cairn_common::transport::{Call, Transport, TransportError};
+use tokio::time::Instant;
 
 fn pattern(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|i| (i * 31 + i / 251) as u8).collect()
@@ -34,23 +36,24 @@ async fn payloads_of_every_size_come_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_requests_at_once() {
     let cluster = Cluster::new();
-    let server = cluster.serve(Role::Metadata, Arc::new(Echo::default()));
+    let echo = Arc::new(Echo::default());
+    let server = cluster.serve(Role::Metadata, echo.clone());
     let transport = Arc::new(cluster.transport(Role::Mount));
-    let started = Instant::now();
     let tasks: Vec<_> = (0..1000)
         .map(|i| {
             let (transport, address) = (transport.clone(), server.local_address());
             tokio::spawn(async move {
-                let word = format!("{i}");
+                let word = format!("hold {i}");
                 let answer = transport.call(address, call(Service::Metadata, &word, vec![])).await.unwrap();
                 assert_eq!(&answer.header[..], word.as_bytes());
             })
         })
         .collect();
+    eventually("all run at the same time", || echo.started.load(Ordering::SeqCst) == 1000).await;
+    echo.release();
     for task in tasks {
         task.await.unwrap();
     }
-    assert!(started.elapsed() < Duration::from_secs(5));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -85,25 +88,37 @@ async fn what_is_too_large_is_not_sent() {
     assert_eq!(echo.started.load(Ordering::SeqCst), 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_caller_waits_no_longer_than_it_said_and_the_handler_ends_all_the_same() {
     let cluster = Cluster::new();
     let echo = Arc::new(Echo::default());
     let server = cluster.serve(Role::Metadata, echo.clone());
     let transport = cluster.transport(Role::Mount);
-    let started = Instant::now();
-    let mut slow = call(Service::Metadata, "sleep:700", vec![]);
-    slow.timeout = Duration::from_millis(200);
-    let error = transport.call(server.local_address(), slow).await.unwrap_err();
-    assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("200 ms")), "{error}");
-    assert!(started.elapsed() < Duration::from_millis(600), "{:?}", started.elapsed());
-    assert_eq!(echo.finished.load(Ordering::SeqCst), 0);
-    eventually("the handler runs to its end", || echo.finished.load(Ordering::SeqCst) == 1).await;
+    let counted = |counter: &AtomicUsize, count| counter.load(Ordering::SeqCst) == count;
+    let (started, timeout) = (Instant::now(), Duration::from_secs(30));
+    let slow = Call { timeout, ..call(Service::Metadata, "hold", vec![]) };
+    let (result, ()) = tokio::join!(transport.call(server.local_address(), slow), async {
+        eventually("the request runs", || counted(&echo.started, 1)).await;
+        tokio::time::pause();
+    });
+    let error = result.unwrap_err();
+    assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("30000 ms")), "{error}");
+    assert!(started.elapsed() < timeout + Duration::from_millis(400), "{:?}", started.elapsed());
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    tokio::time::resume();
+    assert!(counted(&echo.finished, 0));
+    echo.release();
+    eventually("the handler runs to its end", || counted(&echo.finished, 1)).await;
 
     // The caller's future is dropped: the same.
-    let dropped = transport.call(server.local_address(), call(Service::Metadata, "sleep:300", vec![]));
-    assert!(tokio::time::timeout(Duration::from_millis(100), dropped).await.is_err());
-    eventually("the handler runs to its end", || echo.finished.load(Ordering::SeqCst) == 2).await;
+    tokio::select! {
+        result = transport.call(server.local_address(), call(Service::Metadata, "hold", vec![])) => panic!("{result:?}"),
+        () = eventually("the request runs", || counted(&echo.started, 2)) => {}
+    }
+    // The server has learned of the drop when it has answered a later request.
+    transport.call(server.local_address(), call(Service::Metadata, "later", vec![])).await.unwrap();
+    echo.release();
+    eventually("the handler runs to its end", || counted(&echo.finished, 3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -115,14 +130,17 @@ async fn shutdown_lets_requests_end_and_refuses_new_ones_untouched() {
     let address = server.local_address();
     let slow = {
         let transport = transport.clone();
-        tokio::spawn(async move { transport.call(address, call(Service::Metadata, "sleep:400", vec![])).await })
+        tokio::spawn(async move { transport.call(address, call(Service::Metadata, "hold", vec![])).await })
     };
     eventually("the request runs", || echo.started.load(Ordering::SeqCst) == 1).await;
-    let ending = tokio::spawn(async move { server.shutdown(Duration::from_secs(5)).await });
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    let mut ending = pin!(server.shutdown(LIMIT));
+    assert!(futures::poll!(&mut ending).is_pending(), "the shutdown has begun");
     let late = transport.call(address, call(Service::Metadata, "late", vec![])).await.unwrap_err();
     assert!(matches!(late, TransportError::Unreachable { .. }), "{late}");
+    // The shutdown has time to close the connection too early.
+    assert!(tokio::time::timeout(Duration::from_millis(300), &mut ending).await.is_err(), "it waits for the request");
+    echo.release();
     slow.await.unwrap().expect("a request under way is answered");
-    ending.await.unwrap();
+    ending.await;
     assert_eq!(echo.started.load(Ordering::SeqCst), 1);
 }

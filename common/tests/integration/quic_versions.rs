@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::support::{Cluster, Echo, call};
+use crate::support::{Cluster, Echo, call, tuning};
 use cairn_common::identity::client_config;
 use cairn_common::protocol::{Role, Service, WireVersion};
-use cairn_common::transport::quic::{QuicTransport, Tuning};
+use cairn_common::transport::quic::QuicTransport;
 use cairn_common::transport::{Transport, TransportError};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -22,7 +22,7 @@ async fn a_message_that_the_peer_is_too_old_for_is_not_sent() {
     // A connection between this program and one of the first release.
     let mut tls = client_config(&cluster.identity(Role::Mount, "old")).unwrap();
     tls.alpn_protocols = vec![WireVersion::V1.alpn().to_vec()];
-    let old = QuicTransport::with_tls(cluster.authority.cluster(), tls, Tuning::default()).unwrap();
+    let old = QuicTransport::with_tls(cluster.authority.cluster(), tls, tuning()).unwrap();
     let error = old.call(server.local_address(), new).await.expect_err("must not be sent");
     assert!(matches!(error, TransportError::TooOld { speaks: WireVersion::V1, needs: WireVersion::V2, .. }), "{error}");
     assert_eq!(handler.started.load(Ordering::SeqCst), 1, "the server saw the first call only");

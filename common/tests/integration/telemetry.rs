@@ -2,9 +2,8 @@
 //! fetches over HTTP, with help and labels.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use crate::support::{Cluster, Echo, call, local};
+use crate::support::{Cluster, Echo, LIMIT, call, local};
 use cairn_common::protocol::{Role, Service};
 use cairn_common::telemetry;
 use cairn_common::transport::Transport;
@@ -44,6 +43,6 @@ async fn scrape(address: std::net::SocketAddr, request: &str) -> String {
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut text = String::new();
-    tokio::time::timeout(Duration::from_secs(5), stream.read_to_string(&mut text)).await.unwrap().unwrap();
+    tokio::time::timeout(LIMIT, stream.read_to_string(&mut text)).await.unwrap().unwrap();
     text
 }

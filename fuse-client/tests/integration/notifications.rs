@@ -83,14 +83,15 @@ fn names_wait_for_a_create_in_the_directory_and_its_attributes_do_not() {
         let create = scope.spawn(|| File::create(mounted.path("new")).map(|_| ()));
         mounted.shared.wait_until_held();
         mounted.shared.remove("goes");
-        let begun = Instant::now();
-        mounted.notifier.invalidate_attributes(InodeId::ROOT).unwrap();
-        assert!(begun.elapsed() < Duration::from_secs(1), "took {:?}", begun.elapsed());
+        let ((told, is_told), mount) = (mpsc::channel(), &mounted);
+        scope.spawn(move || told.send(mount.notifier.invalidate_attributes(InodeId::ROOT)));
+        let told = is_told.recv_timeout(SOON).inspect_err(|_| mounted.shared.release());
+        told.expect("the attributes do not wait for the create").unwrap();
+        assert!(!create.is_finished(), "the create still holds the directory");
         let asked = mounted.shared.asked("getattr");
         assert_eq!(size(&mounted, "goes"), Some(1), "the name itself is believed still");
         assert_eq!(mounted.shared.asked("getattr"), asked + 1, "of the directory");
         let (done, is_done) = mpsc::channel();
-        let mount = &mounted;
         scope.spawn(move || {
             forget(mount, &["goes"]);
             done.send(())

@@ -5,3 +5,4 @@ mod raft_group;
 mod raft_past;
 mod raft_support;
 mod service;
+mod slow_machine;

@@ -2,9 +2,11 @@
 //! replacement, linearizable reads.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::raft_support::*;
+use crate::slow_machine::{LIMIT, timings, tuning};
 use cairn_common::ids::{Incarnation, MetadataNodeId, RequestId, SessionId};
 use cairn_common::protocol::admin::MetadataMember;
 use cairn_common::protocol::{Service, ServiceError};
@@ -42,7 +44,7 @@ async fn three_servers_agree_through_a_change_of_leader() {
     let mut cluster = Cluster::start(3, timings()).await;
     let first = cluster.leader().await;
     let follower = (0..3).find(|index| *index != first).unwrap();
-    within(5, "the follower to know the leader", || cluster.group(follower).status().leader.map(|_| ())).await;
+    within("the follower to know the leader", || cluster.group(follower).status().leader.map(|_| ())).await;
     let refused = propose(cluster.group(follower), "no").await;
     assert_eq!(refused, Err(ServiceError::NotLeader { leader: Some(cluster.members[first].address) }));
     assert!(matches!(cluster.group(follower).linearize().await, Err(ServiceError::NotLeader { .. })));
@@ -85,7 +87,7 @@ async fn cluster_time_goes_on_when_the_wall_clock_is_set_back() {
     propose(cluster.group(0), "before").await.unwrap();
     // A clean stop flushes, so nothing is replayed: the state itself must remember the time.
     let data = cluster.stop(0).await;
-    cluster.clock.0.store(3600, std::sync::atomic::Ordering::Relaxed);
+    cluster.clock.0.store(3600, Ordering::Relaxed);
     cluster.restart(0, data).await;
     cluster.leader().await;
     propose(cluster.group(0), "after").await.unwrap();
@@ -120,7 +122,7 @@ async fn a_follower_that_was_away_long_gets_a_snapshot() {
         propose(cluster.group(leader), &format!("later-{number}")).await.unwrap();
     }
     // The entries that it misses are purged: only a snapshot can help.
-    within(5, "the log to be purged", || (cluster.group(leader).status().purged_index > 20).then_some(())).await;
+    within("the log to be purged", || (cluster.group(leader).status().purged_index > 20).then_some(())).await;
     propose(cluster.group(leader), "last").await.unwrap();
     cluster.restart(away, data.clone()).await;
     let leader = cluster.leader().await;
@@ -129,7 +131,7 @@ async fn a_follower_that_was_away_long_gets_a_snapshot() {
     assert_eq!(installed, 1, "the snapshot is kept");
     // The old state goes when nobody reads it any more, a moment after the new one is in force.
     let states = || std::fs::read_dir(data.join("state")).unwrap().count();
-    within(5, "CURRENT and one state", || (states() == 2).then_some(())).await;
+    within("CURRENT and one state", || (states() == 2).then_some(())).await;
 
     // And it starts again from what it was given.
     let crashed = cluster.crash(away).await;
@@ -151,7 +153,7 @@ async fn a_wiped_server_is_replaced_under_a_new_id_and_not_believed_under_the_ol
     // Wiped and formatted anew under the old id: its life is another one, so nobody takes its word.
     let mut impostor = cluster.members[lost].clone();
     impostor.incarnation = Incarnation::random();
-    let transport = QuicTransport::new(&cluster.identity(&impostor.name)).unwrap();
+    let transport = QuicTransport::with_tuning(&cluster.identity(&impostor.name), tuning()).unwrap();
     let to = cluster.members[leader].clone();
     let ask = |from: MemberIncarnation, to_life: MemberIncarnation| {
         let envelope = Envelope {
@@ -167,7 +169,7 @@ async fn a_wiped_server_is_replaced_under_a_new_id_and_not_believed_under_the_ol
                 address,
                 Service::Raft,
                 RequestId::random(),
-                Duration::from_secs(2),
+                LIMIT,
                 &envelope,
                 vec![],
             );
@@ -215,7 +217,7 @@ async fn a_wiped_server_is_replaced_under_a_new_id_and_not_believed_under_the_ol
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_cut_off_confirms_nothing() {
-    let timings = GroupTimings { propose_timeout: Duration::from_secs(2), ..timings() };
+    let timings = GroupTimings { propose_timeout: Duration::from_secs(5), ..timings() };
     let cluster = Cluster::start(3, timings).await;
     let old = cluster.leader().await;
     propose(cluster.group(old), "before").await.unwrap();
@@ -243,21 +245,27 @@ async fn a_lease_ends_before_another_leader_changes_anything() {
     for round in 0..3 {
         let old = cluster.leader().await;
         let reader = cluster.group(old).clone();
+        let has_changed = Arc::new(AtomicBool::new(false));
+        let ends = has_changed.clone();
+        // This gives it a lease.
+        reader.linearize().await.unwrap();
+        let cut = Instant::now();
+        cluster.isolate(old, true);
         let reads = tokio::spawn(async move {
             // When the last read that was allowed had begun.
-            let mut last = Instant::now();
+            let mut last = cut;
             loop {
-                let begun = Instant::now();
-                match tokio::time::timeout(Duration::from_millis(100), reader.linearize()).await {
-                    Ok(Ok(())) => last = begun,
-                    Ok(Err(_)) | Err(_) => return last,
+                let (is_final, begun) = (ends.load(Ordering::SeqCst), Instant::now());
+                // A read that has to ask the other members never ends.
+                if let Ok(Ok(())) = tokio::time::timeout(Duration::from_millis(100), reader.linearize()).await {
+                    last = begun;
+                }
+                if is_final {
+                    return last;
                 }
                 tokio::time::sleep(Duration::from_micros(200)).await;
             }
         });
-        tokio::time::sleep(Duration::from_millis(30)).await;
-        let cut = Instant::now();
-        cluster.isolate(old, true);
         let new = loop {
             let new = cluster.leader_but(&[old]).await;
             match propose(cluster.group(new), &format!("behind its back {round}")).await {
@@ -267,6 +275,7 @@ async fn a_lease_ends_before_another_leader_changes_anything() {
             }
         };
         let changed = Instant::now();
+        has_changed.store(true, Ordering::SeqCst);
         let last = reads.await.unwrap();
         assert!(last < changed, "a read began {:?} after the change and was allowed", last - changed);
         assert!(last > cut, "it read without asking for a moment");
@@ -321,7 +330,7 @@ async fn leadership_moves_near_to_who_asks() {
     let others = [(cluster.members[near].address, Duration::from_micros(200))].into();
     cluster.group(leader).callers().told(SessionId(1), CallerReport { asked: 100, leader: way, others });
     let leads = || cluster.group(near).leadership().borrow().is_some().then_some(());
-    within(30, "the near server to lead", leads).await;
+    within("the near server to lead", leads).await;
     propose(cluster.group(near), "after").await.unwrap();
 }
 
@@ -368,7 +377,7 @@ async fn a_group_grows_to_five_and_shrinks_to_three() {
     // One that came later leads, and goes: another one leads then.
     group.hand_over(Some(MetadataNodeId(5))).await.unwrap();
     drop(group);
-    within(10, "the fifth to lead", || cluster.group(4).leadership().borrow().is_some().then_some(())).await;
+    within("the fifth to lead", || cluster.group(4).leadership().borrow().is_some().then_some(())).await;
     propose(cluster.group(4), "under the fifth").await.unwrap();
     let gone = cluster.group(4).remove_member(MetadataNodeId(5)).await;
     assert!(matches!(gone, Err(ServiceError::NotLeader { .. } | ServiceError::Unavailable { .. })), "{gone:?}");
@@ -387,7 +396,7 @@ async fn a_group_grows_to_five_and_shrinks_to_three() {
 
 /// Asks whoever leads to remove a member until it is done.
 async fn remove(cluster: &Cluster, node: u64) {
-    let deadline = std::time::Instant::now() + Duration::from_secs(20);
+    let deadline = std::time::Instant::now() + LIMIT;
     loop {
         match cluster.group(cluster.leader().await).remove_member(MetadataNodeId(node)).await {
             Ok(()) => return,

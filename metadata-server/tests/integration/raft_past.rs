@@ -1,8 +1,7 @@
 //! Servers that have lost their past, or a part of it, and servers that never had one.
 
-use std::time::Duration;
-
 use crate::raft_support::*;
+use crate::slow_machine::timings;
 use cairn_meta::raft::GroupTimings;
 
 /// A majority that did not hear of the last entries, unless the wiped server is kept from voting.
@@ -21,14 +20,14 @@ async fn a_wiped_server_votes_for_nobody_and_must_be_replaced() {
     // The same identity, number and list of members, as the printed command gives it.
     cluster.restart(wiped, cluster.data(wiped)).await;
     cluster.restart(late, late_data).await;
-    let elected = tokio::time::timeout(Duration::from_secs(3), cluster.leader()).await;
+    let elected = tokio::time::timeout(6 * cluster.timings.election_max, cluster.leader()).await;
     assert!(elected.is_err(), "a leader without what was acknowledged");
 
     cluster.restart(leader, leader_data).await;
     let leader = cluster.leader_but(&[wiped]).await;
     assert!(has(&*cluster.group(leader).view(), "acknowledged"));
     let failure = cluster.group(wiped).failure();
-    let reason = within(10, "the wiped server to be refused", || failure.borrow().clone()).await;
+    let reason = within("the wiped server to be refused", || failure.borrow().clone()).await;
     assert!(reason.contains("cairnctl node replace --config") && reason.contains("data folder is empty"), "{reason}");
     assert!(cluster.group(wiped).is_refused());
     propose(cluster.group(leader), "without it").await.unwrap();
@@ -38,7 +37,7 @@ async fn a_wiped_server_votes_for_nobody_and_must_be_replaced() {
 async fn a_first_member_may_start_much_later_than_the_others() {
     let mut cluster = Cluster::prepare(3, GroupTimings { snapshot_entries: 60, keep_entries: 10, ..timings() });
     cluster.restart(0, cluster.data(0)).await;
-    let alone = tokio::time::timeout(Duration::from_millis(800), cluster.leader()).await;
+    let alone = tokio::time::timeout(2 * cluster.timings.election_max, cluster.leader()).await;
     assert!(alone.is_err(), "one of three is no majority");
     cluster.restart(1, cluster.data(1)).await;
     let leader = cluster.leader().await;
@@ -68,7 +67,7 @@ async fn an_older_copy_of_a_data_folder_is_found_out() {
     cluster.stop(restored).await;
     cluster.restart(restored, older).await;
     let failure = cluster.group(restored).failure();
-    let reason = within(10, "the older copy to be refused", || failure.borrow().clone()).await;
+    let reason = within("the older copy to be refused", || failure.borrow().clone()).await;
     assert!(reason.contains("older copy") && reason.contains("cairnctl node replace"), "{reason}");
     propose(cluster.group(leader), "without it").await.unwrap();
 }

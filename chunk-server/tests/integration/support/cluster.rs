@@ -19,11 +19,11 @@ use cairn_common::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutBlock, PutOutcome};
 use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, RepairTask};
 use cairn_common::protocol::{Role, Service, ServiceError};
-use cairn_common::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
+use cairn_common::transport::quic::{QuicServer, QuicServerHandle, QuicTransport, Tuning};
 use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler, TransportError, request};
 use parking_lot::Mutex;
 
-use super::{name_of, quiet};
+use super::{LIMIT, name_of, quiet};
 
 #[derive(Default)]
 pub(crate) struct LeaderState {
@@ -38,6 +38,7 @@ pub(crate) struct LeaderState {
     /// The only disk that owns anything; None: all do.
     pub owner: Option<DiskId>,
     pub refuses_reports: bool,
+    pub refused_reports: u32,
     pub table_requests: u32,
 }
 
@@ -91,6 +92,7 @@ impl RequestHandler for Leader {
             }
             ChunkControlRequest::Heartbeat(heartbeat) | ChunkControlRequest::HeartbeatFrom { heartbeat, .. } => {
                 if state.refuses_reports {
+                    state.refused_reports += 1;
                     return Err(ServiceError::Unavailable { reason: "on purpose".to_owned() });
                 }
                 state.damaged.extend(heartbeat.damaged);
@@ -133,6 +135,11 @@ pub(crate) struct Running {
     pub disk: DiskId,
 }
 
+/// Network parameters whose timeouts a slow machine does not reach.
+fn tuning() -> Tuning {
+    Tuning { connect_timeout: LIMIT, idle_timeout: LIMIT, ..Tuning::default() }
+}
+
 fn identity(folder: &Path, authority: &ClusterAuthority, role: Role, name: &str) -> Identity {
     let files: IdentityFiles = authority.issue_into(folder, role, name).unwrap();
     Identity::load(&files).unwrap()
@@ -147,10 +154,11 @@ impl Cluster {
         authority.write(&pki.join("ca.pem"), &pki.join("ca.key")).unwrap();
         let leader = Arc::new(Leader::default());
         let meta = identity(&pki, &authority, Role::Metadata, "meta1");
-        let leader_end = QuicServer::serve("127.0.0.1:0".parse().unwrap(), &meta, leader.clone()).unwrap();
-        let mount = QuicTransport::new(&identity(&pki, &authority, Role::Mount, "mount1")).unwrap();
-        let meta = QuicTransport::new(&meta).unwrap();
-        let chunk = QuicTransport::new(&identity(&pki, &authority, Role::Chunk, "other")).unwrap();
+        let leader_end =
+            QuicServer::serve_with("127.0.0.1:0".parse().unwrap(), &meta, leader.clone(), tuning()).unwrap();
+        let mount = QuicTransport::with_tuning(&identity(&pki, &authority, Role::Mount, "mount1"), tuning()).unwrap();
+        let meta = QuicTransport::with_tuning(&meta, tuning()).unwrap();
+        let chunk = QuicTransport::with_tuning(&identity(&pki, &authority, Role::Chunk, "other"), tuning()).unwrap();
         Self { folder, authority, leader, leader_end, mount, meta, chunk }
     }
 
@@ -173,10 +181,10 @@ impl Cluster {
             failure_domain: name.to_owned(),
             incarnation: folder.incarnation(),
         };
-        let transport = Arc::new(QuicTransport::new(&identity).unwrap());
+        let transport = Arc::new(QuicTransport::with_tuning(&identity, tuning()).unwrap());
         let server = ChunkServer::start(&identity, transport, disks.clone(), settings).unwrap();
         let mut registered = server.registered();
-        tokio::time::timeout(Duration::from_secs(5), registered.wait_for(|yes| *yes)).await.unwrap().unwrap();
+        tokio::time::timeout(LIMIT, registered.wait_for(|yes| *yes)).await.unwrap().unwrap();
         let disk = disks.numbered()[0].0;
         Running { server, disks, _data: folder, disk }
     }
@@ -227,7 +235,7 @@ impl Cluster {
     pub(crate) async fn wait_for(&self, what: &str, so: impl Fn(&LeaderState) -> bool) {
         let began = Instant::now();
         while !so(&self.leader.0.lock()) {
-            assert!(began.elapsed() < Duration::from_secs(8), "waited in vain until {what}");
+            assert!(began.elapsed() < LIMIT, "waited in vain until {what}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -239,6 +247,6 @@ async fn send(
     message: ChunkRequest,
     payload: Vec<Bytes>,
 ) -> Result<(ChunkReply, Bytes), TransportError> {
-    let (address, timeout) = (to.server.local_address(), Duration::from_secs(5));
+    let (address, timeout) = (to.server.local_address(), LIMIT);
     request(end, address, Service::Chunk, RequestId::random(), timeout, &message, payload).await
 }

@@ -82,11 +82,14 @@ pub(crate) fn is_found(outcome: &ReadOutcome) -> bool {
     matches!(outcome, ReadOutcome::Found { .. })
 }
 
-/// Waits until something is so; panics after 5 s.
+/// The longest wait for something that must happen. It only turns a hang into a failure.
+pub(crate) const LIMIT: Duration = Duration::from_secs(30);
+
+/// Waits until the condition holds; panics after [`LIMIT`].
 pub(crate) fn wait_until(what: &str, mut so: impl FnMut() -> bool) {
     let began = Instant::now();
     while !so() {
-        assert!(began.elapsed() < Duration::from_secs(5), "waited in vain until {what}");
+        assert!(began.elapsed() < LIMIT, "waited in vain until {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }

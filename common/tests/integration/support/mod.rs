@@ -11,9 +11,18 @@ use bytes::Bytes;
 use cairn_common::identity::{ClusterAuthority, Identity};
 use cairn_common::ids::{ClusterId, RequestId};
 use cairn_common::protocol::{Role, Service, ServiceError};
-use cairn_common::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
+use cairn_common::transport::quic::{QuicServer, QuicServerHandle, QuicTransport, Tuning};
 use cairn_common::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler};
 use tempfile::TempDir;
+use tokio::sync::watch;
+
+/// The longest wait for something that must happen. It only turns a hang into a failure.
+pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+
+/// Network parameters whose timeouts a slow machine does not reach.
+pub(crate) fn tuning() -> Tuning {
+    Tuning { connect_timeout: LIMIT, idle_timeout: LIMIT, ..Tuning::default() }
+}
 
 /// An authority and where its identities are written.
 pub(crate) struct Cluster {
@@ -32,11 +41,11 @@ impl Cluster {
     }
 
     pub(crate) fn serve(&self, role: Role, handler: Arc<dyn RequestHandler>) -> QuicServerHandle {
-        QuicServer::serve(local(0), &self.identity(role, "server"), handler).unwrap()
+        QuicServer::serve_with(local(0), &self.identity(role, "server"), handler, tuning()).unwrap()
     }
 
     pub(crate) fn transport(&self, role: Role) -> QuicTransport {
-        QuicTransport::new(&self.identity(role, "client")).unwrap()
+        QuicTransport::with_tuning(&self.identity(role, "client"), tuning()).unwrap()
     }
 }
 
@@ -44,20 +53,30 @@ pub(crate) fn local(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
 }
 
-/// Answers with the same message and payload; `sleep:<ms>` waits first, `fail` and `panic` do that.
+/// Answers with the same message and payload. A message that starts with `hold` waits for [`Echo::release`] first;
+/// `fail` and `panic` do what they say.
 #[derive(Default)]
 pub(crate) struct Echo {
     pub started: AtomicUsize,
     pub finished: AtomicUsize,
+    released: watch::Sender<()>,
+}
+
+impl Echo {
+    /// Lets the requests that have started finish.
+    pub(crate) fn release(&self) {
+        self.released.send_replace(());
+    }
 }
 
 #[async_trait]
 impl RequestHandler for Echo {
     async fn handle(&self, _: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
+        let mut released = self.released.subscribe();
         self.started.fetch_add(1, Ordering::SeqCst);
         let word = String::from_utf8_lossy(&incoming.header).into_owned();
-        if let Some(ms) = word.strip_prefix("sleep:") {
-            tokio::time::sleep(Duration::from_millis(ms.parse().unwrap())).await;
+        if word.starts_with("hold") {
+            released.changed().await.unwrap();
         }
         self.finished.fetch_add(1, Ordering::SeqCst);
         match word.as_str() {
@@ -72,20 +91,20 @@ pub(crate) fn call(service: Service, word: &str, payload: Vec<Bytes>) -> Call {
     Call {
         service,
         request: RequestId::random(),
-        timeout: Duration::from_secs(5),
+        timeout: LIMIT,
         header: Bytes::copy_from_slice(word.as_bytes()),
         payload,
         version: Default::default(),
     }
 }
 
-/// Waits until the condition holds; fails the test after five seconds.
+/// Waits until the condition holds; fails the test after [`LIMIT`].
 pub(crate) async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    for _ in 0..500 {
+    for _ in 0..LIMIT.as_millis() / 10 {
         if condition() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("not within 5 s: {what}");
+    panic!("not within {LIMIT:?}: {what}");
 }

@@ -23,7 +23,7 @@ pub(crate) const BYTE: u8 = b'x';
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 const FILE: INodeNo = INodeNo(2);
 /// A delayed response is sent after this time at the latest, in case a kernel makes the test's other calls wait for it.
-const LONGEST_DELAY: Duration = Duration::from_secs(10);
+const LONGEST_DELAY: Duration = Duration::from_secs(30);
 
 /// The requests whose response can be delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

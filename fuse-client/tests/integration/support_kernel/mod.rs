@@ -17,7 +17,7 @@ use parking_lot::{Condvar, Mutex};
 
 const TTL: Duration = Duration::from_secs(3600);
 /// Longest wait for something that must happen at once.
-pub(crate) const SOON: Duration = Duration::from_secs(20);
+pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 /// An answer that has been made and not been given yet.
 type Answer = Box<dyn FnOnce() + Send>;

@@ -23,6 +23,8 @@ use cairn_meta::storage::{ReadView, StorageError, Transaction};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
+use crate::slow_machine::{LIMIT, tuning};
+
 /// Counts sessions at key [1, 0]; a session's name is at [1, 1, name] with number and time.
 pub(crate) fn logic(tx: &mut Transaction<'_>, command: &Command) -> Result<Outcome, StorageError> {
     let Action::OpenSession { client, .. } = &command.action else { return Ok(Outcome::Done) };
@@ -164,9 +166,9 @@ impl Cluster {
         let identity = self.identity(&member.name);
         let slot = Arc::new(Slot::default());
         // The last life's socket closes when its peers have heard of the end.
-        let serve = || QuicServer::serve(member.address, &identity, slot.clone()).ok();
-        let server = within(10, "the address to be free", serve).await;
-        let inner = QuicTransport::new(&identity).unwrap();
+        let serve = || QuicServer::serve_with(member.address, &identity, slot.clone(), tuning()).ok();
+        let server = within("the address to be free", serve).await;
+        let inner = QuicTransport::with_tuning(&identity, tuning()).unwrap();
         let transport =
             Arc::new(Gate { inner, own: member.address, cuts: self.cuts.clone(), apart: self.apart.clone() });
         let options = self.options(member.clone(), data.clone(), initial, transport);
@@ -201,7 +203,7 @@ impl Cluster {
         member: MetadataMember,
         data: PathBuf,
     ) -> Result<Arc<MetadataGroup>, GroupError> {
-        let transport = QuicTransport::new(&self.identity(&member.name)).unwrap();
+        let transport = QuicTransport::with_tuning(&self.identity(&member.name), tuning()).unwrap();
         let members = self.members.clone();
         MetadataGroup::start(self.options(member, data, members, Arc::new(transport))).await
     }
@@ -258,7 +260,7 @@ impl Cluster {
     /// Waits for a leader among the running servers but those given.
     pub(crate) async fn leader_but(&self, not: &[usize]) -> usize {
         let candidates: Vec<usize> = self.running().filter(|index| !not.contains(index)).collect();
-        within(10, "a leader", || {
+        within("a leader", || {
             candidates.iter().copied().find(|index| self.group(*index).leadership().borrow().is_some())
         })
         .await
@@ -273,7 +275,7 @@ impl Cluster {
     pub(crate) async fn assert_equal(&self, index: usize) {
         for other in self.running() {
             let equal = || contents(&*self.group(other).view()) == contents(&*self.group(index).view());
-            within(10, &format!("server {other} to be equal to {index}"), || equal().then_some(())).await;
+            within(&format!("server {other} to be equal to {index}"), || equal().then_some(())).await;
         }
     }
 }
@@ -313,20 +315,15 @@ pub(crate) async fn propose(group: &MetadataGroup, name: &str) -> Result<Outcome
 }
 
 /// Polls until there is a value.
-pub(crate) async fn within<T>(seconds: u64, what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(seconds);
+pub(crate) async fn within<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + LIMIT;
     loop {
         if let Some(value) = poll() {
             return value;
         }
-        assert!(Instant::now() < deadline, "waited {seconds} s for {what}");
+        assert!(Instant::now() < deadline, "waited {LIMIT:?} for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-}
-
-/// Timings of tests: a restart in seconds, snapshots soon.
-pub(crate) fn timings() -> GroupTimings {
-    GroupTimings { propose_timeout: Duration::from_secs(5), cache_bytes: 8 << 20, ..GroupTimings::default() }
 }
 
 fn uuid_like() -> u64 {

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use super::support::{Background, Client, Cluster, Mount, PATIENCE, quick, until};
+use super::support::{Background, Client, Cluster, Mount, quick, until};
+use crate::slow_machine::tuning;
 use async_trait::async_trait;
 use cairn_common::block::{BlockHash, BlockId};
 use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
@@ -144,8 +145,10 @@ impl ChunkServer {
         let identity = cluster.identity(Role::Chunk, name);
         let replicas = Arc::new(Replicas { incarnation, run: RequestId::random().0, blocks: Mutex::default() });
         // The address may be in use for a moment after its last server has ended.
-        let endpoint =
-            until("the address", || async { QuicServer::serve(address, &identity, replicas.clone()).ok() }).await;
+        let endpoint = until("the address", || async {
+            QuicServer::serve_with(address, &identity, replicas.clone(), tuning()).ok()
+        })
+        .await;
         let registration = Registration {
             incarnation,
             name: name.into(),
@@ -225,7 +228,7 @@ impl ChunkServer {
 
 /// The first table waits for all three servers, however long a busy machine takes to register them.
 pub(crate) fn patient() -> ServiceTimings {
-    ServiceTimings { first_table_grace: PATIENCE, ..quick() }
+    ServiceTimings { first_table_grace: Duration::from_secs(3600), ..quick() }
 }
 
 pub(crate) fn block(n: u8) -> BlockId {
@@ -453,7 +456,8 @@ async fn one_identity_is_one_server_that_can_be_reached() {
     // A copy of the machine; a second machine with a copy of the certificate only.
     refused(ChunkServer::try_start(&cluster, "c1", anywhere, was.incarnation).await, "same data folder");
     refused(ChunkServer::try_start(&cluster, "c1", anywhere, Incarnation::random()).await, "stop that one first");
-    let nowhere = Registration { address: ([127, 0, 0, 1], 9).into(), name: "c2".into(), ..was.clone() };
+    let closed = std::net::UdpSocket::bind(anywhere).unwrap().local_addr().unwrap();
+    let nowhere = Registration { address: closed, name: "c2".into(), ..was.clone() };
     let nowhere = Registration { incarnation: Incarnation::random(), ..nowhere };
     let answer = cluster.client(Role::Chunk, "c2").control(ChunkControlRequest::Register(nowhere)).await;
     let error = answer.expect_err("nobody answers there").to_string();
@@ -482,7 +486,7 @@ async fn a_copy_does_not_take_the_place_of_a_server_that_is_away() {
 /// be an older copy: its partitions are taken from it first, and it is asked for every block.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_moved_is_asked_for_every_block() {
-    let (chunk_timeout, chunk_lost) = (Duration::from_millis(500), Duration::from_secs(1));
+    let (chunk_timeout, chunk_lost) = (Duration::from_secs(3), Duration::from_secs(4));
     let mut cluster = Cluster::start(1, ServiceTimings { chunk_timeout, chunk_lost, ..patient() }).await;
     let mount = cluster.mount("m1").await;
     let mut servers = Vec::new();

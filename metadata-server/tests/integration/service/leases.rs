@@ -1,8 +1,8 @@
-//! Leases over real QUIC, Raft and RocksDB: what mounts are granted, what they are asked, how long
+//! Leases of the real service and Raft group, in paused time: what mounts are granted, what they are asked, how long
 //! others wait for them.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::support::{Cluster, Mount, covered, create, lookup, name, quick, until, write};
 use cairn_common::ids::InodeId;
@@ -14,6 +14,7 @@ use cairn_common::protocol::metadata::{
 use cairn_common::protocol::{FsError, Role, ServiceError};
 use cairn_meta::lease::LeaseRules;
 use cairn_meta::service::ServiceTimings;
+use tokio::time::Instant;
 
 const ROOT: InodeId = InodeId::ROOT;
 const SHARED: Duration = Duration::from_millis(1000);
@@ -47,9 +48,9 @@ async fn mode(mount: &Mount, inode: InodeId) -> u32 {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_change_waits_until_the_holder_has_let_go() {
-    let mut cluster = Cluster::start(1, quick()).await;
+    let mut cluster = Cluster::start_paused(1, quick()).await;
     let (holder, changer) = (mount(&cluster, "holder").await, mount(&cluster, "changer").await);
     let _alive = holder.beat();
     let inode = holder.create("file", None).await;
@@ -85,9 +86,9 @@ async fn a_change_waits_until_the_holder_has_let_go() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn absent_names_and_listings_are_leased_too() {
-    let mut cluster = Cluster::start(1, quick()).await;
+    let mut cluster = Cluster::start_paused(1, quick()).await;
     let (reader, maker) = (mount(&cluster, "reader").await, mount(&cluster, "maker").await);
     let (_alive, _obeys) = (reader.beat(), reader.obey(false));
     let (answer, grant) = reader.lease(lookup("absent")).await;
@@ -103,9 +104,9 @@ async fn absent_names_and_listings_are_leased_too() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_stopped_holder_costs_a_shared_lease_once() {
-    let mut cluster = Cluster::start(1, quick()).await;
+    let mut cluster = Cluster::start_paused(1, quick()).await;
     let (stopped, changer) = (mount(&cluster, "stopped").await, mount(&cluster, "changer").await);
     let _alive = changer.beat();
     let inode = stopped.create("file", None).await;
@@ -124,9 +125,9 @@ async fn a_stopped_holder_costs_a_shared_lease_once() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_holder_that_keeps_alive_and_does_not_answer_loses_its_leases() {
-    let mut cluster = Cluster::start(1, quick()).await;
+    let mut cluster = Cluster::start_paused(1, quick()).await;
     let (deaf, changer) = (mount(&cluster, "deaf").await, mount(&cluster, "changer").await);
     let _alive = (deaf.beat(), changer.beat());
     let inode = deaf.create("file", None).await;
@@ -138,9 +139,9 @@ async fn a_holder_that_keeps_alive_and_does_not_answer_loses_its_leases() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_reader_sees_what_another_mount_holds_back() {
-    let mut cluster = Cluster::start(1, quick()).await;
+    let mut cluster = Cluster::start_paused(1, quick()).await;
     let (writer, reader) = (mount(&cluster, "writer").await, mount(&cluster, "reader").await);
     let _alive = (writer.beat(), reader.beat());
     let inode = writer.create("shared", Some(OpenMode::Write)).await;
@@ -180,9 +181,9 @@ async fn a_reader_sees_what_another_mount_holds_back() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_exclusive_holder_covers_a_file_before_its_own_change_touches_it() {
-    let mut cluster = Cluster::start(1, quick()).await;
+    let mut cluster = Cluster::start_paused(1, quick()).await;
     let writer = mount(&cluster, "writer").await;
     let _alive = writer.beat();
     let inode = writer.create("file", Some(OpenMode::Write)).await;
@@ -202,10 +203,10 @@ async fn an_exclusive_holder_covers_a_file_before_its_own_change_touches_it() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_exclusive_holder_that_does_nothing_is_evicted() {
     let leases = LeaseRules { exclusive: Duration::from_millis(1500), ..LeaseRules::default() };
-    let mut cluster = Cluster::start(1, ServiceTimings { leases, ..quick() }).await;
+    let mut cluster = Cluster::start_paused(1, ServiceTimings { leases, ..quick() }).await;
     let (stopped, deaf) = (mount(&cluster, "stopped").await, mount(&cluster, "deaf").await);
     let reader = mount(&cluster, "reader").await;
     let _alive = (deaf.beat(), reader.beat());
@@ -229,9 +230,9 @@ async fn an_exclusive_holder_that_does_nothing_is_evicted() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn two_unlinks_of_the_last_two_names_keep_a_file_that_is_open() {
-    let mut cluster = Cluster::start(1, quick()).await;
+    let mut cluster = Cluster::start_paused(1, quick()).await;
     let (opener, one, two) =
         (mount(&cluster, "opener").await, mount(&cluster, "one").await, mount(&cluster, "two").await);
     let _run = (opener.beat(), opener.obey(true), one.beat(), one.obey(false), two.beat(), two.obey(false));
@@ -250,9 +251,9 @@ async fn two_unlinks_of_the_last_two_names_keep_a_file_that_is_open() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_file_goes_with_its_last_name_when_nobody_has_it_open() {
-    let mut cluster = Cluster::start(1, quick()).await;
+    let mut cluster = Cluster::start_paused(1, quick()).await;
     let (holder, remover) = (mount(&cluster, "holder").await, mount(&cluster, "remover").await);
     let _run = (holder.beat(), holder.obey(false), remover.beat());
     let inode = holder.create("file", None).await;
@@ -261,9 +262,9 @@ async fn a_file_goes_with_its_last_name_when_nobody_has_it_open() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn mounts_that_move_things_to_and_fro_do_not_block_each_other() {
-    let mut cluster = Cluster::start(1, quick()).await;
+    let mut cluster = Cluster::start_paused(1, quick()).await;
     let (one, two) = (mount(&cluster, "one").await, mount(&cluster, "two").await);
     let _run = (one.beat(), one.obey(true), two.beat(), two.obey(true));
     let mut directories = Vec::new();
@@ -308,9 +309,9 @@ async fn mounts_that_move_things_to_and_fro_do_not_block_each_other() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_bounces_is_leased_to_nobody_for_a_while() {
-    let mut cluster = Cluster::start(1, quick()).await;
+    let mut cluster = Cluster::start_paused(1, quick()).await;
     let (one, two) = (mount(&cluster, "one").await, mount(&cluster, "two").await);
     let _run = (one.beat(), one.obey(true), two.beat(), two.obey(true));
     let inode = one.create("file", Some(OpenMode::Write)).await;
@@ -330,9 +331,9 @@ async fn a_file_that_bounces_is_leased_to_nobody_for_a_while() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_new_leader_changes_nothing_before_all_mounts_have_come() {
-    let mut cluster = Cluster::start(3, quick()).await;
+    let mut cluster = Cluster::start_paused(3, quick()).await;
     let (one, two) = (mount(&cluster, "one").await, mount(&cluster, "two").await);
     let inode = one.create("file", None).await;
     let renewed = |mount: &Arc<Mount>| {
@@ -361,9 +362,9 @@ async fn a_new_leader_changes_nothing_before_all_mounts_have_come() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_new_leader_waits_a_shared_lease_for_mounts_that_do_not_come() {
-    let mut cluster = Cluster::start(3, quick()).await;
+    let mut cluster = Cluster::start_paused(3, quick()).await;
     let (one, absent) = (mount(&cluster, "one").await, mount(&cluster, "absent").await);
     let inode = absent.create("file", None).await;
     let sent = Instant::now();
@@ -382,10 +383,10 @@ async fn a_new_leader_waits_a_shared_lease_for_mounts_that_do_not_come() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_administrator_sees_leases_and_ends_sessions() {
     let leases = LeaseRules { exclusive: Duration::from_millis(400), ..LeaseRules::default() };
-    let mut cluster = Cluster::start(1, ServiceTimings { leases, ..quick() }).await;
+    let mut cluster = Cluster::start_paused(1, ServiceTimings { leases, ..quick() }).await;
     let (one, two) = (mount(&cluster, "one").await, mount(&cluster, "two").await);
     let _alive = (one.beat(), two.beat(), two.obey(false));
     let inode = one.create("file", Some(OpenMode::Write)).await;

@@ -4,6 +4,7 @@ mod audit;
 mod chunk_control;
 mod collection;
 mod leases;
+mod paused;
 mod sessions;
 mod status;
 mod support;

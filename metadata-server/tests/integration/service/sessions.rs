@@ -79,8 +79,12 @@ async fn a_follower_names_the_leader_and_a_restarted_server_follows_again() {
         query: Query::Attributes { inode: InodeId::ROOT },
         lease: false,
     };
-    let answer: Result<MetadataReply, _> =
-        mount.client.ask(cluster.address(follower), Service::Metadata, &message).await;
+    let answer = until("the follower to hear from the leader", || async {
+        let answer: Result<MetadataReply, _> =
+            mount.client.ask(cluster.address(follower), Service::Metadata, &message).await;
+        (answer != Err(ServiceError::NotLeader { leader: None })).then_some(answer)
+    })
+    .await;
     assert_eq!(answer, Err(ServiceError::NotLeader { leader: Some(cluster.address(leader)) }));
     cluster.stop_node(follower).await;
     mount.create("meanwhile", None).await;
@@ -100,15 +104,17 @@ async fn a_follower_names_the_leader_and_a_restarted_server_follows_again() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_silent_session_ends_and_its_open_files_go() {
     let timings = ServiceTimings { session_timeout: Duration::from_millis(1500), ..quick() };
-    let mut cluster = Cluster::start(1, timings).await;
+    let mut cluster = Cluster::start_paused(1, timings).await;
     let (silent, alive) = (cluster.mount("silent").await, cluster.mount("alive").await);
     let inode = silent.create("kept", Some(OpenMode::Read)).await;
     alive.mutate(Mutation::Unlink { parent: InodeId::ROOT, name: name("kept") }).await.unwrap();
     assert_eq!(alive.size(inode).await, 0, "an open keeps it");
+    let begun = tokio::time::Instant::now();
     until("the end of the open file", || async { alive.query(Query::Attributes { inode }).await.err() }).await;
+    assert!(begun.elapsed() < Duration::from_secs(9), "{:?}", begun.elapsed());
     let fenced = Err(ServiceError::SessionFenced { session: silent.session });
     assert_eq!(silent.try_query(Query::Attributes { inode: InodeId::ROOT }).await, fenced);
     let change = silent.change(create("late", None));

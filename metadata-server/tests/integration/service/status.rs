@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::support::{Cluster, PATIENCE, quick, until};
+use super::support::{Cluster, quick, until};
+use crate::slow_machine::LIMIT;
 use cairn_common::protocol::Role;
 use cairn_common::protocol::admin::{AdminReply, AdminRequest};
 use cairn_common::telemetry::{self, MetricsServer};
@@ -14,7 +15,7 @@ async fn scrape(metrics: &MetricsServer) -> String {
     let mut stream = tokio::net::TcpStream::connect(metrics.local_address()).await.unwrap();
     stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").await.unwrap();
     let mut text = String::new();
-    tokio::time::timeout(PATIENCE, stream.read_to_string(&mut text)).await.unwrap().unwrap();
+    tokio::time::timeout(LIMIT, stream.read_to_string(&mut text)).await.unwrap().unwrap();
     text
 }
 

@@ -1,15 +1,16 @@
 //! Metadata servers for tests: real QUIC with mutual TLS, real Raft, real RocksDB, in this process,
-//! each in a folder of its own. Waits are bounded and on conditions.
+//! each in a folder of its own. Tests that measure time run them in memory and in paused time instead.
+//! Waits are bounded and on conditions.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_common::clock::SystemClock;
+use cairn_common::clock::{Clock, SystemClock};
 use cairn_common::extent::{Extent, ExtentContent, NewExtent};
 use cairn_common::identity::{ClusterAuthority, Identity};
 use cairn_common::ids::{
@@ -27,7 +28,7 @@ use cairn_common::protocol::write_reserve::ReserveReport;
 use cairn_common::protocol::{FsError, Role, Service, ServiceError, Versioned};
 use cairn_common::telemetry::AuditLog;
 use cairn_common::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
-use cairn_common::transport::{self, TransportError};
+use cairn_common::transport::{self, PeerIdentity, Transport, TransportError};
 use cairn_meta::namespace;
 use cairn_meta::namespace::command::Action;
 use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup};
@@ -35,16 +36,16 @@ use cairn_meta::raft::{NodeIdentity, node_identity};
 use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
-/// Longest wait for a condition.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(9);
-const CALL: Duration = Duration::from_secs(8);
+use super::paused::{self, World};
+use crate::slow_machine::{self, LIMIT, tuning};
 
 pub(crate) struct Node {
     group: Arc<MetadataGroup>,
     service: Arc<MetadataService>,
-    endpoint: QuicServerHandle,
-    transport: Arc<QuicTransport>,
+    /// None in paused time.
+    quic: Option<(QuicServerHandle, Arc<QuicTransport>)>,
 }
 
 /// A metadata group and its authority.
@@ -54,6 +55,8 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<MetadataMember>,
     nodes: Vec<Option<Node>>,
     timings: ServiceTimings,
+    /// None in real time.
+    world: Option<Arc<World>>,
 }
 
 /// Intervals that fit a test.
@@ -68,6 +71,15 @@ pub(crate) fn quick() -> ServiceTimings {
 
 impl Cluster {
     pub(crate) async fn start(members: u64, timings: ServiceTimings) -> Self {
+        Self::start_in(None, members, timings).await
+    }
+
+    /// Starts a group for a test with paused time. A stopped node cannot be started again.
+    pub(crate) async fn start_paused(members: u64, timings: ServiceTimings) -> Self {
+        Self::start_in(Some(World::new()), members, timings).await
+    }
+
+    async fn start_in(world: Option<Arc<World>>, members: u64, timings: ServiceTimings) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = ClusterAuthority::generate(ClusterId::random()).unwrap();
         // All ports are held until all are known, so that they differ.
@@ -82,7 +94,8 @@ impl Cluster {
             })
             .collect();
         drop(sockets);
-        let mut cluster = Self { folder, authority, nodes: members.iter().map(|_| None).collect(), members, timings };
+        let mut cluster =
+            Self { folder, authority, nodes: members.iter().map(|_| None).collect(), members, timings, world };
         for member in &cluster.members {
             let identity = NodeIdentity { cluster: cluster.id(), node: member.node, incarnation: member.incarnation };
             node_identity::format(&cluster.data(&member.name), &identity, &cluster.members).unwrap();
@@ -110,35 +123,45 @@ impl Cluster {
         let member = self.members[index].clone();
         let data = self.data(&member.name);
         let (_, initial_members) = node_identity::load(&data).unwrap();
-        let identity = self.identity(Role::Metadata, &member.name);
-        let transport = Arc::new(QuicTransport::new(&identity).unwrap());
-        let clock = Arc::new(SystemClock);
-        let address = member.address;
-        let group = MetadataGroup::start(GroupOptions {
+        let (cluster, address, name) = (self.id(), member.address, member.name.clone());
+        let group_options = |transport: Arc<dyn Transport>, clock: Arc<dyn Clock>, timings| GroupOptions {
             data,
-            cluster: self.id(),
+            cluster,
             member,
             initial_members,
             servers: Vec::new(),
-            transport: transport.clone(),
-            clock: clock.clone(),
+            transport,
+            clock,
             logic: Arc::new(namespace::apply),
-            timings: GroupTimings { cache_bytes: 8 << 20, ..GroupTimings::default() },
-        })
-        .await
-        .unwrap();
-        let options = ServiceOptions { cluster: self.id(), partitions: 64, replicas: 3, timings: self.timings.clone() };
+            timings,
+        };
+        let options = ServiceOptions { cluster, partitions: 64, replicas: 3, timings: self.timings.clone() };
+        if let Some(world) = &self.world {
+            let transport = world.transport(PeerIdentity { cluster, role: Role::Metadata, name }, Some(address));
+            let group =
+                paused::start_group(group_options(transport.clone(), world.clone(), GroupTimings::default())).await;
+            let service = MetadataService::start(group.clone(), transport, world.clone(), options);
+            world.serve(address, service.clone());
+            self.nodes[index] = Some(Node { group, service, quic: None });
+            return;
+        }
+        let identity = self.identity(Role::Metadata, &name);
+        let transport = Arc::new(QuicTransport::with_tuning(&identity, tuning()).unwrap());
+        let clock = Arc::new(SystemClock);
+        let group = MetadataGroup::start(group_options(transport.clone(), clock.clone(), slow_machine::timings()))
+            .await
+            .unwrap();
         let service = MetadataService::start(group.clone(), transport.clone(), clock, options);
         service.report_certificates(identity.known());
         // The last life's socket closes when its peers have heard of the end.
         let begun = Instant::now();
         let endpoint = loop {
-            match QuicServer::serve(address, &identity, service.clone()) {
-                Err(_) if begun.elapsed() < PATIENCE => tokio::time::sleep(Duration::from_millis(20)).await,
+            match QuicServer::serve_with(address, &identity, service.clone(), tuning()) {
+                Err(_) if begun.elapsed() < LIMIT => tokio::time::sleep(Duration::from_millis(20)).await,
                 served => break served.unwrap(),
             }
         };
-        self.nodes[index] = Some(Node { group, service, endpoint, transport });
+        self.nodes[index] = Some(Node { group, service, quic: Some((endpoint, transport)) });
     }
 
     /// Stops all nodes. Every test ends so: RocksDB's threads must not outlive `main`.
@@ -152,9 +175,14 @@ impl Cluster {
     pub(crate) async fn stop_node(&mut self, index: usize) {
         let Some(node) = self.nodes[index].take() else { return };
         node.service.shutdown().await;
-        node.endpoint.shutdown(Duration::from_millis(100)).await;
-        node.group.shutdown().await;
-        node.transport.close();
+        if let Some(world) = &self.world {
+            world.disconnect(self.address(index));
+        }
+        if let Some((endpoint, transport)) = node.quic {
+            endpoint.shutdown(Duration::from_millis(100)).await;
+            node.group.shutdown().await;
+            transport.close();
+        }
     }
 
     /// The node that leads and answers.
@@ -183,9 +211,12 @@ impl Cluster {
 
     /// A client with a certificate of its own.
     pub(crate) fn client(&self, role: Role, name: &str) -> Client {
-        let transport = QuicTransport::new(&self.identity(role, name)).unwrap();
+        let transport = match &self.world {
+            Some(world) => world.transport(PeerIdentity { cluster: self.id(), role, name: name.into() }, None),
+            None => Arc::new(QuicTransport::with_tuning(&self.identity(role, name), tuning()).unwrap()),
+        };
         let servers = self.members.iter().map(|member| member.address).collect();
-        Client { transport: Arc::new(transport), servers }
+        Client { transport, servers }
     }
 
     /// A mount with an open session.
@@ -207,7 +238,7 @@ pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, conditio
         if let Some(found) = condition().await {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(start.elapsed() < LIMIT, "waited in vain for {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -215,7 +246,7 @@ pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, conditio
 /// Sends requests; follows the leader.
 #[derive(Clone)]
 pub(crate) struct Client {
-    transport: Arc<QuicTransport>,
+    transport: Arc<dyn Transport>,
     servers: Vec<SocketAddr>,
 }
 
@@ -227,7 +258,8 @@ impl Client {
         service: Service,
         message: &Q,
     ) -> Result<R, ServiceError> {
-        match transport::request(&*self.transport, address, service, RequestId::random(), CALL, message, vec![]).await {
+        match transport::request(&*self.transport, address, service, RequestId::random(), LIMIT, message, vec![]).await
+        {
             Ok((reply, _)) => Ok(reply),
             Err(TransportError::Refused { error, .. }) => Err(error),
             Err(other) => Err(ServiceError::Unavailable { reason: other.to_string() }),
@@ -248,7 +280,7 @@ impl Client {
                     answer => return answer,
                 }
             }
-            assert!(start.elapsed() < PATIENCE, "nobody leads");
+            assert!(start.elapsed() < LIMIT, "nobody leads");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }

@@ -1,5 +1,6 @@
 //! The metadata server of the cluster in memory: the real service, group and namespace, over a log and a state that
-//! outlive a restart. Each life has threads of its own, so that nothing of it goes on in the next one.
+//! outlive a restart. In real time, each run has its own threads, which end with it. In paused time, it shares the
+//! test's runtime: a restart ends its service and its requests, and detaches its group from the log.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cairn_common::clock::SystemClock;
+use cairn_common::clock::Clock;
 use cairn_common::codec;
 use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId, SessionEpoch, SessionId};
 use cairn_common::protocol::admin::MetadataMember;
@@ -24,25 +25,33 @@ use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
 use cairn_meta::storage::{MemoryEngine, ReadView, StorageEngine, StorageError};
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::watch;
+
+use super::time;
 
 const CLUSTER: ClusterId = ClusterId(0xca1e_0002);
 /// Where mounts reach it. Nothing listens there.
 pub(super) const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 1)), 1);
 /// Longest time until a server that was started serves, and until its threads have ended.
-const BOUND: Duration = Duration::from_secs(10);
+const BOUND: Duration = Duration::from_secs(60);
 
 pub(super) struct MetadataServer {
     /// Small files of the group.
     data: TempDir,
     log: Arc<LogDisk>,
     state: Arc<MemoryEngine>,
+    clock: Arc<dyn Clock>,
     running: Mutex<Option<Running>>,
 }
 
 /// One life.
 struct Running {
-    runtime: Runtime,
+    /// None in paused time.
+    runtime: Option<Runtime>,
+    handle: Handle,
+    /// Requests end when this is dropped.
+    alive: watch::Sender<()>,
     group: Arc<MetadataGroup>,
     service: Arc<MetadataService>,
 }
@@ -54,6 +63,7 @@ impl MetadataServer {
             data: tempfile::tempdir().expect("temporary folder"),
             log: LogDisk::new(Arc::new(|| Duration::ZERO)),
             state: Arc::new(MemoryEngine::new()),
+            clock: time::clock(),
             running: Mutex::new(None),
         };
         server.run().await;
@@ -65,9 +75,15 @@ impl MetadataServer {
         let running = self.running.lock().take().expect("it runs");
         running.service.shutdown().await;
         self.log.detach();
-        let Running { runtime, group, service } = running;
-        drop((group, service));
-        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(BOUND)).await.expect("its threads end");
+        let Running { runtime, alive, group, service, .. } = running;
+        drop((alive, group, service));
+        match runtime {
+            Some(runtime) => {
+                tokio::task::spawn_blocking(move || runtime.shutdown_timeout(BOUND)).await.expect("its threads end");
+            }
+            // Paused time advances only when every task is idle, so the old group applies nothing after this.
+            None => tokio::time::sleep(Duration::from_millis(1)).await,
+        }
         self.log.restart();
         self.run().await;
     }
@@ -75,21 +91,29 @@ impl MetadataServer {
     async fn run(&self) {
         // The server runs with the limits of the test that starts it.
         let limits = tunables();
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .on_thread_start(move || limits.clone().install())
-            .enable_all()
-            .build()
-            .expect("a runtime");
+        let runtime = (!time::is_paused()).then(|| {
+            Builder::new_multi_thread()
+                .worker_threads(1)
+                .on_thread_start(move || limits.clone().install())
+                .enable_all()
+                .build()
+                .expect("a runtime")
+        });
+        let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
         let (data, log, state) = (self.data.path().to_owned(), self.log.clone(), self.state.clone());
-        let (group, service) = runtime.spawn(start(data, log, state)).await.expect("the server starts");
+        let (group, service) = handle.spawn(start(data, log, state, self.clock())).await.expect("the server starts");
         let leads = async {
             while !service.is_leading() {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
         tokio::time::timeout(BOUND, leads).await.expect("it leads soon");
-        *self.running.lock() = Some(Running { runtime, group, service });
+        *self.running.lock() = Some(Running { runtime, handle, alive: watch::Sender::new(()), group, service });
+    }
+
+    /// Returns the clock of the server and its mounts.
+    pub(super) fn clock(&self) -> Arc<dyn Clock> {
+        self.clock.clone()
     }
 
     /// Carries a mount's message out, also when nobody waits for the answer any more. None: the server does not run,
@@ -98,11 +122,16 @@ impl MetadataServer {
         let handling = {
             let running = self.running.lock();
             let running = running.as_ref()?;
-            let (service, peer) = (running.service.clone(), peer());
-            running.runtime.spawn(async move { service.handle(peer, incoming).await })
+            let (service, mut alive) = (running.service.clone(), running.alive.subscribe());
+            running.handle.spawn(async move {
+                tokio::select! {
+                    answer = service.handle(peer(), incoming) => Some(answer),
+                    _ = alive.changed() => None,
+                }
+            })
         };
         match handling.await {
-            Ok(answer) => Some(answer),
+            Ok(answer) => answer,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => None,
         }
@@ -124,8 +153,8 @@ impl MetadataServer {
 
 impl Drop for MetadataServer {
     fn drop(&mut self) {
-        if let Some(running) = self.running.get_mut().take() {
-            running.runtime.shutdown_background();
+        if let Some(runtime) = self.running.get_mut().take().and_then(|running| running.runtime) {
+            runtime.shutdown_background();
         }
     }
 }
@@ -134,11 +163,12 @@ fn peer() -> Arc<PeerIdentity> {
     Arc::new(PeerIdentity { cluster: CLUSTER, role: Role::Mount, name: "test".into() })
 }
 
-/// Starts one life; called on its own threads.
+/// Starts one life on the runtime of the caller.
 async fn start(
     data: std::path::PathBuf,
     log: Arc<LogDisk>,
     state: Arc<MemoryEngine>,
+    clock: Arc<dyn Clock>,
 ) -> (Arc<MetadataGroup>, Arc<MetadataService>) {
     let member = MetadataMember {
         node: MetadataNodeId(1),
@@ -167,13 +197,13 @@ async fn start(
         member,
         servers: vec![ADDRESS],
         transport: Arc::new(Alone),
-        clock: Arc::new(SystemClock),
+        clock: clock.clone(),
         logic: Arc::new(namespace::apply),
         timings,
     };
     let group = MetadataGroup::start_on(options, store, log).await.expect("the group starts");
     let options = ServiceOptions { cluster: CLUSTER, partitions: 16, replicas: 1, timings: ServiceTimings::default() };
-    let service = MetadataService::start(group.clone(), Arc::new(Alone), Arc::new(SystemClock), options);
+    let service = MetadataService::start(group.clone(), Arc::new(Alone), clock, options);
     (group, service)
 }
 

@@ -1,12 +1,16 @@
 //! A cluster in this process, for tests of the mount without a kernel: one metadata server with its real service,
 //! Raft group and namespace, and blocks in memory. A test can delay and lose the messages of a mount, refuse it
-//! leases and disk space, let calls fail, and start the leader anew.
+//! leases and disk space, let calls fail, and restart the leader.
+//!
+//! In a test with paused time (`start_paused = true`), the server runs on the test's runtime and all clocks follow that
+//! time, so the speed of the machine does not matter. In real time, the server has its own threads.
 
 mod backend;
 mod kernel;
 mod metadata_server;
 mod mount;
 mod network;
+mod time;
 
 use std::collections::HashMap;
 use std::sync::Arc;

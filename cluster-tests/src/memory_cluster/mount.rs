@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_common::client::{ClientError, LeaseClock, MetadataClient, MetadataClientSettings};
-use cairn_common::clock::SystemClock;
 use cairn_common::ids::{InodeId, RequestId, SessionId};
 use cairn_common::name::Name;
 use cairn_mount::filesystem::{Caller, Filesystem};
@@ -13,11 +12,13 @@ use cairn_mount::open_files::OpenOptions;
 use cairn_mount::outlive::{keep, outlive};
 use cairn_mount::settings::MountSettings;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::MemoryCluster;
 use super::backend::MemoryBackend;
 use super::metadata_server::ADDRESS;
 use super::network::Network;
+use super::time::limit;
 
 /// A mount, and its session.
 pub struct Mount {
@@ -49,7 +50,7 @@ pub fn impatient(delays_names: bool) -> MountSettings {
         read_release_delay: Duration::from_millis(60),
         write_release_delay: Duration::from_millis(30),
         block_cache_bytes: 1 << 20,
-        call_timeout: Duration::from_secs(5),
+        call_timeout: limit(Duration::from_secs(5)),
         ..MountSettings::default()
     }
 }
@@ -59,14 +60,14 @@ pub async fn mount_as(cluster: &Arc<MemoryCluster>, settings: MountSettings) -> 
     // A session ends when another client of its name opens one.
     let client = format!("mount {:x}", rand::random::<u64>());
     let client_settings = MetadataClientSettings {
-        call_timeout: Duration::from_secs(5),
+        call_timeout: limit(Duration::from_secs(5)),
         attempt_timeout: Duration::from_secs(5),
         ..MetadataClientSettings::new(vec![ADDRESS], client)
     };
     let (events, received) = mpsc::unbounded_channel();
     let network = Arc::new(Network(cluster.clone()));
     let metadata =
-        MetadataClient::open(network, client_settings, Arc::new(SystemClock), events).await.expect("a session");
+        MetadataClient::open(network, client_settings, cluster.server.clock(), events).await.expect("a session");
     let (session, leases) = (metadata.session(), metadata.leases().clone());
     let backend = Arc::new(MemoryBackend { cluster: cluster.clone(), metadata });
     let filesystem = Filesystem::start(backend, settings, received);
@@ -76,9 +77,9 @@ pub async fn mount_as(cluster: &Arc<MemoryCluster>, settings: MountSettings) -> 
 
 /// Waits for something that must come.
 pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let begun = std::time::Instant::now();
+    let (begun, limit) = (Instant::now(), limit(Duration::from_secs(10)));
     while !condition() {
-        assert!(begun.elapsed() < Duration::from_secs(10), "not within 10 s: {what}");
+        assert!(begun.elapsed() < limit, "not within {limit:?}: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

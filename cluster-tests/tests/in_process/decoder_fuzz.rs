@@ -7,7 +7,6 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_common::codec;
@@ -23,9 +22,9 @@ const MAX_ALLOCATION: usize = 5 << 20;
 /// Inputs that are kept to be mutated.
 const CORPUS: usize = 400;
 
-/// Time for each type.
-fn time() -> Duration {
-    Duration::from_millis(size("CAIRN_FUZZ_MS", (700, 600_000)) as u64)
+/// Returns the number of inputs for each type.
+fn inputs() -> usize {
+    size("CAIRN_FUZZ_INPUTS", (100_000, 1_500_000, 1_000_000_000))
 }
 
 /// Notes the largest single allocation of the thread.
@@ -52,13 +51,12 @@ unsafe impl GlobalAlloc for Watching {
 #[global_allocator]
 static ALLOCATOR: Watching = Watching;
 
-/// Breeds inputs for `decode` until the time is over; answers the distinct first bytes of inputs
+/// Breeds inputs for `decode` and returns the distinct first bytes of inputs
 /// that decoded (for an enum: its variants), and how many decoded.
 fn fuzz<T>(seed: u64, decode: impl Fn(&[u8]) -> Option<T>, check: impl Fn(&T)) -> (BTreeSet<u8>, usize) {
     let mut rng = Seed(seed).rng(77);
     let (mut corpus, mut variants, mut decoded): (Vec<Vec<u8>>, _, _) = (Vec::new(), BTreeSet::new(), 0);
-    let (start, time) = (Instant::now(), time());
-    while start.elapsed() < time {
+    for _ in 0..inputs() {
         let input = if corpus.is_empty() || rng.random_bool(0.3) {
             random_input(&mut rng)
         } else {
@@ -250,8 +248,9 @@ fn configurations() {
     const VALID: &str = "name = \"meta1\"\nmetadata = [\"127.0.0.1:7001\"]\npartitions = 64\ndisks = [\"a\"]\n\
                          [identity]\nca = \"ca\"\ncertificate = \"b\"\nkey = \"c\"\n";
     let mut rng = Seed::new("configurations").rng(0);
-    let (mut read, mut refused, start, time) = (0, 0, Instant::now(), time());
-    while start.elapsed() < time {
+    let (mut read, mut refused) = (0, 0);
+    // Parsing TOML costs much more than decoding a message.
+    for _ in 0..inputs() / 10 {
         let bytes = mutate(VALID.as_bytes(), VALID.as_bytes(), &mut rng);
         match cairn_common::config::read(&bytes, std::path::Path::new("/x.toml")) {
             Ok(config) => {

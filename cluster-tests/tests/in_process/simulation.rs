@@ -1,6 +1,5 @@
 //! A fresh batch of simulated clusters, and proof that the simulation finds bugs: each planted one
-//! within a stated number of seeds. `CAIRN_SIMULATED_SEEDS` and `CAIRN_SIMULATED_SECONDS` set the size
-//! of the batch (it ends at whichever comes first), `CAIRN_SEED` its first seed.
+//! within a stated number of seeds. `CAIRN_SIMULATED_SEEDS` sets the size of the batch, and `CAIRN_SEED` its first seed.
 
 use std::process::Command;
 
@@ -16,9 +15,8 @@ fn simulate(arguments: &[&str]) -> (bool, String) {
 /// Prints its seeds; three of them are run twice, and must leave the same trace.
 #[test]
 fn a_fresh_batch_of_seeds_breaks_nothing() {
-    let seeds = size("CAIRN_SIMULATED_SEEDS", (60, 10_000)).to_string();
-    let seconds = size("CAIRN_SIMULATED_SECONDS", (45, 7_200)).to_string();
-    let mut arguments = vec!["run", "--seeds", &seeds, "--seconds", &seconds];
+    let seeds = size("CAIRN_SIMULATED_SEEDS", (16, 60, 10_000)).to_string();
+    let mut arguments = vec!["run", "--seeds", &seeds];
     let first = std::env::var("CAIRN_SEED");
     if let Ok(first) = &first {
         arguments.extend(["--first", first]);
@@ -28,10 +26,11 @@ fn a_fresh_batch_of_seeds_breaks_nothing() {
     assert!(said.contains("no violation"), "it says so");
 }
 
-/// A fresh batch has this story two or three times, and it is the only one with folder pools.
+/// A fresh batch rarely has this story, and it is the only one with folder pools.
 #[test]
 fn numbers_of_replicas_change_and_nothing_is_lost() {
-    let (well, said) = simulate(&["run", "--first", "1", "--seeds", "60", "--story", "folder-replicas"]);
+    let seeds = size("CAIRN_REPLICA_SEEDS", (6, 60, 60)).to_string();
+    let (well, said) = simulate(&["run", "--first", "1", "--seeds", &seeds, "--story", "folder-replicas"]);
     assert!(well && said.contains("no violation"), "see above");
 }
 
@@ -75,11 +74,6 @@ fn a_grant_between_check_and_apply_is_found() {
 }
 
 #[test]
-fn a_new_leader_that_does_not_wait_is_found() {
-    is_found("no-wait-after-failover", "200");
-}
-
-#[test]
 fn a_lifetime_longer_than_the_lease_is_found() {
     is_found("ttl-longer-than-lease", "120");
 }
@@ -90,34 +84,8 @@ fn a_recall_that_is_answered_before_the_flush_is_found() {
 }
 
 #[test]
-fn a_lease_that_ends_without_a_recall_is_found() {
-    is_found("lease-ends-silently", "60");
-}
-
-#[test]
-fn a_chunk_server_that_trusts_the_cache_after_a_failed_sync_is_found() {
-    is_found("disk-trusts-cache", "20");
-}
-
-#[test]
-fn a_metadata_server_that_trusts_the_cache_after_a_failed_sync_is_found() {
-    is_found("log-trusts-cache", "60");
-}
-
-#[test]
-fn a_wiped_metadata_server_that_takes_part_again_is_found() {
-    is_found("past-forgotten", "20");
-}
-
-#[test]
 fn an_empty_disk_that_is_believed_to_be_full_is_found() {
     is_found("empty-disk-believed", "5");
-}
-
-#[test]
-fn a_slow_leader_that_keeps_its_lease_is_found() {
-    // One in some two hundred seeds finds it, and any change of timing makes that another one.
-    is_found("handover-keeps-lease", "1000");
 }
 
 #[test]
@@ -141,11 +109,6 @@ fn inode_numbers_that_are_given_out_twice_are_found() {
 }
 
 #[test]
-fn a_directory_that_is_removed_under_its_holder_is_found() {
-    is_found("removed-under-holder", "30");
-}
-
-#[test]
 fn a_delete_without_a_generation_is_found() {
     is_found("delete-without-generation", "5");
 }
@@ -156,11 +119,6 @@ fn a_condemned_replica_that_counts_is_found() {
 }
 
 #[test]
-fn a_commit_that_skips_the_floor_is_found() {
-    is_found("commit-skips-floor", "5");
-}
-
-#[test]
 fn space_that_is_given_back_before_the_index_knows_is_found() {
     is_found("space-before-index", "30");
 }
@@ -168,4 +126,50 @@ fn space_that_is_given_back_before_the_index_knows_is_found() {
 #[test]
 fn repair_that_revives_is_found() {
     is_found("repair-revives", "5");
+}
+
+/// These searches take many seeds or long ones, so only the release tier runs them.
+mod long_searches {
+    use super::is_found;
+
+    #[test]
+    fn a_chunk_server_that_trusts_the_cache_after_a_failed_sync_is_found() {
+        is_found("disk-trusts-cache", "20");
+    }
+
+    #[test]
+    fn a_commit_that_skips_the_floor_is_found() {
+        is_found("commit-skips-floor", "5");
+    }
+
+    #[test]
+    fn a_directory_that_is_removed_under_its_holder_is_found() {
+        is_found("removed-under-holder", "30");
+    }
+
+    #[test]
+    fn a_lease_that_ends_without_a_recall_is_found() {
+        is_found("lease-ends-silently", "60");
+    }
+
+    #[test]
+    fn a_metadata_server_that_trusts_the_cache_after_a_failed_sync_is_found() {
+        is_found("log-trusts-cache", "60");
+    }
+
+    #[test]
+    fn a_new_leader_that_does_not_wait_is_found() {
+        is_found("no-wait-after-failover", "200");
+    }
+
+    #[test]
+    fn a_slow_leader_that_keeps_its_lease_is_found() {
+        // One in some two hundred seeds finds it, and any change of timing makes that another one.
+        is_found("handover-keeps-lease", "1000");
+    }
+
+    #[test]
+    fn a_wiped_metadata_server_that_takes_part_again_is_found() {
+        is_found("past-forgotten", "20");
+    }
 }

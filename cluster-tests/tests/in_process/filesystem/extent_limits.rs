@@ -100,7 +100,7 @@ async fn compare(filesystem: &Arc<Filesystem>, inode: InodeId, model: &[u8], pie
 #[tokio::test]
 async fn two_clients_see_the_same_bytes_as_a_model() {
     let first = Seed::new("extent_limits").0;
-    for seed in (0..size("CAIRN_LIMIT_SEEDS", (12, 1000))).map(|number| first.wrapping_add(number as u64)) {
+    for seed in (0..size("CAIRN_LIMIT_SEEDS", (4, 12, 1000))).map(|number| first.wrapping_add(number as u64)) {
         eprintln!("seed {seed}");
         Tunables::small(seed).install();
         let (cluster, mut dice) = (MemoryCluster::start().await, Seed(seed).rng(0));
@@ -126,7 +126,7 @@ async fn two_clients_see_the_same_bytes_as_a_model() {
 }
 
 /// If the client crashed after the first commit, the later write would survive without the earlier one (P3).
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_block_is_not_committed_ahead_of_an_earlier_write() {
     const BLOCK: usize = 8192;
     Tunables { block_bytes: BLOCK as u64, pack_below_bytes: 16, ..Tunables::PRODUCTION }.install();
@@ -142,7 +142,7 @@ async fn a_full_block_is_not_committed_ahead_of_an_earlier_write() {
     assert!(cluster.contents(inode).ends_with(b"earlier"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_beside_a_truncation_returns_no_zeros() {
     let cluster = MemoryCluster::start().await;
     cluster.no_leases.store(true, Ordering::SeqCst);
@@ -161,7 +161,7 @@ async fn a_read_beside_a_truncation_returns_no_zeros() {
     assert_eq!(reading.await.expect("the read ends"), [2; 10]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_that_wait_for_a_slot_fail_when_the_session_has_ended() {
     Tunables { session_slots: 2, ..Tunables::PRODUCTION }.install();
     let cluster = MemoryCluster::start().await;

@@ -4,7 +4,7 @@
 use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use cairn_mount::open_files::KernelPages;
 use cairn_mount::open_files::OpenOptions;
 use cairn_mount::settings::MountSettings;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 async fn size(filesystem: &Arc<Filesystem>, inode: InodeId) -> u64 {
     filesystem.attributes(RequestId::random(), inode).await.unwrap().size
@@ -39,7 +40,7 @@ fn not_found<T>(result: Result<T, ClientError>) -> bool {
     matches!(result, Err(ClientError::Fs(FsError::NotFound)))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn what_one_mount_uses_alone_costs_no_query() {
     let cluster = MemoryCluster::start().await;
     let a = mount(&cluster).await.filesystem;
@@ -100,7 +101,7 @@ async fn names_behind(filesystem: &Arc<Filesystem>, listing: u64, mut after: u64
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_listing_that_began_from_memory_does_not_show_what_was_made_since() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -125,7 +126,7 @@ async fn a_listing_that_began_from_memory_does_not_show_what_was_made_since() {
     assert_eq!(rest, [b"y".to_vec(), b"z".to_vec()], "x is listed once");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn what_is_written_on_one_mount_is_seen_on_the_other_at_once() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -144,7 +145,7 @@ async fn what_is_written_on_one_mount_is_seen_on_the_other_at_once() {
     assert!(not_found(a.lookup(caller(), InodeId::ROOT, name("file")).await));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn appends_of_one_mount_wait_in_memory_and_land_behind_those_of_the_other() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -164,7 +165,7 @@ async fn appends_of_one_mount_wait_in_memory_and_land_behind_those_of_the_other(
     assert_eq!(cluster.contents(inode), expected);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_open_file_outlives_its_last_name_on_another_mount() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -186,7 +187,7 @@ async fn an_open_file_outlives_its_last_name_on_another_mount() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn bytes_of_a_removed_file_stay_for_a_mount_that_has_it_open() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -206,7 +207,7 @@ async fn bytes_of_a_removed_file_stay_for_a_mount_that_has_it_open() {
     assert_eq!((a.dirty_bytes(), cluster.puts.load(Ordering::SeqCst)), (0, puts));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_program_reads_on_when_its_own_mount_removes_the_file() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -229,7 +230,7 @@ async fn a_program_reads_on_when_its_own_mount_removes_the_file() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_own_change_without_an_answer_is_not_hidden_by_the_exclusive_lease() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -262,7 +263,7 @@ async fn an_own_change_without_an_answer_is_not_hidden_by_the_exclusive_lease() 
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_rename_onto_another_name_of_the_same_file_leaves_both() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -278,7 +279,7 @@ async fn a_rename_onto_another_name_of_the_same_file_leaves_both() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_mount_that_is_cut_off_tells_nothing_from_memory_and_holds_nobody_up_for_long() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await, mount(&cluster).await);
@@ -299,7 +300,7 @@ async fn a_mount_that_is_cut_off_tells_nothing_from_memory_and_holds_nobody_up_f
     assert_eq!(a.filesystem.attributes(RequestId::random(), inode).await.unwrap().mode, 0o600);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_new_leader_finds_open_files_reclaimed_and_nothing_old_is_told() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await, mount(&cluster).await);
@@ -321,7 +322,7 @@ async fn a_new_leader_finds_open_files_reclaimed_and_nothing_old_is_told() {
     assert_eq!(read(&a.filesystem, handle).await, b"kept", "the new leader asked for it, too");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_fenced_mount_tells_nothing_and_reports_what_it_could_not_write() {
     let cluster = MemoryCluster::start().await;
     let a = mount(&cluster).await;
@@ -341,7 +342,7 @@ async fn a_fenced_mount_tells_nothing_and_reports_what_it_could_not_write() {
     assert_eq!(a.filesystem.dirty_bytes(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn attributes_wait_under_the_exclusive_lease_and_are_the_last_word() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -367,7 +368,7 @@ async fn attributes_wait_under_the_exclusive_lease_and_are_the_last_word() {
     assert_ne!(b.attributes(RequestId::random(), inode).await.unwrap().mtime, old, "a write is later than that");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_write_takes_suid_from_a_mode_that_waits() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -386,7 +387,7 @@ async fn a_write_takes_suid_from_a_mode_that_waits() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_read_is_shown_here_at_once_and_told_to_the_cluster_later() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -460,7 +461,7 @@ impl KernelCaches for FakeKernel {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_kernel_forgets_before_another_mount_changes_what_it_was_told() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -493,7 +494,7 @@ async fn the_kernel_forgets_before_another_mount_changes_what_it_was_told() {
 }
 
 /// It knows the names of its requests, not what they stand for in the cluster.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_kernel_hears_of_everything_that_an_own_change_wrote() {
     let cluster = MemoryCluster::start().await;
     let a = mount(&cluster).await.filesystem;
@@ -512,7 +513,7 @@ async fn the_kernel_hears_of_everything_that_an_own_change_wrote() {
     assert!(forgotten.contains(&("attributes", target)), "it has one name less: {forgotten:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_kernel_keeps_no_pages_for_a_writer_who_is_not_alone() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -533,9 +534,10 @@ async fn no_look_is_older_than_what_was_done_before_it() {
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
     let (inode, handle) = create(&a, "file").await;
     let (done, begun) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let (done_by_a, begun_by_a) = (done.clone(), begun.clone());
+    let looks = Arc::new(AtomicU64::new(0));
+    let (done_by_a, begun_by_a, looks_of_b) = (done.clone(), begun.clone(), looks.clone());
     let writer = tokio::spawn(async move {
-        for length in 1..=300 {
+        for length in (1..).take_while(|length| *length <= 300 || looks_of_b.load(Ordering::SeqCst) <= 100) {
             begun_by_a.store(length, Ordering::SeqCst);
             if length % 3 == 0 {
                 let changes = AttributeChanges { size: Some(length), ..AttributeChanges::default() };
@@ -548,24 +550,21 @@ async fn no_look_is_older_than_what_was_done_before_it() {
             tokio::time::sleep(Duration::from_micros(rand::random::<u64>() % 3000)).await;
         }
     });
-    let mut looks = 0;
     while !writer.is_finished() {
         let least = done.load(Ordering::SeqCst);
         let seen = size(&b, inode).await;
         let most = begun.load(Ordering::SeqCst);
         assert!(least <= seen && seen <= most, "{least} <= {seen} <= {most}");
-        looks += 1;
-        if looks % 50 == 0 {
+        if looks.fetch_add(1, Ordering::SeqCst) % 50 == 49 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
     writer.await.unwrap();
-    assert!(looks > 100);
 }
 
 /// A write without the exclusive lease that has not returned is seen on all mounts or on none: not here,
 /// while its commit is on the way, and then not there.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_write_is_seen_nowhere_before_its_commit() {
     let cluster = MemoryCluster::start().await;
     cluster.no_leases.store(true, Ordering::SeqCst);
@@ -587,7 +586,7 @@ async fn a_write_is_seen_nowhere_before_its_commit() {
 
 /// A create of a name that exists opens that file. The registration of its last use may be given back at
 /// the same moment, and the two messages overtake each other.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_create_of_a_file_that_is_being_released_leaves_it_registered() {
     let cluster = MemoryCluster::start().await;
     let mount = mount(&cluster).await;
@@ -629,7 +628,7 @@ async fn access_list(filesystem: &Arc<Filesystem>, inode: InodeId) -> Option<Byt
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn who_has_no_list_is_not_asked_about() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -655,7 +654,7 @@ fn not_found_attribute<T>(result: Result<T, ClientError>) -> bool {
     matches!(result, Err(ClientError::Fs(FsError::NoAttribute)))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_list_that_the_kernel_keeps_is_forgotten_however_late_it_changes() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -695,7 +694,7 @@ async fn a_list_that_the_kernel_keeps_is_forgotten_however_late_it_changes() {
     until("the kernel forgets", || take() == [("acls", inode)]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn setgid_stays_for_members_of_the_group() {
     let cluster = MemoryCluster::start().await;
     let a = mount(&cluster).await.filesystem;
@@ -722,7 +721,7 @@ async fn setgid_stays_for_members_of_the_group() {
 
 /// What was never committed goes with the last name. Whoever asked before that must not be told of the file
 /// as the cluster had it.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_answer_that_a_removal_overtakes_shows_what_was_written() {
     let cluster = MemoryCluster::start().await;
     let a = mount(&cluster).await.filesystem;
@@ -750,7 +749,7 @@ async fn an_answer_that_a_removal_overtakes_shows_what_was_written() {
 
 /// A program finds a file, another removes it, and bytes that nobody can read any more go with it; only then
 /// comes the open of the first.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_file_whose_bytes_went_with_its_name_is_not_opened_without_them() {
     let cluster = MemoryCluster::start().await;
     let a = mount(&cluster).await.filesystem;

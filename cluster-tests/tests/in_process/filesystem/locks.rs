@@ -46,7 +46,7 @@ async fn take(filesystem: &Arc<Filesystem>, handle: u64, lock: LockRequest) {
     filesystem.lock(request(), handle, lock).await.expect("nobody else has it");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_not_held_costs_nothing() {
     let (cluster, one, _, inode, handle) = two_mounts().await;
     let filesystem = &one.filesystem;
@@ -63,7 +63,7 @@ async fn what_is_not_held_costs_nothing() {
     assert!(!filesystem.concerns_locks(inode));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_open_file_takes_its_own_locks_along() {
     let (cluster, one, _, inode, handle) = two_mounts().await;
     let (_, other) = create(&one.filesystem, "f").await;
@@ -79,7 +79,7 @@ async fn an_open_file_takes_its_own_locks_along() {
 }
 
 /// The unlock is still in flight when the next request comes, from the same client or from another one.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_release_that_is_under_way_causes_no_refusal() {
     let (cluster, one, two, inode, handle) = two_mounts().await;
     one.filesystem.release(handle);
@@ -99,7 +99,7 @@ async fn a_release_that_is_under_way_causes_no_refusal() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_holder_that_does_not_respond_keeps_its_lock() {
     let (cluster, one, two, inode, handle) = two_mounts().await;
     let wanted = lock(inode, LockOwner { kind: LockKind::Ofd, id: handle }, 0, 9);
@@ -111,7 +111,7 @@ async fn a_holder_that_does_not_respond_keeps_its_lock() {
 }
 
 /// The call has failed with ETIMEDOUT, so the program goes on without the lock.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_that_comes_too_late_is_given_back() {
     let (cluster, one, two, inode, handle) = two_mounts().await;
     cluster.cut_off(one.session, true);
@@ -126,7 +126,7 @@ async fn a_lock_that_comes_too_late_is_given_back() {
 }
 
 /// The upgrade has failed, so the application still relies on its read lock.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_upgrade_that_comes_too_late_leaves_the_read_lock() {
     let (cluster, one, two, inode, handle) = two_mounts().await;
     let read = |start, end| LockRequest { write: false, ..lock(inode, process(PROCESS), start, end) };
@@ -146,7 +146,7 @@ async fn an_upgrade_that_comes_too_late_leaves_the_read_lock() {
     take(&two.filesystem, 0, lock(inode, process(PROCESS), 10, 19)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_wait_ends_with_the_lock_or_by_an_interruption() {
     let (_, one, two, inode, handle) = two_mounts().await;
     let wanted = lock(inode, process(PROCESS), 0, 9);
@@ -167,7 +167,7 @@ async fn a_wait_ends_with_the_lock_or_by_an_interruption() {
 }
 
 /// Another mount may have the lock by then: nothing is pretended.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_mount_that_lost_its_session_fails_every_call_about_locks() {
     let (cluster, one, _, inode, handle) = two_mounts().await;
     let wanted = lock(inode, process(PROCESS), 0, 9);

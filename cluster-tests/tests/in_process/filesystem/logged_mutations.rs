@@ -2,9 +2,9 @@
 //! them as soon as they look.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use cairn_cluster_tests::harness::Seed;
+use cairn_cluster_tests::harness::{Seed, size};
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, Mount, caller, impatient, mount_as, mount_with, name, read_only, read_write, until, write,
 };
@@ -17,6 +17,7 @@ use cairn_mount::filesystem::{Caller, Filesystem};
 use cairn_mount::settings::MountSettings;
 use rand::Rng;
 use rand::rngs::StdRng;
+use tokio::time::Instant;
 
 const NAMES: u32 = 12;
 /// Names that are made further apart do not count together.
@@ -111,7 +112,7 @@ fn comparable(attributes: Attributes) -> Attributes {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_comes_to_what_programs_have_seen() {
     let mut dice = Seed::new("logged mutations").rng(0);
-    for round in 0..20 {
+    for round in 0..size("CAIRN_LOGGED_ROUNDS", (4, 20, 200)) {
         let cluster = MemoryCluster::start().await;
         let settings = MountSettings { holds_eagerly: round % 4 < 2, ..impatient(true) };
         let mount = mount_as(&cluster, settings).await;
@@ -159,7 +160,7 @@ async fn take_existing(mount: &Mount, cluster: &MemoryCluster, directory: InodeI
         if cluster.exclusive_holder(directory) == Some(mount.session) {
             return;
         }
-        assert!(begun.elapsed() < Duration::from_secs(20), "the directory is never held");
+        assert!(begun.elapsed() < Duration::from_secs(60), "the directory is never held");
         make(&mount.filesystem, directory, &format!("new{number}"), NewNode::File).await.expect("create");
         if number % 4 == 3 {
             tokio::time::sleep(TOGETHER).await;
@@ -168,7 +169,7 @@ async fn take_existing(mount: &Mount, cluster: &MemoryCluster, directory: InodeI
 }
 
 /// Also a refusal is an answer: the cluster does not have the name yet, or has it still.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn names_that_another_mount_has_made_can_be_removed_at_once() {
     let cluster = MemoryCluster::start().await;
     let (maker, other) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await.filesystem);
@@ -182,7 +183,7 @@ async fn names_that_another_mount_has_made_can_be_removed_at_once() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn another_mount_sees_at_once_what_was_made_here() {
     let cluster = MemoryCluster::start().await;
     let (maker, looker) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await.filesystem);
@@ -240,7 +241,7 @@ async fn names_that_a_file_gets_while_it_is_flushed_count() {
 }
 
 /// As `git` stores objects and `rsync` files: the bytes are not late, and nobody waits for the cluster because of that.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn files_that_get_their_names_when_they_are_written_need_no_cluster() {
     let cluster = MemoryCluster::start().await;
     let (mount, looker) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await.filesystem);
@@ -271,7 +272,7 @@ async fn files_that_get_their_names_when_they_are_written_need_no_cluster() {
 }
 
 /// The mode waits in memory with the bytes, and reaches the cluster behind them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_mode_that_was_set_between_two_writes_changes_no_time_when_it_is_stored() {
     let cluster = MemoryCluster::start().await;
     let mount = mount_with(&cluster, true).await;
@@ -287,7 +288,7 @@ async fn a_mode_that_was_set_between_two_writes_changes_no_time_when_it_is_store
 }
 
 /// As `rm -r` and `mv *` do: this mount takes the files exclusively, and still nobody sees what was.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn many_names_that_were_there_before_are_changed_here() {
     const FILES: usize = 200;
     let cluster = MemoryCluster::start().await;
@@ -336,7 +337,7 @@ async fn many_names_that_were_there_before_are_changed_here() {
 }
 
 /// The open overtakes the message that gives all leases back, and is told of one that is about to end.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_lease_that_is_going_back_is_not_used_by_an_open() {
     let cluster = MemoryCluster::start().await;
     let other = mount_with(&cluster, false).await;
@@ -360,7 +361,7 @@ async fn a_lease_that_is_going_back_is_not_used_by_an_open() {
     assert_eq!(other.filesystem.attributes(caller().request, file).await.expect("stat").size, 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_has_left_a_held_directory_is_changed_for_all_to_see() {
     let cluster = MemoryCluster::start().await;
     let (mount, other) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await);
@@ -380,7 +381,7 @@ async fn a_file_that_has_left_a_held_directory_is_changed_for_all_to_see() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn fsync_stores_a_new_file_without_bytes() {
     let cluster = MemoryCluster::start().await;
     let mount = mount_with(&cluster, true).await;
@@ -391,7 +392,7 @@ async fn fsync_stores_a_new_file_without_bytes() {
 }
 
 /// Whenever the mount dies, a file that is replaced is one version or the other (P3).
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_rename_reaches_the_cluster_behind_the_bytes_of_its_file() {
     let cluster = MemoryCluster::start().await;
     let mount = mount_with(&cluster, true).await;
@@ -412,7 +413,7 @@ async fn a_rename_reaches_the_cluster_behind_the_bytes_of_its_file() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_name_that_the_cluster_makes_waits_for_earlier_names_and_not_for_other_files() {
     let cluster = MemoryCluster::start().await;
     let mount = mount_as(&cluster, MountSettings { flush_interval: Duration::from_secs(600), ..impatient(true) }).await;

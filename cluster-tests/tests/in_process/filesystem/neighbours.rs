@@ -30,7 +30,7 @@ async fn look_at_all(cluster: &MemoryCluster, filesystem: &Arc<Filesystem>, file
     (cluster.queries() - begun, asked)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn names_are_looked_up_by_the_page() {
     let cluster = MemoryCluster::start().await;
     cluster.listed_at_once.store(u32::MAX, Ordering::SeqCst);

@@ -20,7 +20,7 @@ use futures::FutureExt;
 
 const ROOT: InodeId = InodeId::ROOT;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn what_another_mount_removes_goes_with_the_close_of_its_writer() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -33,7 +33,7 @@ async fn what_another_mount_removes_goes_with_the_close_of_its_writer() {
     until("the file goes", || cluster.find(inode).is_none()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn what_was_removed_while_a_mount_was_silent_goes_when_it_answers_again() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await, mount(&cluster).await);
@@ -59,7 +59,7 @@ async fn what_was_removed_while_a_mount_was_silent_goes_when_it_answers_again() 
     until("the other goes with its close", || !exists(files[1])).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_is_opened_under_the_exclusive_lease_stays_when_that_ends() {
     let cluster = MemoryCluster::start().await;
     let settings = MountSettings { write_release_delay: Duration::from_secs(2), ..impatient(false) };
@@ -82,7 +82,7 @@ async fn a_file_that_is_opened_under_the_exclusive_lease_stays_when_that_ends() 
     until("the file goes with its close", || cluster.find(inode).is_none()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_open_file_survives_its_unlink_after_another_mount_failed_to_replace_it() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount_with(&cluster, false).await.filesystem, mount_with(&cluster, false).await.filesystem);
@@ -101,7 +101,7 @@ async fn an_open_file_survives_its_unlink_after_another_mount_failed_to_replace_
 }
 
 // On one thread: no answer can be there before the open waits for it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_open_whose_program_has_given_up_is_given_back() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -119,7 +119,7 @@ async fn an_open_whose_program_has_given_up_is_given_back() {
 }
 
 /// Linux drops O_TRUNC when it is told that it has made the file.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_create_that_finds_a_file_truncates_it() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -135,7 +135,7 @@ async fn a_create_that_finds_a_file_truncates_it() {
     assert_eq!((found.inode, found.size), (inode, 1));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_capability_that_was_set_before_the_lease_is_told_under_it() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);

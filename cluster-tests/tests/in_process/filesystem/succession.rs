@@ -32,7 +32,7 @@ async fn open(filesystem: &Arc<Filesystem>, inode: InodeId) -> u64 {
     filesystem.open(caller(), inode, read_only()).await.expect("open")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_programs_have_open_goes_on() {
     let cluster = MemoryCluster::start().await;
     let (lost, other) = (mount(&cluster).await, mount(&cluster).await.filesystem);
@@ -85,7 +85,7 @@ async fn what_programs_have_open_goes_on() {
     assert_ne!(open(&now, inode).await, closed, "no number is given out twice");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_file_whose_lock_was_lost_does_not_go_on() {
     let cluster = MemoryCluster::start().await;
     let lost = mount(&cluster).await;
@@ -102,7 +102,7 @@ async fn a_file_whose_lock_was_lost_does_not_go_on() {
 }
 
 /// A page holds bytes that the program has not changed, and other mounts have.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pages_of_a_mapping_from_before_are_not_stored() {
     let cluster = MemoryCluster::start().await;
     let lost = mount(&cluster).await;
@@ -129,7 +129,7 @@ async fn pages_of_a_mapping_from_before_are_not_stored() {
 }
 
 /// A machine that slept finds out with its first call, which must not fail for that.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn calls_wait_for_the_new_session() {
     let cluster = MemoryCluster::start().await;
     let lost = mount(&cluster).await;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cairn_cluster_tests::harness::size;
 use cairn_cluster_tests::memory_cluster::{MemoryCluster, append, caller, mount, name, read_only, read_write, write};
 use cairn_common::client::ClientError;
 use cairn_common::ids::{InodeId, RequestId};
@@ -218,7 +219,7 @@ fn runtime(seed: u64) -> tokio::runtime::Runtime {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 100, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: size("CAIRN_TWO_MOUNT_CASES", (8, 24, 1000)) as u32, max_shrink_iters: 100, ..ProptestConfig::default() })]
 
     #[test]
     fn every_mount_sees_what_was_done_before(steps in prop::collection::vec((any::<bool>(), step()), 1..80), seed: u64) {

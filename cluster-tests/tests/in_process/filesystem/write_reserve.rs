@@ -22,7 +22,7 @@ fn is_full(result: &Result<u32, ClientError>) -> bool {
     matches!(result, Err(ClientError::NoSpace { .. }))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_refused_write_changes_nothing() {
     let cluster = MemoryCluster::start().await;
     cluster.granted.store(0, Ordering::SeqCst);
@@ -47,7 +47,7 @@ async fn a_refused_write_changes_nothing() {
     assert_eq!(cluster.contents(small), b"inline");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn what_was_acknowledged_takes_from_the_reserve_and_ends_buffering() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
@@ -75,7 +75,7 @@ async fn what_was_acknowledged_takes_from_the_reserve_and_ends_buffering() {
     assert_eq!(filesystem.shut_down().await, 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn no_more_is_buffered_than_granted() {
     let cluster = MemoryCluster::start().await;
     cluster.granted.store(100_000, Ordering::SeqCst);
@@ -94,7 +94,7 @@ async fn no_more_is_buffered_than_granted() {
 }
 
 /// Bytes on their way that newer ones have replaced need room all the same.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn what_is_written_again_is_charged_until_it_is_stored() {
     let cluster = MemoryCluster::start().await;
     cluster.granted.store(100_000, Ordering::SeqCst);

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_cluster_tests::harness::size;
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, append, caller, create, impatient, mount, mount_as, read_write, sync, sync_too_slow, until, write,
 };
@@ -205,7 +206,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, max_shrink_iters: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: size("CAIRN_WRITE_CASES", (12, 32, 1000)) as u32, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
     #[test]
     fn files_are_what_was_written(steps in prop::collection::vec(step(), 1..50)) {
@@ -213,7 +214,7 @@ proptest! {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn two_mounts_write_different_bytes_of_one_page() {
     let cluster = MemoryCluster::start().await;
     let (first, second) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
@@ -252,7 +253,7 @@ async fn appends_of_two_mounts_never_overwrite_each_other() {
     assert_eq!(contents.iter().filter(|byte| **byte == b'a').count(), 5104);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn lost_data_is_reported_once_by_each_handle() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
@@ -261,7 +262,7 @@ async fn lost_data_is_reported_once_by_each_handle() {
     cluster.refused_puts.store(1, Ordering::SeqCst);
     write(&filesystem, first, 0, &[1; 10_000]).await;
     // The flusher is refused in the background.
-    let begun = std::time::Instant::now();
+    let begun = tokio::time::Instant::now();
     while filesystem.dirty_bytes() > 0 {
         assert!(begun.elapsed() < Duration::from_secs(5), "the flusher does not run");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -274,7 +275,7 @@ async fn lost_data_is_reported_once_by_each_handle() {
     assert!(sync(&filesystem, second).await.is_ok());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_late_commit_does_not_overtake_a_newer_one() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
@@ -293,7 +294,7 @@ async fn a_late_commit_does_not_overtake_a_newer_one() {
 }
 
 /// Its program may have written something newer since.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_truncation_that_was_given_up_does_not_begin() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
@@ -313,7 +314,7 @@ async fn a_truncation_that_was_given_up_does_not_begin() {
 }
 
 /// `cp -p` sets the time right behind the last write, and a flush may have begun before that write.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_time_that_a_program_sets_outlasts_older_bytes() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
@@ -336,7 +337,7 @@ async fn a_time_that_a_program_sets_outlasts_older_bytes() {
     assert!(cluster.attributes(inode).mtime > set, "a write behind it counts");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn unflushed_data_is_committed_by_itself() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
@@ -346,7 +347,7 @@ async fn unflushed_data_is_committed_by_itself() {
     until("the flush interval", || cluster.contents(inode) == b"by itself").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn small_scattered_writes_share_blocks_and_full_blocks_leave_early() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
@@ -359,7 +360,7 @@ async fn small_scattered_writes_share_blocks_and_full_blocks_leave_early() {
     for n in 0..8 {
         write(&filesystem, handle, n << 20, &vec![n as u8; 1 << 20]).await;
     }
-    let begun = std::time::Instant::now();
+    let begun = tokio::time::Instant::now();
     while cluster.puts.load(Ordering::SeqCst) < 3 {
         assert!(begun.elapsed() < Duration::from_secs(5), "full blocks wait for a flush");
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -367,7 +368,7 @@ async fn small_scattered_writes_share_blocks_and_full_blocks_leave_early() {
 }
 
 /// As a database does it: no chunk server takes part while the program waits.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_few_synced_bytes_are_one_commit_and_become_a_block_later() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
@@ -376,7 +377,7 @@ async fn a_few_synced_bytes_are_one_commit_and_become_a_block_later() {
     write(&filesystem, handle, 0, &model).await;
     sync(&filesystem, handle).await.unwrap();
     assert_eq!(cluster.puts.load(Ordering::SeqCst), 1);
-    let begun = std::time::Instant::now();
+    let begun = tokio::time::Instant::now();
     for n in 0..50_u8 {
         let (at, bytes) = (99_000 + usize::from(n) * 300, vec![n; 5000]);
         model.resize(model.len().max(at + bytes.len()), 0);
@@ -391,7 +392,7 @@ async fn a_few_synced_bytes_are_one_commit_and_become_a_block_later() {
     assert!(cluster.puts.load(Ordering::SeqCst) > 1 && cluster.contents(inode) == model);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn reopening_within_the_delay_is_free() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
@@ -409,7 +410,7 @@ async fn reopening_within_the_delay_is_free() {
 }
 
 /// Else two copies of a file would have different blocks.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_age_of_earlier_bytes_does_not_cut_a_block_that_is_being_filled() {
     const BLOCK: usize = 4 << 20;
     let cluster = MemoryCluster::start().await;

@@ -20,6 +20,7 @@
 mod state;
 mod steps;
 
+use cairn_cluster_tests::harness::size;
 use stateright::{Model, Property};
 
 use crate::models::check;
@@ -139,20 +140,26 @@ const WHOLE: Collection =
 
 #[test]
 fn collection_loses_nothing() {
-    let full = [
+    let models = [
+        // The default tier explores each kind of event separately.
+        Collection { writers: 2, ..WHOLE },
+        Collection { condemned: 2, others: 1, ..WHOLE },
+        Collection { rot: 1, ..WHOLE },
+        Collection { moves: 1, ..WHOLE },
+        Collection { old: 1, ..WHOLE },
+        // The release tier combines them.
+        Collection { writers: 2, rot: 1, ..WHOLE },
+        Collection { condemned: 2, others: 1, rot: 1, ..WHOLE },
+        Collection { rot: 1, moves: 1, ..WHOLE },
+        Collection { writers: 2, old: 1, ..WHOLE },
+        // These take minutes and gigabytes.
         Collection { writers: 2, condemned: 2, rot: 1, ..WHOLE },
         Collection { writers: 2, others: 2, rot: 1, ..WHOLE },
         Collection { writers: 2, rot: 1, moves: 1, ..WHOLE },
         Collection { writers: 2, condemned: 2, old: 1, ..WHOLE },
         Collection { condemned: 2, moves: 2, ..WHOLE },
     ];
-    let small = [
-        Collection { writers: 2, rot: 1, ..WHOLE },
-        Collection { condemned: 2, others: 1, rot: 1, ..WHOLE },
-        Collection { rot: 1, moves: 1, ..WHOLE },
-        Collection { writers: 2, old: 1, ..WHOLE },
-    ];
-    for model in if check::at_full_size() { &full[..] } else { &small[..] } {
+    for model in models.iter().take(size("CAIRN_GC_MODELS", (5, 9, models.len()))) {
         check::holds(&format!("{model:?}"), *model);
     }
 }
@@ -161,21 +168,23 @@ fn collection_loses_nothing() {
 fn each_rule_of_collection_is_needed() {
     let two = Collection { writers: 2, ..WHOLE };
     let rotten = Collection { rot: 1, ..WHOLE };
-    for (without, model, property) in [
+    let rules = [
         (Without::Record, WHOLE, "durable"),
         (Without::Floor, WHOLE, "durable"),
         (Without::CheckAtApply, WHOLE, "durable"),
         (Without::DurableRaise, WHOLE, "durable"),
-        (Without::NamedDelete, two, "durable"),
-        (Without::AgeOfReplica, two, "durable"),
         (Without::Quarantine, rotten, "durable"),
         (Without::Missed, WHOLE, "accounted"),
         (Without::CopyIsOld, WHOLE, "no revival by repair"),
+        // These need larger models, which the default tier leaves out.
+        (Without::NamedDelete, two, "durable"),
+        (Without::AgeOfReplica, two, "durable"),
         (Without::RepairedAge, two, "accounted"),
         (Without::WantedAge, two, "accounted"),
         (Without::Base, Collection { old: 1, ..two }, "durable"),
         (Without::ForgetOwners, Collection { moves: 2, ..WHOLE }, "durable"),
-    ] {
+    ];
+    for &(without, model, property) in rules.iter().take(size("CAIRN_GC_RULES", (7, rules.len(), rules.len()))) {
         check::breaks(&format!("{without:?}"), Collection { without, ..model }, property);
     }
 }

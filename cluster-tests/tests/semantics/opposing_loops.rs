@@ -13,18 +13,20 @@ use cairn_cluster_tests::harness::{DevCluster, SharedMapping, size};
 
 /// Longest time that one step of a loop may take: a lease that is not given back is waited for 10 s.
 const STEP_MAX: Duration = Duration::from_secs(9);
+/// Only turns a loop that never changes anything into a failure.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// When a pair of loops ends.
 #[derive(Clone, Copy)]
 enum Until {
-    /// When each mount has made this many steps. The faster one continues until then.
-    Steps(u64),
+    /// When each mount has made this many changes. The faster one continues until then.
+    Changes(u64),
     /// After this time, in which each mount must have had several turns.
     Elapsed(Duration),
 }
 
-fn enough_steps() -> Until {
-    Until::Steps(size("CAIRN_LOOP_STEPS", (60, 400, 5_000)) as u64)
+fn enough_changes() -> Until {
+    Until::Changes(size("CAIRN_LOOP_CHANGES", (60, 400, 5_000)) as u64)
 }
 
 struct Loops {
@@ -41,8 +43,9 @@ impl Loops {
         Self { cluster, roots }
     }
 
-    /// Runs `step` with rising numbers on both mounts at once; answers how many each made.
-    fn run(&self, what: &str, until: Until, step: impl Fn(usize, &Path, u64) + Sync) -> [u64; 2] {
+    /// Runs `step` with rising numbers on both mounts at once; answers how many each made. A step returns whether it
+    /// has changed something.
+    fn run(&self, what: &str, until: Until, step: impl Fn(usize, &Path, u64) -> bool + Sync) -> [u64; 2] {
         let (over, begun) = (AtomicBool::new(false), Instant::now());
         let progress = [0, 0].map(AtomicU64::new);
         let counts = std::thread::scope(|scope| {
@@ -52,24 +55,30 @@ impl Loops {
                     let mut made = 0;
                     while !over.load(Ordering::Relaxed) {
                         let start = Instant::now();
-                        step(actor, root, made);
+                        progress.fetch_add(u64::from(step(actor, root, made)), Ordering::Relaxed);
                         let took = start.elapsed();
                         assert!(took < STEP_MAX, "{what}: step {made} on mount {} took {took:?}", actor + 1);
                         made += 1;
-                        progress.store(made, Ordering::Relaxed);
                     }
                     made
                 })
             });
             let is_enough = || match until {
-                Until::Steps(steps) => progress.iter().all(|made| made.load(Ordering::Relaxed) >= steps),
+                Until::Changes(changes) => progress.iter().all(|made| made.load(Ordering::Relaxed) >= changes),
                 Until::Elapsed(duration) => begun.elapsed() >= duration,
             };
-            while !is_enough() && !loops.iter().any(|running| running.is_finished()) {
+            let least = || progress.iter().map(|made| made.load(Ordering::Relaxed)).min();
+            let (mut seen, mut since) = (least(), Instant::now());
+            while !is_enough() && since.elapsed() < TIMEOUT && !loops.iter().any(|running| running.is_finished()) {
                 std::thread::sleep(Duration::from_millis(20));
+                if least() != seen {
+                    (seen, since) = (least(), Instant::now());
+                }
             }
             over.store(true, Ordering::Relaxed);
-            loops.map(|running| running.join().expect("a loop"))
+            let counts = loops.map(|running| running.join().expect("a loop"));
+            assert!(is_enough(), "{what}: a mount has stopped making changes: {progress:?}");
+            counts
         });
         eprintln!("{what}: {} and {} steps in {:?}", counts[0], counts[1], begun.elapsed());
         for actor in [1, 2] {
@@ -107,7 +116,7 @@ fn rename(until: Until) {
     loops.run("mv D1/x D2 against mv D2/y D1", until, |actor, root, number| {
         let (from, to) = if actor == 0 { ("D1", "D2") } else { ("D2", "D1") };
         let name = &files[number as usize % files.len()];
-        moved(&root.join(from).join(name), &root.join(to).join(name));
+        moved(&root.join(from).join(name), &root.join(to).join(name))
     });
     for root in &loops.roots {
         let (one, two) = (names(&root.join("D1")), names(&root.join("D2")));
@@ -135,6 +144,7 @@ fn create_and_unlink(until: Until) {
             Ok(_) => fs::remove_file(root.join("wanted")).expect("only its maker removes it"),
             Err(error) => assert_eq!(error.kind(), ErrorKind::AlreadyExists, "{error}"),
         }
+        true
     });
     let stays = |actor: usize| (0..counts[actor]).step_by(10).map(move |number| format!("of{actor}-{number}"));
     let expected: BTreeSet<String> = stays(0).chain(stays(1)).collect();
@@ -152,6 +162,7 @@ fn append(until: Until) {
     let counts = loops.run("append", until, |actor, root, number| {
         let mut file = File::options().append(true).create(true).open(root.join("log")).expect("open");
         file.write_all(format!("{actor} {number:010}\n").as_bytes()).expect("append");
+        true
     });
     for root in &loops.roots {
         let text = fs::read_to_string(root.join("log")).expect("read");
@@ -182,6 +193,7 @@ fn store_into_mappings(until: Until) {
         let page = (number as usize * 2 + actor) % PAGES;
         mapping.bytes_mut()[page * PAGE..page * PAGE + 8].copy_from_slice(&(number + 1).to_le_bytes());
         mapping.sync().expect("msync");
+        true
     });
     drop(mappings);
     for root in &loops.roots {
@@ -199,22 +211,22 @@ fn store_into_mappings(until: Until) {
 
 #[test]
 fn opposing_renames() {
-    rename(enough_steps());
+    rename(enough_changes());
 }
 
 #[test]
 fn creates_and_unlinks_in_one_directory() {
-    create_and_unlink(enough_steps());
+    create_and_unlink(enough_changes());
 }
 
 #[test]
 fn appends_to_one_file() {
-    append(enough_steps());
+    append(enough_changes());
 }
 
 #[test]
 fn stores_into_one_mapped_file() {
-    store_into_mappings(enough_steps());
+    store_into_mappings(enough_changes());
 }
 
 #[test]

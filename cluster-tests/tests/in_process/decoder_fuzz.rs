@@ -21,6 +21,8 @@ use serde::de::DeserializeOwned;
 const MAX_ALLOCATION: usize = 5 << 20;
 /// Inputs that are kept to be mutated.
 const CORPUS: usize = 400;
+/// A search that has not met enough variants after its usual number of inputs continues up to this number.
+const MOST_INPUTS: usize = 5_000_000;
 
 /// Returns the number of inputs for each type.
 fn inputs() -> usize {
@@ -53,10 +55,19 @@ static ALLOCATOR: Watching = Watching;
 
 /// Breeds inputs for `decode` and returns the distinct first bytes of inputs
 /// that decoded (for an enum: its variants), and how many decoded.
-fn fuzz<T>(seed: u64, decode: impl Fn(&[u8]) -> Option<T>, check: impl Fn(&T)) -> (BTreeSet<u8>, usize) {
+fn fuzz<T>(
+    seed: u64,
+    at_least: usize,
+    decode: impl Fn(&[u8]) -> Option<T>,
+    check: impl Fn(&T),
+) -> (BTreeSet<u8>, usize) {
     let mut rng = Seed(seed).rng(77);
     let (mut corpus, mut variants, mut decoded): (Vec<Vec<u8>>, _, _) = (Vec::new(), BTreeSet::new(), 0);
-    for _ in 0..inputs() {
+    let inputs = inputs();
+    for number in 0..inputs.max(MOST_INPUTS) {
+        if number >= inputs && variants.len() >= at_least {
+            break;
+        }
         let input = if corpus.is_empty() || rng.random_bool(0.3) {
             random_input(&mut rng)
         } else {
@@ -133,7 +144,7 @@ fn message<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, at_l
         assert_eq!(&again, value);
         assert_eq!(codec::encode(&again).expect("the same"), encoded, "encoding is stable");
     };
-    let (variants, decoded) = fuzz(seed, |bytes| codec::decode::<T>(bytes).ok(), check);
+    let (variants, decoded) = fuzz(seed, at_least, |bytes| codec::decode::<T>(bytes).ok(), check);
     eprintln!("{name}: {decoded} inputs decoded, {} variants", variants.len());
     assert!(variants.len() >= at_least, "{name}: only {} of {at_least} variants were met", variants.len());
 }
@@ -196,7 +207,7 @@ fn headers_of_chunk_records() {
         assert_eq!(RecordHeader::decode(&header.encode()), Ok(*header), "what was read is written the same");
         assert!(header.record_bytes() > HEADER_BYTES as u64);
     };
-    let (_, decoded) = fuzz(Seed::new("RecordHeader").0, sealed, check);
+    let (_, decoded) = fuzz(Seed::new("RecordHeader").0, 0, sealed, check);
     eprintln!("RecordHeader: {decoded} inputs decoded");
     assert!(decoded > 1000, "hardly any input came as far as a header");
 }
@@ -213,7 +224,7 @@ fn messages_and_records_of_raft() {
             let again: T = codec::decode(&encoded).expect("and decoded again");
             assert_eq!(codec::encode(&again).expect("the same"), encoded, "encoding is stable");
         };
-        let (variants, decoded) = fuzz(Seed::new(name).0, |bytes| codec::decode::<T>(bytes).ok(), check);
+        let (variants, decoded) = fuzz(Seed::new(name).0, at_least, |bytes| codec::decode::<T>(bytes).ok(), check);
         eprintln!("{name}: {decoded} inputs decoded, {} variants", variants.len());
         assert!(variants.len() >= at_least, "{name}: only {} of {at_least} variants were met", variants.len());
     }
@@ -236,13 +247,27 @@ fn entries_of_the_chunk_index() {
         (bytes[0], bytes[2]) = (1, bytes[2] & 1);
         IndexEntry::decode(input).or_else(|| IndexEntry::decode(&bytes))
     };
-    let (_, decoded) = fuzz(Seed::new("IndexEntry").0, versioned, |entry| {
+    let (_, decoded) = fuzz(Seed::new("IndexEntry").0, 0, versioned, |entry| {
         let _ = entry.touches(SegmentId(1), 0, u64::MAX);
     });
     assert!(decoded > 1000, "hardly any input was an entry");
 }
 
-/// Files that people write.
+/// Returns whether a value contains an address with a host name, which reading a configuration looks up in the DNS.
+fn names_a_host(value: &toml::Value) -> bool {
+    match value {
+        toml::Value::String(text) => {
+            let has_port =
+                text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+            has_port && text.parse::<std::net::SocketAddr>().is_err()
+        }
+        toml::Value::Array(values) => values.iter().any(names_a_host),
+        toml::Value::Table(table) => table.values().any(names_a_host),
+        _ => false,
+    }
+}
+
+/// Files that people write. Inputs with host names are left out, because the test must not depend on a name server.
 #[test]
 fn configurations() {
     const VALID: &str = "name = \"meta1\"\nmetadata = [\"127.0.0.1:7001\"]\npartitions = 64\ndisks = [\"a\"]\n\
@@ -252,6 +277,9 @@ fn configurations() {
     // Parsing TOML costs much more than decoding a message.
     for _ in 0..inputs() / 10 {
         let bytes = mutate(VALID.as_bytes(), VALID.as_bytes(), &mut rng);
+        if toml::from_str::<toml::Value>(&String::from_utf8_lossy(&bytes)).is_ok_and(|value| names_a_host(&value)) {
+            continue;
+        }
         match cairn_common::config::read(&bytes, std::path::Path::new("/x.toml")) {
             Ok(config) => {
                 config.to_toml().expect("what was read can be written");

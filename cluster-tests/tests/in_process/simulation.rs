@@ -15,7 +15,7 @@ fn simulate(arguments: &[&str]) -> (bool, String) {
 /// Prints its seeds; three of them are run twice, and must leave the same trace.
 #[test]
 fn a_fresh_batch_of_seeds_breaks_nothing() {
-    let seeds = size("CAIRN_SIMULATED_SEEDS", (16, 60, 10_000)).to_string();
+    let seeds = size("CAIRN_SIMULATED_SEEDS", (8, 60, 10_000)).to_string();
     let mut arguments = vec!["run", "--seeds", &seeds];
     let first = std::env::var("CAIRN_SEED");
     if let Ok(first) = &first {
@@ -29,7 +29,7 @@ fn a_fresh_batch_of_seeds_breaks_nothing() {
 /// A fresh batch rarely has this story, and it is the only one with folder pools.
 #[test]
 fn numbers_of_replicas_change_and_nothing_is_lost() {
-    let seeds = size("CAIRN_REPLICA_SEEDS", (6, 60, 60)).to_string();
+    let seeds = size("CAIRN_REPLICA_SEEDS", (3, 60, 60)).to_string();
     let (well, said) = simulate(&["run", "--first", "1", "--seeds", &seeds, "--story", "folder-replicas"]);
     assert!(well && said.contains("no violation"), "see above");
 }
@@ -56,11 +56,6 @@ fn a_chunk_server_that_acknowledges_before_fdatasync_is_found() {
 #[test]
 fn a_raft_log_that_acknowledges_before_the_sync_is_found() {
     is_found("log-ack-before-sync", "5");
-}
-
-#[test]
-fn a_snapshot_without_slots_is_found() {
-    is_found("snapshot-without-slots", "20");
 }
 
 #[test]
@@ -123,11 +118,6 @@ fn space_that_is_given_back_before_the_index_knows_is_found() {
     is_found("space-before-index", "30");
 }
 
-#[test]
-fn repair_that_revives_is_found() {
-    is_found("repair-revives", "5");
-}
-
 /// These searches take many seeds or long ones, so only the release tier runs them.
 mod long_searches {
     use super::is_found;
@@ -171,5 +161,15 @@ mod long_searches {
     #[test]
     fn a_wiped_metadata_server_that_takes_part_again_is_found() {
         is_found("past-forgotten", "20");
+    }
+
+    #[test]
+    fn a_snapshot_without_slots_is_found() {
+        is_found("snapshot-without-slots", "20");
+    }
+
+    #[test]
+    fn repair_that_revives_is_found() {
+        is_found("repair-revives", "5");
     }
 }

@@ -1,24 +1,32 @@
-//! What a release sends and writes into its Raft log keeps its bytes: the shape of every message is compared
-//! with the shape at that release. An enum may have more variants behind the old ones; nothing else may
-//! differ. `CAIRN_WRITE_SHAPES=1` writes the file of a release anew.
+//! Released messages and Raft log entries keep their bytes. `cluster-tests/frozen` has the shapes of each released wire
+//! version (`cairn-N.json`) and feature level (`level-N.json`). Nothing in them may change, and an enum may gain variants
+//! only after a newer version or level has been started. `CAIRN_WRITE_SHAPES=1` creates the files of the newest version
+//! and level, and never overwrites one.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cairn_common::extent::ExtentContent;
 use cairn_common::posix_acl::AclKind;
 use cairn_common::protocol::admin::{AdminReply, AdminRequest, LeasesOf, NodeState};
 use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutOutcome};
 use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_common::protocol::joining::{JoiningReply, JoiningRequest};
 use cairn_common::protocol::locks::{LockKind, LockWait};
 use cairn_common::protocol::metadata::{
     AllocateMode, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, NodeKind, OpenMode, Query,
     QueryResult, RenameMode, SessionEvent, TimeChange, XattrMode,
 };
 use cairn_common::protocol::weights::Weighed;
-use cairn_common::protocol::{FsError, Role, ServiceError};
+use cairn_common::protocol::{FsError, Role, ServiceError, WireVersion};
 use cairn_meta::namespace::command::{Action, Command};
+use cairn_meta::namespace::feature_level::NEWEST_FEATURE_LEVEL;
+use cairn_meta::raft::records::{
+    AppendAnswer, AppliedRecord, Content, EntryRecord, HandoverRefusal, SnapshotRecord, VoteRecord,
+};
+use cairn_meta::raft::wire::{Envelope, RaftReply, RaftRequest};
 use serde::de::DeserializeOwned;
 use serde_reflection::{ContainerFormat, Error, Samples, Tracer, TracerConfig};
 
@@ -38,22 +46,32 @@ macro_rules! trace_all {
     }};
 }
 
-/// The standard library's, which stands for several types under one name.
+/// The standard library's `Result`, which stands for several types under one name.
 const RESULT: &str = "Result";
 
-fn shapes_now() -> Shapes {
-    match traced().registry() {
-        Err(Error::MissingVariants(names)) => assert_eq!(names, [RESULT], "list these enums, too"),
-        other => panic!("{other:?}"),
+/// Merges the results of several tracers. Each tracer can handle only one instance of `Result`.
+fn shapes_of(tracers: &[fn() -> Tracer]) -> Shapes {
+    let mut all = Shapes::new();
+    for traced in tracers {
+        match traced().registry() {
+            Ok(_) => {}
+            Err(Error::MissingVariants(names)) => assert_eq!(names, [RESULT], "list these enums, too"),
+            Err(error) => panic!("{error}"),
+        }
+        for (name, shape) in traced().registry_unchecked().into_iter().filter(|(name, _)| name != RESULT) {
+            assert_eq!(*all.entry(name.clone()).or_insert_with(|| shape.clone()), shape, "two types are named {name}");
+        }
     }
-    let mut shapes = traced().registry_unchecked();
-    shapes.remove(RESULT);
-    shapes
+    all
 }
 
-fn traced() -> Tracer {
+fn all_shapes() -> Shapes {
+    shapes_of(&[service_messages, raft_messages, log_entries])
+}
+
+// In each list, an enum comes before the types that contain it.
+fn service_messages() -> Tracer {
     trace_all![
-        // Enums inside of others first: whoever contains them needs to see one variant only.
         SocketAddr,
         Role,
         FsError,
@@ -88,45 +106,155 @@ fn traced() -> Tracer {
         Weighed,
         AdminRequest,
         AdminReply,
-        Action,
-        Command,
+        JoiningRequest,
+        JoiningReply,
     ]
 }
 
-/// What differs in a way that older programs would notice.
-fn breaks(released: &Shapes, now: &Shapes) -> Vec<String> {
+fn raft_messages() -> Tracer {
+    trace_all![SocketAddr, AppendAnswer, HandoverRefusal, RaftRequest, RaftReply, Envelope]
+}
+
+/// What metadata servers store in the encoding of messages: the Raft log, its positions, and remembered results.
+fn log_entries() -> Tracer {
+    trace_all![
+        SocketAddr,
+        Role,
+        FsError,
+        AclKind,
+        ExtentContent,
+        LockKind,
+        NodeKind,
+        NewNode,
+        OpenMode,
+        RenameMode,
+        AllocateMode,
+        XattrMode,
+        TimeChange,
+        Mutation,
+        MutationResult,
+        Weighed,
+        Action,
+        Command,
+        Content,
+        EntryRecord,
+        VoteRecord,
+        AppliedRecord,
+        SnapshotRecord,
+    ]
+}
+
+/// Returns the changes that keep the released programs from decoding what they could decode before.
+fn changes(released: &Shapes, now: &Shapes) -> Vec<String> {
     let differs = |name: &String, old: &ContainerFormat| match (old, now.get(name)) {
         (ContainerFormat::Enum(old), Some(ContainerFormat::Enum(new))) => {
             let changed = old.iter().find(|(number, variant)| new.get(*number) != Some(*variant));
-            changed.map(|(_, variant)| format!("{name}::{} is another", variant.name))
+            changed.map(|(_, variant)| format!("{name}::{} has changed", variant.name))
         }
         (old, Some(new)) if old == new => None,
-        (_, Some(_)) => Some(format!("{name} is another")),
+        (_, Some(_)) => Some(format!("{name} has changed")),
         (_, None) => Some(format!("{name} is gone")),
     };
     released.iter().filter_map(|(name, old)| differs(name, old)).collect()
 }
 
-#[test]
-fn messages_of_the_release_keep_their_bytes() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("frozen/cairn-1.json");
-    let now = shapes_now();
-    if std::env::var_os("CAIRN_WRITE_SHAPES").is_some() {
-        std::fs::write(&file, serde_json::to_string(&now).expect("JSON") + "\n").expect("written");
+/// Returns the variants that were appended to released enums.
+fn additions(released: &Shapes, now: &Shapes) -> Vec<String> {
+    let mut found = Vec::new();
+    for (name, old) in released {
+        if let (ContainerFormat::Enum(old), Some(ContainerFormat::Enum(new))) = (old, now.get(name)) {
+            let added = new.iter().filter(|(number, _)| !old.contains_key(number));
+            found.extend(added.map(|(_, variant)| format!("{name}::{} is new", variant.name)));
+        }
     }
-    let released: Shapes = serde_json::from_str(&std::fs::read_to_string(&file).expect("shapes")).expect("JSON");
-    assert!(released.len() > 90, "only {} types", released.len());
-    let breaks = breaks(&released, &now);
-    assert!(breaks.is_empty(), "older programs cannot read these any more; append a variant instead: {breaks:#?}");
+    found
+}
+
+/// A sequence of formats of which the released ones are frozen.
+struct Series {
+    /// The start of its file names.
+    prefix: &'static str,
+    /// The numbers that have a file.
+    released: &'static [u32],
+    /// The newest number that these programs know.
+    newest: u32,
+    tracers: &'static [fn() -> Tracer],
+    /// A file with no more types than this is incomplete.
+    fewest_types: usize,
+}
+
+impl Series {
+    fn file(&self, number: u32) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("frozen/{}-{number}.json", self.prefix))
+    }
+
+    /// Returns the number that new things belong to.
+    fn next(&self) -> u32 {
+        self.released.last().expect("a release") + 1
+    }
+
+    fn violations(&self) -> Vec<String> {
+        if std::env::var_os("CAIRN_WRITE_SHAPES").is_some() && !self.file(self.newest).exists() {
+            let text = serde_json::to_string(&shapes_of(self.tracers)).expect("JSON") + "\n";
+            fs::write(self.file(self.newest), text).expect("write");
+        }
+        let now = all_shapes();
+        let mut found = Vec::new();
+        for &number in self.released {
+            let text = fs::read_to_string(self.file(number)).expect("the shapes of a release");
+            let released: Shapes = serde_json::from_str(&text).expect("JSON");
+            assert!(released.len() > self.fewest_types, "only {} types", released.len());
+            found.extend(changes(&released, &now));
+            if number == self.newest {
+                found.extend(additions(&released, &now));
+            }
+        }
+        found
+    }
 }
 
 #[test]
-fn a_change_of_an_old_message_is_found() {
-    let released = shapes_now();
-    let mut now = released.clone();
-    let Some(ContainerFormat::Enum(variants)) = now.get_mut("ServiceError") else { panic!("an enum") };
-    let last = *variants.keys().next_back().expect("variants");
-    let removed = variants.remove(&last).expect("the last one");
-    assert_eq!(breaks(&released, &now).len(), 1);
-    assert!(breaks(&now, &released).is_empty(), "one more variant, {}, does no harm", removed.name);
+fn released_messages_keep_their_bytes() {
+    let newest = u32::try_from(WireVersion::ALL.len()).expect("a few versions");
+    let versions = Series {
+        prefix: "cairn",
+        released: &[1, 2],
+        newest,
+        tracers: &[service_messages, raft_messages],
+        fewest_types: 90,
+    };
+    let (found, next) = (versions.violations(), versions.next());
+    assert!(
+        found.is_empty(),
+        "released wire versions are frozen. New messages belong in cairn/{next}: add it to `WireVersion`, and append \
+         variants instead of changing existing ones. {found:#?}"
+    );
+}
+
+#[test]
+fn released_log_entries_keep_their_bytes() {
+    let levels = Series {
+        prefix: "level",
+        released: &[5],
+        newest: NEWEST_FEATURE_LEVEL,
+        tracers: &[log_entries],
+        fewest_types: 40,
+    };
+    let (found, next) = (levels.violations(), levels.next());
+    assert!(
+        found.is_empty(),
+        "released feature levels are frozen. New commands and records belong in level {next}: raise \
+         `NEWEST_FEATURE_LEVEL`, and append variants instead of changing existing ones. {found:#?}"
+    );
+}
+
+#[test]
+fn changed_and_added_variants_are_found() {
+    let longer = all_shapes();
+    let mut shorter = longer.clone();
+    let Some(ContainerFormat::Enum(variants)) = shorter.get_mut("ServiceError") else { panic!("an enum") };
+    let (_, last) = variants.pop_last().expect("variants");
+    assert_eq!(changes(&longer, &shorter), [format!("ServiceError::{} has changed", last.name)]);
+    assert!(changes(&shorter, &longer).is_empty(), "an appended variant changes no existing message");
+    assert_eq!(additions(&shorter, &longer), [format!("ServiceError::{} is new", last.name)]);
 }

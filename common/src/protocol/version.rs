@@ -11,7 +11,7 @@ pub enum WireVersion {
     /// `cairn/1`: frozen.
     #[default]
     V1,
-    /// `cairn/2`.
+    /// `cairn/2`: frozen since release 0.2.0. The next new message starts `cairn/3`.
     V2,
 }
 

@@ -8,6 +8,8 @@
 //! | 3 | blocks that no file refers to are condemned and deleted ([`BLOCK_GC_LEVEL`]) |
 //! | 4 | sessions belong to certificates, which can be revoked and granted less than everything ([`ACCESS_LEVEL`]) |
 //! | 5 | mounts hold directories exclusively, and tell of changes in batches ([`OPERATION_LOG_LEVEL`]); chunk servers are drained and removed ([`WEIGHTS_LEVEL`]); machines join with tokens ([`TOKENS_LEVEL`]); blocks are kept for backups ([`BACKUPS_LEVEL`]); folders have numbers of replicas ([`FOLDER_POOLS_LEVEL`]) |
+//!
+//! Levels 1 to 5 are released and frozen. A new command or record, or a change to what a command does, starts level 6.
 
 use super::cluster;
 use crate::storage::{ReadView, StorageError};

@@ -9,7 +9,8 @@ use cairn_common::protocol::Role;
 use cairn_common::protocol::locks::{LockKind, LockOwner};
 use cairn_common::protocol::weights::Weighed;
 
-use super::golden_records::assert_golden;
+use super::golden_records::{FROZEN, assert_golden};
+use crate::namespace::feature_level::NEWEST_FEATURE_LEVEL;
 use crate::namespace::keys::{self, Counter, Table};
 
 #[test]
@@ -33,6 +34,9 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::counter(Counter::GenerationFloor), "02 00000000 0b");
     assert_golden(&keys::counter(Counter::Moves), "02 00000001 0c");
     assert_golden(&keys::counter(Counter::Revocations), "02 00000000 0d");
+    assert_golden(&keys::counter(Counter::LastBackup), "02 00000000 0e");
+    assert_golden(&keys::counter(Counter::NewestBackup), "02 00000000 0f");
+    assert_golden(&keys::counter(Counter::KeptBlocks), "02 00000000 10");
     assert_golden(&keys::counter(Counter::FolderPools), "02 00000000 11");
     assert_golden(&keys::folder_replicas(inode), "1f 00000001 0102030405060708");
     assert_golden(&keys::conversion(true, inode), "27 00000001 01 0102030405060708");
@@ -83,6 +87,12 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::weight(&Weighed::Server("a".into())), "45 00000000 01 61");
     assert_golden(&keys::weight(&Weighed::Disk(DiskId(5))), "45 00000000 02 00000005");
     assert_golden(&keys::removed_chunk_node(ChunkNodeId(9)), "46 00000000 00000009");
+}
+
+#[test]
+fn a_released_level_gets_no_new_table() {
+    let (released_level, released_tables) = (5, 41);
+    assert!(Table::ALL.len() == released_tables || NEWEST_FEATURE_LEVEL > released_level, "{FROZEN}");
 }
 
 #[test]

@@ -19,15 +19,17 @@ use cairn_common::protocol::metadata::NodeKind;
 use proptest::prelude::*;
 
 use crate::namespace::records::{
-    self, Backup, ChunkNode, Cluster, Disk, Entry, Garbage, Inode, KeptBlock, Lock, Marker, Number, Opaque, Open,
-    OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, Repair, ReservedInodes, Session, Slot, StoredExtent, Token,
-    Trim, Versioned, Weight,
+    self, Backup, ChunkNode, Cluster, Disk, Entry, Garbage, Granted, Indexed, Inode, KeptBlock, Lock, Marker, Number,
+    Opaque, Open, OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, Repair, ReservedInodes, RevokedCertificates,
+    Session, Slot, StoredExtent, Token, Trim, Versioned, Weight,
 };
+
+pub(super) const FROZEN: &str = "feature levels up to 5 are frozen: new keys and records belong in level 6";
 
 /// Compares with hexadecimal digits, whose spaces only help the reader.
 pub(super) fn assert_golden(bytes: &[u8], golden: &str) {
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, golden.replace(' ', ""));
+    assert_eq!(hex, golden.replace(' ', ""), "{FROZEN}");
 }
 
 fn bytes_of(golden: &str) -> Vec<u8> {
@@ -182,6 +184,16 @@ fn sessions_are_what_they_were() {
     plain(&Orphan { may_be_named: true }, "02 01");
     assert_eq!(records::decode::<Orphan>(&[1]).unwrap(), Orphan { may_be_named: false }, "version 1 had a name once");
     plain(&Garbage { cursor: 0x1000 }, "01 0000000000001000");
+}
+
+#[test]
+fn access_records_are_what_they_were() {
+    let at = time(5, 6);
+    plain(&RevokedCertificates { valid_from_s: 7, at }, "01 0000000000000007 0000000000000005 00000006");
+    plain(&Granted { grant: None, at }, "01 0000000000000005 00000006 00");
+    let grant = Some(Grant { folder: InodeId(7), read_only: true, users: (1, 9) });
+    plain(&Granted { grant, at }, "01 0000000000000005 00000006 01 0000000000000007 01 00000001 00000009");
+    plain(&Indexed { parent: InodeId(7), cookie: 8 }, "01 0000000000000007 0000000000000008");
 }
 
 #[test]

@@ -1,5 +1,9 @@
-//! What releases stored and knew: `cluster-tests/released` has a folder for each. Today's programs open their data whole
-//! and go on with it, and take their command lines, configurations, JSON fields and metrics.
+//! Today's programs open and change the data that former releases stored, and have all their flags, configuration keys,
+//! JSON fields and metrics. `cluster-tests/released` has a directory for each release.
+//!
+//! The addresses of a stored cluster are part of its data, so only one test may use each archive.
+
+mod administration;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -9,10 +13,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, drop_caches, program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, program, wait_for};
 use cairn_cluster_tests::oracle::listing;
 use cairn_common::telemetry::metric_names;
 use serde_json::Value;
+
+/// Turns a hang into a failure.
+const BOUND: Duration = Duration::from_secs(90);
 
 /// Files of the stored tree that the test changes.
 const OVERWRITTEN: &str = "t/sizes/9000001";
@@ -83,35 +90,51 @@ fn change(mount: &Path) -> Changed {
 /// The newest feature level of these programs.
 const NEWEST: u64 = 5;
 
-fn goes_on(name: &str, shape: Shape, more: impl Fn(&DevCluster, &Path)) {
-    for release in releases() {
-        let cluster = DevCluster::of_archive(&release.join(format!("{name}.tar.gz")), shape);
-        let mount = cluster.mount(1);
-        let list = || listing::lines(&mount).expect("the mount can be listed");
-        let stored = lines_of(&release.join(format!("{name}.txt")));
-        same("as it was stored", &stored, &list(), |_| false);
-        cluster.wait_healthy();
-        more(&cluster, &release);
+struct Release {
+    commit: &'static str,
+    /// The feature level of its stored clusters.
+    feature_level: u64,
+}
 
-        let changed = change(&mount);
-        let mut touched: BTreeSet<String> =
-            [OVERWRITTEN, APPENDED, REMOVED, RENAMED, "moved", "new"].iter().map(|path| format!("/{path}")).collect();
-        touched.extend(FOLDERS.iter().map(|path| format!("/{path}")));
-        changed.check("after the changes");
-        let after = list();
-        same("what was not changed", &stored, &after, |path| touched.contains(path));
-        assert!(!mount.join(REMOVED).exists() && !mount.join(RENAMED).exists());
-        assert_eq!(feature_level(&cluster, false), 1, "stored data waits for its administrator");
-        assert_eq!(feature_level(&cluster, true), NEWEST);
+const RELEASE_0_1_0: Release = Release { commit: "5f01e99", feature_level: 1 };
+const RELEASE_0_2_0: Release = Release { commit: "9e65546", feature_level: 5 };
 
-        cluster.down();
-        cluster.up();
-        drop_caches();
-        changed.check("after a restart");
-        same("after a restart", &after, &list(), |_| false);
-        assert_eq!(feature_level(&cluster, false), NEWEST);
-        cluster.wait_healthy();
+impl Release {
+    fn file(&self, name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(self.commit).join(name)
     }
+}
+
+/// Opens a stored cluster, compares its tree with the stored listing, and calls `inspect`. Then it changes files, raises
+/// the feature level, and checks the result after a restart.
+fn open_and_change(release: &Release, name: &str, shape: Shape, inspect: impl FnOnce(&DevCluster)) -> DevCluster {
+    let cluster = DevCluster::of_archive(&release.file(&format!("{name}.tar.gz")), shape);
+    let mount = cluster.mount(1);
+    let list = || listing::lines(&mount).expect("the mount can be listed");
+    let stored = lines_of(&release.file(&format!("{name}.txt")));
+    same("as it was stored", &stored, &list(), |_| false);
+    cluster.wait_healthy();
+    inspect(&cluster);
+
+    let changed = change(&mount);
+    let mut touched: BTreeSet<String> =
+        [OVERWRITTEN, APPENDED, REMOVED, RENAMED, "moved", "new"].iter().map(|path| format!("/{path}")).collect();
+    touched.extend(FOLDERS.iter().map(|path| format!("/{path}")));
+    changed.check("after the changes");
+    let after = list();
+    same("what was not changed", &stored, &after, |path| touched.contains(path));
+    assert!(!mount.join(REMOVED).exists() && !mount.join(RENAMED).exists());
+    assert_eq!(feature_level(&cluster, false), release.feature_level, "stored data waits for its administrator");
+    assert_eq!(feature_level(&cluster, true), NEWEST);
+
+    // The new mount has nothing cached.
+    cluster.down();
+    cluster.up();
+    changed.check("after a restart");
+    same("after a restart", &after, &list(), |_| false);
+    assert_eq!(feature_level(&cluster, false), NEWEST);
+    cluster.wait_healthy();
+    cluster
 }
 
 /// The cluster's feature level, raised first if wanted.
@@ -125,44 +148,69 @@ fn feature_level(cluster: &DevCluster, raise: bool) -> u64 {
 }
 
 #[test]
-fn a_stored_cluster_of_one_goes_on() {
-    goes_on("one", Shape::of(1), |_, _| ());
+fn one_server_of_0_1_0_is_opened_and_changed() {
+    open_and_change(&RELEASE_0_1_0, "one", Shape::of(1), |_| ());
 }
 
 #[test]
-fn a_stored_cluster_of_three_goes_on_and_tells_what_it_told() {
-    goes_on("three", Shape::of(3), |cluster, release| {
-        tells_what_it_told(cluster, release);
-        counts_what_it_counted(cluster, release);
+fn three_servers_of_0_1_0_keep_their_data_fields_and_metrics() {
+    open_and_change(&RELEASE_0_1_0, "three", Shape::of(3), |cluster| {
+        check_fields_with_locks(cluster, &RELEASE_0_1_0);
+        check_metrics(cluster, &RELEASE_0_1_0);
     });
 }
 
-/// `answers.json` has an example of each command's answer: each field of it is there, with a value of the same kind.
-fn tells_what_it_told(cluster: &DevCluster, release: &Path) {
-    let text = fs::read_to_string(release.join("answers.json")).expect("answers.json");
-    let examples: serde_json::Map<String, Value> = serde_json::from_str(&text).expect("an object");
+#[test]
+fn one_server_of_0_2_0_keeps_its_data_and_fields() {
+    let cluster = open_and_change(&RELEASE_0_2_0, "one", Shape::of(1), |_| ());
+    administration::create_token(&cluster);
+    cluster.kill9("chunk1");
+    check_fields(&cluster, &RELEASE_0_2_0.file("answers-degraded.json"));
+}
+
+#[test]
+fn three_killed_servers_of_0_2_0_keep_their_data_settings_backup_fields_and_metrics() {
+    let cluster = open_and_change(&RELEASE_0_2_0, "three", Shape::of(3), |cluster| {
+        administration::check_replayed_log(cluster);
+        check_fields_with_locks(cluster, &RELEASE_0_2_0);
+        check_metrics(cluster, &RELEASE_0_2_0);
+        administration::check_pool(cluster);
+        administration::check_grant(cluster);
+        administration::check_revocation(cluster);
+    });
+    administration::check_backup(&cluster, &lines_of(&RELEASE_0_2_0.file("three.txt")));
+}
+
+/// Checks the fields of `answers.json` while one lock is held and another is waited for.
+fn check_fields_with_locks(cluster: &DevCluster, release: &Release) {
     let path = cluster.mount(1).join("locked");
     let (holder, waiter) = (File::create(&path).expect("create"), File::create(&path).expect("open"));
     holder.lock().expect("lock");
     std::thread::scope(|scope| {
-        let waiting = scope.spawn(move || waiter.lock().expect("lock"));
-        for (command, example) in &examples {
-            // The lock's waiter comes when its thread does.
-            wait_for(&format!("every field of `cairnctl {command}`"), Duration::from_secs(30), || {
-                let mut asked = Command::new(program("cairnctl"));
-                let output = asked.args(command.split(' ')).arg("--data").arg(cluster.data()).output();
-                let answer = serde_json::from_slice(&output.expect("cairnctl starts").stdout).unwrap_or(Value::Null);
-                let missing = missing_fields(example, &answer, "");
-                if !missing.is_empty() {
-                    eprintln!("cairnctl {command}: {missing:?}");
-                }
-                missing.is_empty().then_some(())
-            });
-        }
+        scope.spawn(move || waiter.lock().expect("lock"));
+        // The closure owns the lock, so that a failed check releases it and the other thread ends.
+        let holder = holder;
+        check_fields(cluster, &release.file("answers.json"));
         holder.unlock().expect("unlock");
-        waiting.join().expect("the waiter does not panic");
     });
     fs::remove_file(path).expect("unlink");
+}
+
+/// The file has an example of each command's output. Every field of it must appear, with a value of the same type.
+fn check_fields(cluster: &DevCluster, examples: &Path) {
+    let text = fs::read_to_string(examples).expect("examples");
+    let examples: serde_json::Map<String, Value> = serde_json::from_str(&text).expect("an object");
+    for (command, example) in &examples {
+        wait_for(&format!("every field of `cairnctl {command}`"), BOUND, || {
+            let output = cluster.command(&command.split(' ').collect::<Vec<_>>()).output().expect("cairnctl starts");
+            let answer = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+            let missing = missing_fields(example, &answer, "");
+            if !missing.is_empty() {
+                eprintln!("cairnctl {command}: {missing:?}");
+            }
+            missing.is_empty().then_some(())
+        });
+    }
 }
 
 /// Paths of fields that the example has and the answer has not, or with another kind of value.
@@ -191,13 +239,13 @@ fn missing_fields(example: &Value, answer: &Value, path: &str) -> Vec<String> {
 }
 
 /// `metrics.txt` has every name, with the programs whose endpoints always have it.
-fn counts_what_it_counted(cluster: &DevCluster, release: &Path) {
-    for line in lines_of(&release.join("metrics.txt")) {
+fn check_metrics(cluster: &DevCluster, release: &Release) {
+    for line in lines_of(&release.file("metrics.txt")) {
         let mut words = line.split(' ');
         let metric = words.next().expect("a name");
         assert!(metric_names::all().any(|name| name == metric), "{metric} is gone");
         for server in words {
-            wait_for(&format!("{metric} of {server}"), Duration::from_secs(30), || {
+            wait_for(&format!("{metric} of {server}"), BOUND, || {
                 cluster.metrics(server).lines().any(|series| series.starts_with(metric)).then_some(())
             });
         }

@@ -1,5 +1,5 @@
-//! A cluster of a former release is updated server by server, in the order of the manual, while programs use it through a
-//! mount of that release. `deploy/released` builds its programs; without them there is nothing to test.
+//! A cluster of a former release is updated server by server, in the order of the manual, while an application uses it
+//! through a mount of that release. `deploy/released` builds the programs of the former releases.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{PauseMeter, is_alive, program, wait_for};
+use cairn_cluster_tests::harness::{PauseMeter, drop_cached_pages, is_alive, program, release_directory, wait_for};
+use serde_json::Value;
 
 /// Longest time for a step.
 const BOUND: Duration = Duration::from_secs(90);
@@ -15,6 +16,7 @@ const BOUND: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_secs(10);
 const METADATA: [&str; 3] = ["meta1", "meta2", "meta3"];
 const CHUNK: [&str; 3] = ["chunk1", "chunk2", "chunk3"];
+const TWO_COPIES: [&str; 5] = ["replicas", "set", "--wait", "/", "2"];
 
 /// A local cluster whose programs change.
 struct Upgraded {
@@ -23,6 +25,23 @@ struct Upgraded {
 }
 
 impl Upgraded {
+    /// Starts a cluster of a release with one mount, and writes a file.
+    fn start(release: &str) -> Self {
+        let old = release_directory().join(format!("released-{release}"));
+        for name in ["cairn-meta", "cairn-chunk", "cairn-mount", "cairnctl"] {
+            assert!(
+                old.join(name).exists(),
+                "{} has no {name} of release {release}: run deploy/released",
+                old.display()
+            );
+        }
+        let folder = tempfile::Builder::new().prefix("cairn-upgrade-").tempdir().expect("temporary folder");
+        let cluster = Self { folder, old };
+        cluster.formerly(&["dev", "up", "--mount", cluster.path("mount1").to_str().expect("UTF-8")]);
+        fs::write(cluster.path("mount1/from-before"), vec![3; 5_000_000]).expect("write");
+        cluster
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
@@ -52,6 +71,44 @@ impl Upgraded {
         assert!(Command::new("kill").arg(pid.to_string()).status().expect("kill").success());
         wait_for(&format!("the end of {name}"), BOUND, || (!is_alive(pid)).then_some(()));
         self.now(&["dev", "up"]);
+    }
+
+    /// Waits until `status` shows that a server runs a release.
+    fn wait_for_release(&self, server: &str, release: &str) {
+        wait_for(&format!("`status` to show {server} with release {release}"), BOUND, || {
+            let status: Value =
+                serde_json::from_slice(&self.call(&program("cairnctl"), &["status", "--json"]).stdout).ok()?;
+            let node = status["nodes"].as_array()?.iter().find(|node| node["name"] == server)?;
+            (node["program"]["release"] == release).then_some(())
+        });
+    }
+
+    /// Updates all servers while the old mount is in use, adds a new mount, and raises the feature level.
+    fn update_servers(&self, release: &str) {
+        let [first, second] = ["mount1", "mount2"].map(|name| self.path(name));
+        let meter = PauseMeter::start(&first.join("meter"));
+        METADATA.iter().for_each(|name| self.update(name));
+        self.wait_for_release("meta1", env!("CARGO_PKG_VERSION"));
+        self.wait_for_release("chunk1", release);
+        CHUNK.iter().for_each(|name| self.update(name));
+        self.now(&["dev", "mount", "--mount", second.to_str().expect("UTF-8")]);
+        work_together("old-level", [&first, &second]);
+        self.now(&["feature-level", "--raise"]);
+        work_together("new-level", [&first, &second]);
+        let pauses = meter.stop();
+        eprintln!("{} operations, the longest took {:?} ({})", pauses.operations, pauses.longest, pauses.longest_was);
+        assert!(pauses.longest < PAUSE, "{pauses:?}");
+    }
+
+    /// Updates the old mount, and checks that its successor sees everything that it wrote.
+    fn update_mount(&self) {
+        let [first, second] = ["mount1", "mount2"].map(|name| self.path(name));
+        let before = names(&first.join("together-new-level"));
+        self.update("mount1");
+        self.now(&TWO_COPIES);
+        assert_eq!(names(&first.join("together-new-level")), before);
+        assert_eq!(fs::read(first.join("from-before")).expect("read"), vec![3; 5_000_000]);
+        work_together("all-new", [&second, &first]);
     }
 }
 
@@ -98,42 +155,25 @@ fn work_together(round: &str, mounts: [&Path; 2]) {
 }
 
 #[test]
-fn a_cluster_is_updated_server_by_server_while_it_is_used() {
-    let old = program("cairnctl").with_file_name("released-0.1.0");
-    if !old.join("cairn-meta").exists() {
-        eprintln!("rolling_upgrade: no programs of 0.1.0 in {}: run deploy/released", old.display());
-        return;
-    }
-    let folder = tempfile::Builder::new().prefix("cairn-upgrade-").tempdir().expect("temporary folder");
-    let cluster = Upgraded { folder, old };
-    let [first, second] = ["mount1", "mount2"].map(|name| cluster.path(name));
-    cluster.formerly(&["dev", "up", "--mount", first.to_str().expect("UTF-8")]);
-    fs::write(first.join("from-before"), vec![3; 5_000_000]).expect("write");
-    let meter = PauseMeter::start(&first.join("meter"));
-
-    for name in METADATA.iter().chain(&CHUNK) {
-        cluster.update(name);
-    }
-    cluster.now(&["dev", "mount", "--mount", second.to_str().expect("UTF-8")]);
-    work_together("old-level", [&first, &second]);
-    cluster.now(&["feature-level", "--raise"]);
-    work_together("new-level", [&first, &second]);
-    let pauses = meter.stop();
-    eprintln!("{} operations, the longest took {:?} ({})", pauses.operations, pauses.longest, pauses.longest_was);
-    assert!(pauses.longest < PAUSE, "{pauses:?}");
-
-    let two_copies = ["replicas", "set", "--wait", "/", "2"];
-    let refused = cluster.call(&program("cairnctl"), &two_copies);
+fn a_cluster_is_updated_from_0_1_0_while_it_is_used() {
+    let cluster = Upgraded::start("0.1.0");
+    cluster.update_servers("0.1.0");
+    let refused = cluster.call(&program("cairnctl"), &TWO_COPIES);
     assert!(
         String::from_utf8_lossy(&refused.stderr).contains("update it"),
         "the old mount could not read it: {refused:?}"
     );
+    cluster.update_mount();
+}
 
-    // The mount last: what it has told of is there for the next one.
-    let before = names(&first.join("together-new-level"));
-    cluster.update("mount1");
-    cluster.now(&two_copies);
-    assert_eq!(names(&first.join("together-new-level")), before);
-    assert_eq!(fs::read(first.join("from-before")).expect("read"), vec![3; 5_000_000]);
-    work_together("all-new", [&second, &first]);
+#[test]
+fn a_cluster_is_updated_from_0_2_0_while_it_is_used() {
+    let cluster = Upgraded::start("0.2.0");
+    cluster.update_servers("0.2.0");
+    // A mount of this release can read the pools that today's servers convert files to.
+    cluster.now(&TWO_COPIES);
+    let file = cluster.path("mount1/from-before");
+    drop_cached_pages(&file);
+    assert!(fs::read(file).expect("read") == vec![3; 5_000_000]);
+    cluster.update_mount();
 }

@@ -1,0 +1,134 @@
+//! Checks of what an administrator had set up in the stored clusters of release 0.2.0.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, program, run, wait_for};
+use cairn_cluster_tests::oracle::listing;
+use cairn_common::config::{self, JoiningFiles};
+use cairn_common::identity::{ClusterAuthority, Identity, Validity};
+use cairn_common::ids::RequestId;
+use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest};
+use cairn_common::protocol::{Role, Service};
+use cairn_common::transport::quic::QuicTransport;
+use cairn_common::transport::request;
+use serde_json::{Value, json};
+
+use super::{BOUND, same};
+
+/// When the certificates of the mount `stolen` were revoked, in seconds since 1970.
+const REVOKED_S: i64 = 1_798_282_524;
+/// The listing of a file that was removed after the backup. The cluster keeps its block for the backup only.
+const ONLY_IN_BACKUP: &str = "/kept 100644 65541 1 0:0 300000 586 1798282524.712858057 1798282524.712858057 \
+                              1798282524.689182312 0555c5046da791d1450e9663dabe44ef";
+
+fn json_of(cluster: &DevCluster, arguments: &[&str]) -> Value {
+    let output = cluster.command(arguments).arg("--json").output().expect("cairnctl starts");
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    serde_json::from_slice(&output.stdout).expect("JSON")
+}
+
+/// Writes the configuration of a mount whose certificate dates from a minute before the revocation.
+fn configure_mount(cluster: &DevCluster, name: &str) -> PathBuf {
+    let pki = cluster.data().join("pki");
+    let authority = ClusterAuthority::load(&pki.join("ca.pem"), &pki.join("ca.key")).expect("authority");
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs().cast_signed();
+    let from_s = REVOKED_S - 60 - now_s + Validity::MEMBER.from_s;
+    let issued = authority.issue_for(Role::Mount, name, Validity { from_s, ..Validity::MEMBER }).expect("certificate");
+    let [certificate, key, path] = ["pem", "key", "toml"].map(|end| cluster.outside().join(format!("{name}.{end}")));
+    issued.write(&certificate, &key).expect("write");
+    let mut config = config::load(&cluster.config("mount1")).expect("configuration");
+    (config.name, config.metrics) = (name.to_owned(), None);
+    (config.identity.certificate, config.identity.key) = (certificate, key);
+    fs::write(&path, config.to_toml().expect("TOML")).expect("write");
+    path
+}
+
+/// The files in `/late` were written just before the servers were killed, and are only in the Raft log.
+pub(super) fn check_replayed_log(cluster: &DevCluster) {
+    let late = cluster.mount(1).join("late");
+    assert_eq!(fs::read_dir(&late).expect("list").count(), 200);
+    for number in 1..=200 {
+        let name = if number == 1 { "first".to_owned() } else { number.to_string() };
+        assert_eq!(fs::read_to_string(late.join(name)).expect("read"), format!("{number}\n"));
+    }
+}
+
+/// `/t/kinds` has two replicas, and all of them are on the disks.
+pub(super) fn check_pool(cluster: &DevCluster) {
+    let replicas = json_of(cluster, &["replicas", "list"]);
+    assert_eq!(replicas["folders"].as_array().map(Vec::len), Some(1), "{replicas}");
+    let pool = &replicas["folders"][0];
+    assert_eq!([&pool["folder"], &pool["replicas"], &replicas["pending"]], [&json!("/t/kinds"), &json!(2), &json!(0)]);
+    let report = json_of(cluster, &["fsck"]);
+    assert!(report["sound"] == true && report["under_replicated"] == 0, "{report}");
+}
+
+/// The certificate `guest` may only read `/t/names`.
+pub(super) fn check_grant(cluster: &DevCluster) {
+    let guest = OwnMount::nearby(cluster, "guest", &configure_mount(cluster, "guest"), &[]);
+    assert_eq!(fs::read(guest.point().join("plain")).expect("read"), b"plain");
+    assert!(!guest.point().join("t").exists());
+    let refused = fs::write(guest.point().join("new"), "x").expect_err("the grant is read-only");
+    assert_eq!(refused.kind(), ErrorKind::ReadOnlyFilesystem);
+}
+
+/// A certificate of the mount `stolen` from before the revocation opens no session.
+pub(super) fn check_revocation(cluster: &DevCluster) {
+    let listed = &json_of(cluster, &["certificate", "revoked"])[0];
+    assert!(listed["name"] == "stolen" && listed["revoked_s"] == REVOKED_S, "{listed}");
+    let config = config::load(&configure_mount(cluster, "stolen")).expect("configuration");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let _entered = runtime.enter();
+    let transport = QuicTransport::new(&Identity::load(&config.identity).expect("identity")).expect("transport");
+    let message = MetadataRequest::OpenSession { client: "stolen".into() };
+    wait_for("the leader to refuse the revoked certificate", BOUND, || {
+        let leader =
+            config::load(&cluster.config(&cluster.leader())).expect("configuration").listen.expect("an address");
+        let id = RequestId::random();
+        let call = request::<_, MetadataReply>(&transport, leader, Service::Metadata, id, BOUND, &message, Vec::new());
+        let error = runtime.block_on(call).expect_err("the certificate is revoked");
+        error.to_string().contains("revoked").then_some(())
+    });
+}
+
+/// Replaces all metadata servers by one that is restored from the stored backup, which was made before `/late`. The
+/// restored tree must include the data that was overwritten or removed since.
+pub(super) fn check_backup(cluster: &DevCluster, stored: &[String]) {
+    let lost = ["meta1", "meta2", "meta3"].map(str::to_owned);
+    cluster.kill9_all(&lost);
+    lost.iter().for_each(|name| fs::remove_dir_all(cluster.data().join(name)).expect("remove"));
+    let mut restore = Command::new(program("cairn-meta"));
+    run(restore
+        .arg("restore")
+        .arg("--config")
+        .arg(cluster.config("meta1"))
+        .arg(cluster.data().join("metadata.backup")));
+    cluster.prepare_start("meta1").go();
+    wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
+
+    let mount = OwnMount::nearby(cluster, "restored", &cluster.config("mount1"), &["--metrics", "127.0.0.1:0"]);
+    let restored = wait_for("the chunk servers to return", BOUND, || listing::lines(mount.point()).ok());
+    let mut expected: Vec<String> = stored.iter().filter(|line| !line.starts_with("/late")).cloned().collect();
+    expected.push(ONLY_IN_BACKUP.to_owned());
+    same("after the restore", &expected, &restored, |path| path == "/");
+    assert_eq!(json_of(cluster, &["replicas", "list"])["folders"][0]["folder"], "/t/kinds");
+    assert_eq!(json_of(cluster, &["grant", "list"])[0]["certificate"], "guest");
+    assert_eq!(json_of(cluster, &["certificate", "revoked"])[0]["name"], "stolen");
+}
+
+/// Enables joining in a cluster with one metadata server, and creates a token.
+pub(super) fn create_token(cluster: &DevCluster) {
+    let pki = cluster.data().join("pki");
+    run(Command::new(program("cairnctl")).args(["cluster", "joining", "--dir"]).arg(&pki));
+    let mut config = config::load(&cluster.config("meta1")).expect("configuration");
+    config.joining = Some(JoiningFiles { certificate: pki.join("joining.pem"), key: pki.join("joining.key") });
+    fs::write(cluster.config("meta1"), config.to_toml().expect("TOML")).expect("write");
+    cluster.kill9("meta1");
+    cluster.prepare_start("meta1").go();
+    cluster.wait_healthy();
+    cluster.administer(&["token", "create", "--for", "mount"]);
+}

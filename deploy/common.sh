@@ -1,4 +1,4 @@
-# Shared by deploy/quickstart and deploy/test: checks, packages, headlines. Sourced, not run.
+# Functions that the scripts in this directory share: checks, packages, steps and the build. Source this file.
 # shellcheck shell=bash
 
 set -euo pipefail
@@ -8,11 +8,11 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/cairn/target}"
 BIN="$CARGO_TARGET_DIR/release"
 MIN_RUST=1.95
-# RocksDB's objects and the debug information of our own crates.
+# The space that a first build needs, with some reserve.
 MIN_FREE_GIB=6
 
 if [ -t 1 ]; then BOLD=$'\e[1m' PLAIN=$'\e[0m'; else BOLD='' PLAIN=''; fi
-STEP='' STEP_START=0 RUN_START=$SECONDS
+STEP='' STEP_START=0 STEP_TIMES=()
 
 # step TEXT: ends the step before, with its duration, and begins one.
 step() {
@@ -22,8 +22,18 @@ step() {
 }
 
 step_done() {
-    [ -z "$STEP" ] || printf '    %s: %ds\n' "$STEP" $((SECONDS - STEP_START))
+    [ -n "$STEP" ] || return 0
+    printf '    %s: %ds\n' "$STEP" $((SECONDS - STEP_START))
+    STEP_TIMES+=("$(printf '%7d s  %s' $((SECONDS - STEP_START)) "$STEP")")
     STEP=''
+}
+
+# Ends the last step, and prints the duration of every step.
+print_step_times() {
+    step_done
+    printf '\n%sTime of each step%s\n' "$BOLD" "$PLAIN"
+    printf '%s\n' "${STEP_TIMES[@]}"
+    printf '%7d s  in total\n' $SECONDS
 }
 
 say() { printf '    %s\n' "$*"; }
@@ -92,10 +102,17 @@ packages() {
     as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${missing[@]}"
 }
 
-# What the build itself needs: a C++ compiler for RocksDB, libclang for its bindings.
-BUILD_PACKAGES=(g++ libclang-dev fuse3)
-# Programs that mounted tests run: access control lists, what copies them, and a browser for the status page.
-TEST_PACKAGES=(acl attr rsync chromium)
+# Installs what the build needs: a C++ compiler for RocksDB, libclang for its bindings, and fusermount3.
+build_packages() { packages g++ libclang-dev fuse3; }
+
+# Makes later Cargo commands link the shared RocksDB library, and builds it if necessary.
+use_shared_rocksdb() {
+    ROCKSDB_LIB_DIR=$(deploy/rocksdb)
+    export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
+}
+
+# Builds the four programs into $BIN. Every script builds them in this way, so that what is tested is what is packaged.
+build_programs() { cargo build --release --locked -p cairn; }
 
 check_machine() {
     step "checking this machine"

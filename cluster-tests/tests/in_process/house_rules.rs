@@ -9,7 +9,7 @@ use cairn_cluster_tests::house_rules::{SourceFile, circles, refused_words};
 
 /// Folders of the workspace that hold Rust code.
 const CRATES: &[&str] =
-    &["commit-id", "common", "metadata-server", "chunk-server", "fuse-client", "control", "cluster-tests", "cairn"];
+    &["common", "metadata-server", "chunk-server", "fuse-client", "control", "cluster-tests", "cairn"];
 /// Most production lines of a file.
 const MAX_LINES: usize = 800;
 /// Half of the files are no longer than this, in production lines.
@@ -315,7 +315,6 @@ fn crates_depend_only_on_common() {
             let Some(toml::Value::Table(dependencies)) = manifest.get(section) else { continue };
             for name in dependencies.keys().filter(|name| name.starts_with("cairn-")) {
                 let allowed = match *folder {
-                    "commit-id" => false,
                     // A procedural macro must be a crate of its own.
                     "common" => name == "cairn-commit-id",
                     // Only tests look at more than one crate, and the package that has all programs and no code.

@@ -1,6 +1,7 @@
 //! Tests that start no cluster of processes: the client on an in-memory cluster, models, the simulation, fuzzing and
 //! checks of the sources.
 
+mod build_rules;
 mod decoder_fuzz;
 mod extreme_requests;
 mod filesystem;

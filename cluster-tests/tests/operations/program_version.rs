@@ -33,7 +33,7 @@ fn every_program_and_mount_helper_shows_the_release_and_the_commit() {
 
 /// Writes a workspace with the macro and a package that has a library and a program, as Cairn's packages do.
 fn write_workspace(root: &Path) {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("commit-id").join("src/lib.rs");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("common").join("commit-id/src/lib.rs");
     let package = |name: &str, rest: &str| format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n{rest}\n");
     let files = [
         ("Cargo.toml", "[workspace]\nresolver = \"3\"\nmembers = [\"sample\"]\n".to_owned()),

@@ -1,0 +1,63 @@
+//! What the build promises: which crates the product contains, and which scripts are linted.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace").to_owned()
+}
+
+/// Lists the crates that `cargo build` compiles for a selection of packages, one on each line with its features.
+fn crates_built(selection: &[&str]) -> String {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--locked", "--offline", "--edges", "normal", "--prefix", "none", "--format", "{p} {f}"])
+        .args(selection)
+        .current_dir(root())
+        .output()
+        .expect("cargo starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("cargo prints text")
+}
+
+#[test]
+fn the_product_is_built_without_test_code() {
+    assert!(crates_built(&["--workspace"]).contains("test-util"), "the listing shows features");
+    for selection in [&[][..], &["-p", "cairn"]] {
+        let crates = crates_built(selection);
+        for unwanted in ["test-util", "cairn-cluster-tests", "proptest"] {
+            assert!(!crates.contains(unwanted), "cargo build {selection:?} includes {unwanted}");
+        }
+    }
+}
+
+#[test]
+fn a_machine_that_only_mounts_needs_no_rocksdb() {
+    assert!(crates_built(&["-p", "cairn"]).contains("rocksdb"));
+    assert!(!crates_built(&["-p", "cairn-mount", "-p", "cairn-control"]).contains("rocksdb"));
+}
+
+/// Lints a directory with one file, and returns the linter's output if it rejects the file.
+fn complaint(name: &str, text: &str) -> Option<String> {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    fs::write(directory.path().join(name), text).expect("write");
+    let output = Command::new(root().join("deploy/lint-scripts")).arg(directory.path()).output().expect("it starts");
+    (!output.status.success()).then(|| String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn new_scripts_are_linted_whatever_their_name() {
+    for (name, start, bad, good, rule) in [
+        ("a script", "#!/usr/bin/env bash\n", "echo $1\n", "echo \"$1\"\n", "SC2086"),
+        ("hook", "#!/bin/sh -e\n", "echo $1\n", "echo \"$1\"\n", "SC2086"),
+        ("sourced.sh", "# shellcheck shell=bash\n", "echo $1\n", "echo \"$1\"\n", "SC2086"),
+        ("module.py", "", "import os\n", "ONE = 1\n", "F401"),
+    ] {
+        let said = complaint(name, &format!("{start}{bad}")).unwrap_or_else(|| panic!("{name} was accepted"));
+        assert!(said.contains(rule), "{name}: {said}");
+        assert_eq!(complaint(name, &format!("{start}{good}")), None, "{name}");
+    }
+    let said = complaint("tool", "#!/usr/bin/env python3\nimport os\n").expect("the unused import is rejected");
+    assert!(said.contains("F401"), "{said}");
+    assert_eq!(complaint("notes.txt", "echo $1\nimport os\n"), None);
+}

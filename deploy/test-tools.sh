@@ -1,0 +1,51 @@
+# Installs the programs that the tests and linters need. deploy/test sources this file after common.sh.
+# shellcheck shell=bash
+
+# Tools that are not in PATH are installed here, beside the build output, in these versions.
+TOOLS=$CARGO_TARGET_DIR/tools
+export PATH=$PATH:$TOOLS/bin
+NEXTEST_VERSION=0.9.143
+DENY_VERSION=0.20.2
+RUFF_VERSION=0.17.8
+# These two are test suites for POSIX file systems.
+PJDFSTEST_VERSION=0.2.2
+FSX_VERSION=0.3.2
+
+# install_crate NAME VERSION OPTIMIZATION-LEVEL. Most tools run for a moment only, and compile much faster at level 0.
+install_crate() {
+    command -v "$1" >/dev/null || env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+        CARGO_PROFILE_DEV_OPT_LEVEL="$3" cargo install --debug --locked --root "$TOOLS" "$1@$2"
+}
+
+install_ruff() {
+    packages python3-venv
+    python3 -m venv "$TOOLS/python"
+    "$TOOLS/python/bin/pip" install --quiet --disable-pip-version-check "ruff==$RUFF_VERSION"
+    ln -sf ../python/bin/ruff "$TOOLS/bin/ruff"
+}
+
+# Installing Debian's package would start a server, so only its programs are extracted.
+install_prometheus() {
+    local directory
+    directory=$(mktemp -d)
+    as_root apt-get update -q
+    (cd "$directory" && apt-get download -q prometheus && dpkg-deb -x prometheus_*.deb .)
+    install "$directory"/usr/bin/{prometheus,promtool} "$TOOLS/bin"
+    rm -rf "$directory"
+}
+
+install_default_tools() {
+    mkdir -p "$TOOLS/bin"
+    packages acl attr git iproute2 python3 rsync shellcheck zstd
+    { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
+    install_crate cargo-nextest $NEXTEST_VERSION 0
+    install_crate cargo-deny $DENY_VERSION 0
+    install_crate pjdfstest $PJDFSTEST_VERSION 0
+    install_crate fsx $FSX_VERSION 1
+    command -v ruff >/dev/null || install_ruff
+}
+
+install_release_tools() {
+    packages chromium
+    { command -v prometheus && command -v promtool; } >/dev/null || install_prometheus
+}

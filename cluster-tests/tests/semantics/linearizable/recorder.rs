@@ -271,7 +271,7 @@ impl Seen {
 
     /// Leaves out sizes, and ends of reads from pages, that were seen while their own mount made the file longer than that by
     /// a truncate; answers how many. Linux 7.3 then goes by the size that it knew before, whatever the file system answers.
-    /// `fuse-client/tests/kernel_races` shows this without Cairn.
+    /// `fuse-client/tests/integration/kernel_races` shows this without Cairn.
     pub(super) fn leave_out_sizes_beside_growth(&mut self) -> usize {
         let mut truncates: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for Operation { life, call, begin, end, .. } in &self.operations {

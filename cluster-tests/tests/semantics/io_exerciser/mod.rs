@@ -2,14 +2,14 @@
 //! fsx's, "File System eXerciser", Apple 1991): each call of each mount finds exactly what the calls before
 //! it left, whichever mount made them, also while servers are killed and started again.
 
-mod io_exerciser;
+mod exerciser;
 mod operation;
 
 use std::path::PathBuf;
 use std::time::Instant;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size};
-use io_exerciser::{IoExerciser, Limits};
+use exerciser::{IoExerciser, Limits};
 
 const SHAPE: Shape = Shape::STANDARD.on_small_disks(1024);
 /// The whole file is a value in the metadata group until it outgrows that; then it has blocks.

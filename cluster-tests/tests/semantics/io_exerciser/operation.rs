@@ -5,7 +5,7 @@ use std::ops::Range;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::io_exerciser::Limits;
+use super::exerciser::Limits;
 
 /// A step, on one mount. Ranges are of bytes.
 #[derive(Clone, Debug)]

@@ -11,9 +11,10 @@ use std::path::Path;
 use std::pin::pin;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::support::{Cluster, Echo, LIMIT, call, local, tuning};
+use crate::support::{Cluster, Echo, LIMIT, call, eventually, local, tuning};
 use cairn_common::config::IdentityFiles;
 use cairn_common::identity::Identity;
 use cairn_common::protocol::{Role, Service};
@@ -211,4 +212,22 @@ async fn a_stopped_server_is_noticed_by_its_silence() {
     tokio::time::resume();
     server.signal(rustix::process::Signal::CONT);
     transport.call(server.1, call(Service::Metadata, "three", vec![])).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_is_closed_as_unused_only_when_no_request_is_in_progress() {
+    const UNUSED: Duration = Duration::from_secs(1);
+    let (cluster, echo) = (Cluster::new(), Arc::new(Echo::default()));
+    let server = cluster.serve(Role::Metadata, echo.clone());
+    let tuning = Tuning { unused_timeout: UNUSED, ..tuning() };
+    let transport = QuicTransport::with_tuning(&cluster.identity(Role::Mount, "client"), tuning).unwrap();
+    let slow_response = async {
+        eventually("the request arrives", || echo.started.load(Ordering::SeqCst) == 1).await;
+        tokio::time::sleep(2 * UNUSED).await;
+        echo.release();
+    };
+    let (response, ()) =
+        tokio::join!(transport.call(server.local_address(), call(Service::Metadata, "hold", vec![])), slow_response);
+    response.expect("the connection stays open for the request");
+    eventually("the unused connection is closed", || echo.last_peer.lock().strong_count() == 0).await;
 }

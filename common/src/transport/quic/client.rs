@@ -100,7 +100,8 @@ impl QuicTransport {
                 let (address, speaks, needs) = (key.address, link.version(), call.version);
                 return Err(TransportError::TooOld { address, speaks, needs });
             }
-            match link.connection().open_bi().await {
+            let in_use = link.begin_request();
+            match in_use.connection().open_bi().await {
                 Ok((send, recv)) => {
                     sent.store(true, Ordering::Relaxed);
                     return exchange(&link, key.address, call, send, recv).await;

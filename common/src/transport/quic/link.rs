@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig, TokioRuntime};
@@ -68,7 +68,27 @@ pub(super) struct Link {
     version: WireVersion,
     unreachable: AtomicBool,
     born: Instant,
+    /// When the last request ended, counted from `born`.
     used_ms: AtomicU64,
+    requests_in_progress: AtomicUsize,
+}
+
+/// Keeps a link from being closed as unused while a request is in progress.
+pub(super) struct LinkInUse<'a>(&'a Link);
+
+impl LinkInUse<'_> {
+    /// The connection, for streams.
+    pub(super) fn connection(&self) -> &Connection {
+        &self.0.connection
+    }
+}
+
+impl Drop for LinkInUse<'_> {
+    fn drop(&mut self) {
+        // Never more than 584 million years.
+        self.0.used_ms.store(self.0.born.elapsed().as_millis() as u64, Ordering::Relaxed);
+        self.0.requests_in_progress.fetch_sub(1, Ordering::Release);
+    }
 }
 
 impl LinkMaker {
@@ -106,6 +126,7 @@ impl LinkMaker {
             unreachable: AtomicBool::new(false),
             born: Instant::now(),
             used_ms: AtomicU64::new(0),
+            requests_in_progress: AtomicUsize::new(0),
         });
         let (tuning, from, observed) = (self.tuning.clone(), address_towards(address).ok(), self.observed.clone());
         let path = Path { endpoint, tuning, closed_port, from, observed };
@@ -125,11 +146,10 @@ pub(super) fn unsent(address: SocketAddr, error: &ConnectionError) -> TransportE
 }
 
 impl Link {
-    /// The connection, for streams.
-    pub(super) fn connection(&self) -> &Connection {
-        // Never more than 584 million years.
-        self.used_ms.store(self.born.elapsed().as_millis() as u64, Ordering::Relaxed);
-        &self.connection
+    /// Begins a request, which lasts until the result is dropped.
+    pub(super) fn begin_request(&self) -> LinkInUse<'_> {
+        self.requests_in_progress.fetch_add(1, Ordering::Relaxed);
+        LinkInUse(self)
     }
 
     /// The newest wire version of both ends.
@@ -199,8 +219,9 @@ impl Link {
                     }
                 }
                 _ = check.tick() => {
+                    let is_idle = self.requests_in_progress.load(Ordering::Acquire) == 0;
                     let used = Duration::from_millis(self.used_ms.load(Ordering::Relaxed));
-                    if self.born.elapsed().saturating_sub(used) > unused {
+                    if is_idle && self.born.elapsed().saturating_sub(used) > unused {
                         self.close();
                     }
                 }

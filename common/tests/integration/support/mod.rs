@@ -59,6 +59,8 @@ pub(crate) fn local(port: u16) -> SocketAddr {
 pub(crate) struct Echo {
     pub started: AtomicUsize,
     pub finished: AtomicUsize,
+    /// The caller of the last request. The server keeps it for as long as that connection is open.
+    pub last_peer: parking_lot::Mutex<std::sync::Weak<PeerIdentity>>,
     released: watch::Sender<()>,
 }
 
@@ -71,7 +73,8 @@ impl Echo {
 
 #[async_trait]
 impl RequestHandler for Echo {
-    async fn handle(&self, _: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
+    async fn handle(&self, peer: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
+        *self.last_peer.lock() = Arc::downgrade(&peer);
         let mut released = self.released.subscribe();
         self.started.fetch_add(1, Ordering::SeqCst);
         let word = String::from_utf8_lossy(&incoming.header).into_owned();

@@ -76,5 +76,5 @@ fn fsync_survives_kill_of_every_process() {
 
 #[test]
 fn fsync_survives_power_loss() {
-    rounds("power loss", size("CAIRN_POWER_ROUNDS", (3, 5, 200)), true);
+    rounds("power loss", size("CAIRN_POWER_ROUNDS", (5, 200)), true);
 }

@@ -15,7 +15,7 @@ fn simulate(arguments: &[&str]) -> (bool, String) {
 /// Prints its seeds; three of them are run twice, and must leave the same trace.
 #[test]
 fn a_fresh_batch_of_seeds_breaks_nothing() {
-    let seeds = size("CAIRN_SIMULATED_SEEDS", (8, 60, 10_000)).to_string();
+    let seeds = size("CAIRN_SIMULATED_SEEDS", (20, 60, 10_000)).to_string();
     let mut arguments = vec!["run", "--seeds", &seeds];
     let first = std::env::var("CAIRN_SEED");
     if let Ok(first) = &first {

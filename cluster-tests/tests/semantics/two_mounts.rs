@@ -69,7 +69,12 @@ fn take_turns(mounts: [PathBuf; 2], steps: usize, rng: &mut StdRng) {
     let (mut model, mut handles): (Model, Vec<Handle>) = (Model::default(), Vec::new());
     let mut recent: Vec<String> = vec![String::new()];
     let (mut done, mut through_handles) = (0, 0);
-    for number in 0..steps {
+    let did_enough = |done, through_handles| done > steps / 15 && through_handles > steps / 75;
+    for number in 0..20 * steps {
+        // By chance, a short run may have done little. It then continues.
+        if number >= steps && did_enough(done, through_handles) {
+            break;
+        }
         let actor = number % 2;
         // First call after the other's step: what the other has changed.
         for path in &recent {
@@ -95,7 +100,7 @@ fn take_turns(mounts: [PathBuf; 2], steps: usize, rng: &mut StdRng) {
         }
     }
     eprintln!("two_mounts: {done} steps did something, {through_handles} writes through kept handles");
-    assert!(done > steps / 15 && through_handles > steps / 75);
+    assert!(did_enough(done, through_handles));
     drop(handles);
     std::fs::remove_dir_all(&roots[0]).expect("remove it for others");
 }

@@ -1,12 +1,9 @@
 //! What the build promises: which crates the product contains, and which scripts are linted.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace").to_owned()
-}
+use crate::house_rules::root;
 
 /// Lists the crates that `cargo build` compiles for a selection of packages, one on each line with its features.
 fn crates_built(selection: &[&str]) -> String {

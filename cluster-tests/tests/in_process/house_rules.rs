@@ -208,7 +208,7 @@ const fn never(word: &'static str, instead: &'static str) -> Ban {
     Ban { word, within: EVERYWHERE, except: &[], instead }
 }
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace").to_owned()
 }
 

@@ -97,6 +97,8 @@ pub struct LogState {
     touched: HashMap<InodeId, u64>,
     /// Files of which the cluster's answer to a flush is here, and is not in what this mount knows yet.
     unsettled: HashSet<InodeId>,
+    /// Counts the calls of `settled`.
+    settlements: u64,
     is_sending: bool,
 }
 
@@ -201,6 +203,12 @@ impl LogState {
     /// That is known now, or nobody will know it.
     pub fn settled(&mut self, files: &[InodeId]) {
         self.unsettled.retain(|inode| !files.contains(inode));
+        self.settlements += 1;
+    }
+
+    /// Returns a number that changes whenever the response to a flush has been applied to its file.
+    pub fn settlements(&self) -> u64 {
+        self.settlements
     }
 
     /// Whether one of these files waits for that.

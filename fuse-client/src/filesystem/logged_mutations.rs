@@ -129,11 +129,14 @@ impl Filesystem {
         mutation: &Mutation,
         expected: &[TakenFor],
     ) -> Result<Option<(MutationResult, ChangeEffects)>, Unsettled> {
+        let settlements = self.log.lock().settlements();
         let Some(in_use) = self.files_concerned(mutation) else { return Ok(None) };
         let mut cache = self.leases.lock();
         let time = self.leases.time();
         let mut log = self.log.lock();
-        if log.is_unsettled(|| MutationScope::of(mutation, &cache).inodes) {
+        // The files were read without these locks, so a flush may have completed since.
+        let is_outdated = !in_use.is_empty() && log.settlements() != settlements;
+        if is_outdated || log.is_unsettled(|| MutationScope::of(mutation, &cache).inodes) {
             return Err(Unsettled);
         }
         let now = self.leases.clock().time_of_day();

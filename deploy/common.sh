@@ -111,8 +111,21 @@ use_shared_rocksdb() {
     export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 }
 
+# Cargo compares modification times only. In a build directory that another checkout has used, it would keep that
+# checkout's programs and tests, so this makes it compile Cairn's own crates again.
+claim_build_directory() {
+    local record=$CARGO_TARGET_DIR/checkout
+    [ "$(cat "$record" 2>/dev/null)" != "$PWD" ] || return 0
+    mkdir -p "$CARGO_TARGET_DIR"
+    rm -rf "$CARGO_TARGET_DIR"/{debug,release}/.fingerprint/cairn-*
+    printf '%s\n' "$PWD" >"$record"
+}
+
 # Builds the four programs into $BIN. Every script builds them in this way, so that what is tested is what is packaged.
-build_programs() { cargo build --release --locked -p cairn; }
+build_programs() {
+    claim_build_directory
+    cargo build --release --locked -p cairn
+}
 
 check_machine() {
     step "checking this machine"
@@ -120,5 +133,6 @@ check_machine() {
     check_rust
     check_fuse
     check_space
+    claim_build_directory
     say "$(rustc --version), /dev/fuse works, building in $CARGO_TARGET_DIR"
 }

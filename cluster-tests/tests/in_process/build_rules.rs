@@ -34,6 +34,25 @@ fn a_machine_that_only_mounts_needs_no_rocksdb() {
     assert!(!crates_built(&["-p", "cairn-mount", "-p", "cairn-control"]).contains("rocksdb"));
 }
 
+#[test]
+fn what_another_checkout_has_built_is_built_again() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let target = directory.path().join("target");
+    let [own, dependency] = ["cairn-common-1", "tokio-1"].map(|name| target.join("release/.fingerprint").join(name));
+    let keeps_own_crates = |checkout: &str| {
+        let script = directory.path().join(checkout).join("deploy/common.sh");
+        for path in [script.parent().expect("deploy"), &own, &dependency] {
+            fs::create_dir_all(path).expect("mkdir");
+        }
+        fs::copy(root().join("deploy/common.sh"), &script).expect("copy");
+        let mut bash = Command::new("bash");
+        bash.args(["-c", r#"source "$0" && claim_build_directory"#]).arg(script).env("CARGO_TARGET_DIR", &target);
+        assert!(bash.status().expect("bash starts").success() && dependency.exists());
+        own.exists()
+    };
+    assert_eq!(["one", "one", "two", "one"].map(keeps_own_crates), [false, true, false, false]);
+}
+
 /// Lints a directory with one file, and returns the linter's output if it rejects the file.
 fn complaint(name: &str, text: &str) -> Option<String> {
     let directory = tempfile::tempdir().expect("temporary directory");

@@ -18,7 +18,7 @@ use crate::collector::{Generations, MovedCopies};
 use crate::disk_set::DiskSet;
 use crate::re_replication::{Replicator, Traffic};
 use crate::report::leader::LeaderError;
-use crate::report::{Introduction, MetadataLeader, Reporter, Revocations, TableKeeper};
+use crate::report::{Introduction, MetadataLeader, Reporter, TableKeeper};
 use crate::service::ChunkService;
 
 /// Requests under way get this long when the server stops.
@@ -98,8 +98,7 @@ impl ChunkServer {
             address,
             failure_domain: settings.failure_domain,
         };
-        let revocations = Revocations::new(leader.clone(), identity.peers().clone());
-        let reporter = Reporter::new(introduction, leader, disks, tables, replicator).refusing(revocations);
+        let reporter = Reporter::new(introduction, leader, disks, tables, replicator);
         let registered = reporter.registered();
         Ok(Self {
             quic,

@@ -54,6 +54,11 @@ uuid_id!(
 );
 
 uuid_id!(
+    /// A public key: the first 16 bytes of its hash.
+    KeyId
+);
+
+uuid_id!(
     /// A whole cluster; part of every certificate.
     ClusterId
 );

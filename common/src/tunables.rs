@@ -49,6 +49,8 @@ tunables! {
     inline_bytes: usize = limits::INLINE_MAX_BYTES, small 8..=2048;
     /// The request slots of a session: the most mutations that one client has in flight.
     session_slots: u16 = limits::SESSION_SLOTS, small 2..=4;
+    /// The most entries of the access list in one message.
+    access_entries_per_message: usize = 4096, small 1..=4;
 
     // The metadata server.
 

@@ -2,6 +2,7 @@
 //! ones cost no time; changes go to the leader alone, once.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,12 +36,36 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct AdminClient {
     transport: Arc<dyn Transport>,
     metadata: KnownServers,
+    certificate_directory: Option<PathBuf>,
 }
 
 impl AdminClient {
     /// Talks to these servers over that transport.
     pub(crate) fn new(transport: Arc<dyn Transport>, metadata: KnownServers) -> Self {
-        Self { transport, metadata }
+        Self { transport, metadata, certificate_directory: None }
+    }
+
+    /// Notes the file of the administrator's certificate.
+    pub(crate) fn with_certificate(self, file: &Path) -> Self {
+        Self { certificate_directory: file.parent().map(Path::to_owned), ..self }
+    }
+
+    /// Returns the directory of the administrator's certificate.
+    pub(crate) fn certificate_directory(&self) -> Option<&Path> {
+        self.certificate_directory.as_deref()
+    }
+
+    /// Sends the leader a request that earlier releases do not know. They cause [`ControlError::OldLeader`].
+    pub(crate) async fn ask_newer(
+        &self,
+        leader: SocketAddr,
+        what: &'static str,
+        message: &AdminRequest,
+    ) -> Result<AdminReply, ControlError> {
+        self.send(leader, message, CHANGE_TIMEOUT).await.map_err(|error| match error {
+            TransportError::TooOld { address, .. } => ControlError::OldLeader { address, what },
+            other => failure(leader, what, other),
+        })
     }
 
     /// The state of the cluster, from its leader; waits at most `timeout`.
@@ -274,10 +299,7 @@ impl AdminClient {
         what: &'static str,
         message: &AdminRequest,
     ) -> Result<AdminReply, ControlError> {
-        self.send(leader, message, CHANGE_TIMEOUT).await.map_err(|error| match error {
-            TransportError::Refused { address, error } => ControlError::Refused { address, what, error },
-            other => ControlError::NoAnswer { what, tried: vec![(leader, reason(&other))] },
-        })
+        self.send(leader, message, CHANGE_TIMEOUT).await.map_err(|error| failure(leader, what, error))
     }
 
     /// One request to one server. The limit counts for the whole of it, connecting included.
@@ -296,6 +318,13 @@ impl AdminClient {
                 Err(TransportError::NoAnswer { address, reason })
             }
         }
+    }
+}
+
+fn failure(leader: SocketAddr, what: &'static str, error: TransportError) -> ControlError {
+    match error {
+        TransportError::Refused { address, error } => ControlError::Refused { address, what, error },
+        other => ControlError::NoAnswer { what, tried: vec![(leader, reason(&other))] },
     }
 }
 

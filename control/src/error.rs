@@ -198,6 +198,27 @@ pub(crate) enum ControlError {
         /// Its reason.
         error: ServiceError,
     },
+    /// A command would restrict a certificate that nobody has.
+    #[error(
+        "the cluster knows no certificate with the role {role} and the name {name:?}, so nothing was changed.{hint} \
+         `cairnctl certificate list` shows all names. For a certificate that has not been used yet, add --unused"
+    )]
+    UnknownCertificate {
+        /// The role that was given.
+        role: &'static str,
+        /// The name that was given.
+        name: String,
+        /// A sentence with similar names, or nothing.
+        hint: String,
+    },
+    /// A certificate that is to be admitted belongs to another cluster.
+    #[error("the certificate of {name} belongs to another cluster, {cluster}: check the file and --config")]
+    CertificateOfAnotherCluster {
+        /// The name in the certificate.
+        name: String,
+        /// Its cluster.
+        cluster: cairn_common::ids::ClusterId,
+    },
     /// The leader does not know the request.
     #[error("the leader {address} runs an older program, which cannot {what}: update the metadata servers first")]
     OldLeader {

@@ -4,12 +4,14 @@
 use std::path::PathBuf;
 
 use cairn_common::printable::Printable;
+use cairn_common::protocol::Role;
 use cairn_common::protocol::access::GrantStatus;
 use cairn_common::protocol::admin::{AdminReply, AdminRequest};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::error::ControlError;
+use crate::known_names::NameCheck;
 use crate::output;
 use crate::target::Target;
 
@@ -32,6 +34,8 @@ pub(crate) enum GrantCommand {
         target: Target,
         /// The name in the certificate.
         certificate: String,
+        #[command(flatten)]
+        check: NameCheck,
     },
 }
 
@@ -54,6 +58,8 @@ pub(crate) struct AddArguments {
     /// Users, and groups, that the mount may speak for; all others are nobody there.
     #[arg(long, value_name = "FIRST-LAST", value_parser = parse_users)]
     users: Option<(u32, u32)>,
+    #[command(flatten)]
+    check: NameCheck,
 }
 
 #[derive(Serialize)]
@@ -103,15 +109,19 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
                 read_only: arguments.read_only,
                 users: arguments.users.unwrap_or((u32::from(arguments.squash_root), u32::MAX)),
             };
-            arguments.target.client()?.tell("change the grant", &message).await?;
+            let client = arguments.target.client()?;
+            arguments.check.check(&client, Role::Mount, &arguments.certificate).await?;
+            client.tell("change the grant", &message).await?;
             let (name, folder) = (&arguments.certificate, arguments.folder.display().to_string());
             output::line(format!("{name} opens {}; its mounts begin anew", Printable(&folder)));
             Ok(())
         }
-        GrantCommand::Remove { target, certificate } => {
+        GrantCommand::Remove { target, certificate, check } => {
+            let client = target.client()?;
+            check.check(&client, Role::Mount, certificate).await?;
             let (certificate, folder) = (certificate.clone(), None);
             let message = AdminRequest::Grant { certificate, folder, read_only: false, users: (0, u32::MAX) };
-            target.client()?.tell("take the grant away", &message).await?;
+            client.tell("take the grant away", &message).await?;
             output::line("it opens nothing any more");
             Ok(())
         }

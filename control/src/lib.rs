@@ -4,6 +4,7 @@
 //! A library, so that its manual pages can be made from its command line.
 
 mod admin_client;
+mod certificates;
 mod cluster;
 mod connect;
 mod create;
@@ -16,6 +17,7 @@ mod fsck;
 mod grants;
 mod identity_files;
 mod join;
+mod known_names;
 mod leases;
 mod local_disks;
 mod locks;
@@ -28,7 +30,6 @@ mod node;
 mod output;
 mod progress;
 mod replicas;
-mod revocations;
 mod status;
 mod target;
 mod tokens;
@@ -83,7 +84,7 @@ enum Command {
     Grant(grants::GrantCommand),
     /// Certificates that no server admits any more: a stolen key.
     #[command(subcommand)]
-    Certificate(revocations::CertificateCommand),
+    Certificate(certificates::CertificateCommand),
     /// Backups of the metadata.
     #[command(subcommand)]
     Meta(meta::MetaCommand),
@@ -130,7 +131,7 @@ async fn carry_out(command: Command) -> Result<ExitCode, ControlError> {
         Command::Locks(arguments) => locks::show(&arguments).await,
         Command::Session(command) => leases::run(&command).await,
         Command::Grant(command) => grants::run(&command).await,
-        Command::Certificate(command) => revocations::run(&command).await,
+        Command::Certificate(command) => certificates::run(&command).await,
         Command::Meta(command) => meta::run(&command).await,
         Command::FeatureLevel(arguments) => feature_level::run(&arguments).await,
     }?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_common::client::{
     ChunkClient, ChunkClientSettings, ClientError, KnownServers, MetadataClient, MetadataClientSettings, TableSource,
-    keep_renewed,
+    follow_access_list, keep_renewed,
 };
 use cairn_common::clock::SystemClock;
 use cairn_common::config::NodeConfig;
@@ -85,6 +85,8 @@ impl Connector {
         let servers = KnownServers::kept_beside(&file, config.metadata.clone());
         let known = servers.clone();
         keep_renewed(&identity, transport.clone(), move || known.list(), file, clock);
+        let known = servers.clone();
+        follow_access_list(&identity, transport.clone(), move || known.list(), None);
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let client = format!("{host}:{} ({})", mount_point.display(), config.name);
         let mut metadata = MetadataClientSettings::new(servers, client);

@@ -38,6 +38,10 @@ pub struct RestoreArguments {
     /// Configuration file (TOML) of the new server, whose data folder is empty.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
+    /// The file `access-list.json` from the data directory of a chunk server. It has the revocations, grants and machines
+    /// that are newer than the backup.
+    #[arg(long, value_name = "FILE")]
+    pub access_list: Option<PathBuf>,
 }
 
 /// `cairn-meta recover`

@@ -4,17 +4,18 @@
 
 use std::fs::File;
 use std::io::{BufReader, Write};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use cairn_common::client::{RENEWED, keep_renewed};
+use cairn_common::client::{RENEWED, follow_access_list, keep_renewed};
 use cairn_common::clock::SystemClock;
 use cairn_common::config::{self, NodeConfig};
 use cairn_common::durable_file;
-use cairn_common::identity::Identity;
+use cairn_common::identity::{ACCESS_FILE, AccessList, Identity};
 use cairn_common::ids::MetadataNodeId;
 use cairn_common::listen_address;
 use cairn_common::program_version;
@@ -137,14 +138,20 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
     let within = || arguments.backup.display().to_string();
     let file = BufReader::new(File::open(&arguments.backup).with_context(within)?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let head =
-        runtime.block_on(restore::restore(data, file, cluster, config.name.clone(), address)).with_context(within)?;
-    let text = format!(
-        "{} has the metadata of {}. Start it, then add the others with `cairnctl join` or `cairnctl node add`, their data \
-         folders empty. What was changed since the backup is lost; certificates that were revoked since must be revoked \
-         again\n",
+    let access_list = arguments.access_list.as_deref().map(|file| AccessList::read(cluster, file)).transpose()?;
+    let restoring = restore::restore(data, file, access_list.as_ref(), cluster, config.name.clone(), address);
+    let head = runtime.block_on(restoring).with_context(within)?;
+    let mut text = format!(
+        "{} has the metadata of {}. Start it, then add the others with `cairnctl join` or `cairnctl node add`, with empty \
+         data directories. Changes since the backup are lost, and all tokens were removed.\n",
         config.name, head.made
     );
+    if access_list.is_none() {
+        text += "WARNING: revocations and grants are those of the backup, and machines that joined later are refused. \
+                 Certificates that were revoked since must be revoked again. To avoid this, empty the data directory \
+                 before you start the server, and restore again with --access-list and the file access-list.json of a \
+                 chunk server.\n";
+    }
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }
 
@@ -206,6 +213,10 @@ impl Server {
             None => None,
         };
         let transport = Arc::new(QuicTransport::new(&identity)?);
+        // The stored access list must be in force before the group connects to anybody.
+        let running = Arc::new(OnceLock::new());
+        let servers = other_servers(running.clone(), config.metadata.clone(), listen);
+        follow_access_list(&identity, transport.clone(), servers, Some(data.join(ACCESS_FILE)));
         let clock = Arc::new(SystemClock);
         let member = MetadataMember {
             node: node.node,
@@ -246,7 +257,7 @@ impl Server {
         }
         let endpoint = QuicServer::serve(listen, &identity, service.clone())
             .with_context(|| format!("cannot serve on {listen}"))?;
-        let running = Arc::downgrade(&group);
+        let running = running.get_or_init(|| Arc::downgrade(&group)).clone();
         let servers = move || running.upgrade().map(|group| group.addresses()).unwrap_or_default();
         keep_renewed(&identity, transport.clone(), servers, renewed, Arc::new(SystemClock));
         tracing::info!(node = %node.node, cluster = %node.cluster, address = %endpoint.local_address(), "ready");
@@ -271,6 +282,20 @@ impl Server {
         self.endpoint.shutdown(STOP_GRACE).await;
         self.group.shutdown().await;
         self.transport.close();
+    }
+}
+
+/// Returns a function that lists the other members of the group, or the configured servers while none is known.
+fn other_servers(
+    group: Arc<OnceLock<Weak<MetadataGroup>>>,
+    configured: Vec<SocketAddr>,
+    own: SocketAddr,
+) -> impl Fn() -> Vec<SocketAddr> {
+    move || {
+        let members = group.get().and_then(Weak::upgrade).map(|group| group.addresses()).unwrap_or_default();
+        let mut servers = if members.contains(&own) { members } else { [members, configured.clone()].concat() };
+        servers.retain(|server| *server != own);
+        servers
     }
 }
 

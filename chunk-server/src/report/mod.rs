@@ -3,10 +3,8 @@
 
 pub mod leader;
 pub mod reporter;
-pub mod revocations;
 pub mod table_keeper;
 
 pub use leader::MetadataLeader;
 pub use reporter::{Introduction, Reporter};
-pub use revocations::Revocations;
 pub use table_keeper::TableKeeper;

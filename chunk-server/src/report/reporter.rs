@@ -16,7 +16,6 @@ use cairn_common::transport::TransportError;
 use tokio::sync::watch;
 
 use super::leader::{LeaderError, MetadataLeader};
-use super::revocations::Revocations;
 use super::table_keeper::TableKeeper;
 use crate::block_store::health_reports::{BlockHealth, HealthReportBatch};
 use crate::disk_set::{DiskSet, DiskSlot};
@@ -54,8 +53,6 @@ pub struct Reporter {
     disks: Arc<DiskSet>,
     tables: Arc<TableKeeper>,
     replicator: Arc<Replicator>,
-    /// None in a simulation, which has no certificates.
-    revocations: Option<Revocations>,
     registered: watch::Sender<bool>,
 }
 
@@ -69,12 +66,7 @@ impl Reporter {
         replicator: Arc<Replicator>,
     ) -> Self {
         let registered = watch::Sender::new(false);
-        Self { introduction, leader, disks, tables, replicator, revocations: None, registered }
-    }
-
-    /// Has the server refuse what is revoked.
-    pub fn refusing(self, revocations: Revocations) -> Self {
-        Self { revocations: Some(revocations), ..self }
+        Self { introduction, leader, disks, tables, replicator, registered }
     }
 
     /// Turns true when the cluster has numbered the disks for the first time.
@@ -179,11 +171,8 @@ impl Reporter {
         let (address, sync_micros) = (self.introduction.address, self.sync_micros());
         let report = ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat };
         match (self.leader.call(&report, REPORT_BOUND).await, report) {
-            (Ok(ChunkControlReply::HeardFrom { table, tasks, register, revocations: count, servers }), _) => {
+            (Ok(ChunkControlReply::HeardFrom { table, tasks, register, servers, .. }), _) => {
                 self.leader.learn(&servers);
-                if let Some(revocations) = &self.revocations {
-                    revocations.there_are(count).await;
-                }
                 Ok(ChunkControlReply::Heard { table, tasks, register })
             }
             (

@@ -141,7 +141,7 @@ impl MetadataServer {
     pub(super) async fn close_session(&self, session: SessionId, epoch: SessionEpoch) {
         let header = codec::encode(&MetadataRequest::CloseSession { session, epoch }).expect("a message").into();
         let (service, request, payload) = (Service::Metadata, RequestId::random(), Bytes::new());
-        let incoming = Incoming { service, request, timeout: BOUND, from: None, header, payload };
+        let incoming = Incoming { service, request, timeout: BOUND, from: None, certificate: None, header, payload };
         self.handle(incoming).await.expect("it runs").expect("the session ends");
     }
 

@@ -126,7 +126,8 @@ impl MemoryCluster {
             .expect("a message")
             .into();
         let (service, request, timeout) = (call.service, call.request, call.timeout);
-        let incoming = Incoming { service, request, timeout, from: None, header, payload: Bytes::new() };
+        let incoming =
+            Incoming { service, request, timeout, from: None, certificate: None, header, payload: Bytes::new() };
         let answer = match self.server.handle(incoming).await {
             Some(answer) => answer.map_err(|error| TransportError::Refused { address, error })?,
             None => return Err(TransportError::Unreachable { address, reason: "it is started anew".into() }),

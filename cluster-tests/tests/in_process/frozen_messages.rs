@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_common::extent::ExtentContent;
 use cairn_common::posix_acl::AclKind;
+use cairn_common::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_common::protocol::admin::{AdminReply, AdminRequest, LeasesOf, NodeState};
 use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutOutcome};
 use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
@@ -104,6 +105,8 @@ fn service_messages() -> Tracer {
         LeasesOf,
         NodeState,
         Weighed,
+        RecordPolicy,
+        AccessEntry,
         AdminRequest,
         AdminReply,
         JoiningRequest,

@@ -1,93 +1,17 @@
 //! A cluster of three machines, made as an administrator does it: one command on the first, one on each other, one more for
 //! a mount. Machines are loopback addresses here, and without systemd the programs are started as `cairnctl` says.
 
-use std::fs::{self, File};
-use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output};
-use std::time::Duration;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
 
 use cairn_cluster_tests::harness::{program, wait_for};
 use cairn_common::identity::{ClusterAuthority, Validity};
 use cairn_common::protocol::Role;
-use rustix::mount::{UnmountFlags, unmount};
 
-/// Longest time for a step.
-const BOUND: Duration = Duration::from_secs(60);
-
-/// What runs, and where everything is.
-struct Machines {
-    folder: tempfile::TempDir,
-    network: [u8; 2],
-    running: Vec<Child>,
-    mounts: Vec<PathBuf>,
-}
+use crate::machines::{BOUND, Machines};
 
 impl Machines {
-    fn new() -> Self {
-        let folder = tempfile::Builder::new().prefix("cairn-joining-").tempdir().expect("temporary folder");
-        // A network of its own on the loopback: other tests run beside this one.
-        let network = [rand::random_range(20..250), rand::random()];
-        Self { folder, network, running: Vec::new(), mounts: Vec::new() }
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
-    }
-
-    /// `cairnctl` on a machine, with the arguments that make it one of its own.
-    fn command(&self, machine: u8, arguments: &[&str]) -> Command {
-        let mut command = Command::new(program("cairnctl"));
-        let address = Ipv4Addr::new(127, self.network[0], self.network[1], machine);
-        command.args(arguments).args([
-            "--no-start",
-            "--name",
-            &format!("m{machine}"),
-            "--address",
-            &address.to_string(),
-        ]);
-        command.arg("--config-dir").arg(self.path(&format!("m{machine}/etc")));
-        command.arg("--data-dir").arg(self.path(&format!("m{machine}/var")));
-        command
-    }
-
-    /// Starts programs as `cairnctl` has said.
-    fn start(&mut self, said: &str) {
-        let programs = said.lines().filter_map(|line| line.trim().split_once(" --config "));
-        for (name, config) in programs.filter(|(name, _)| name.starts_with("cairn-")) {
-            let log = File::create(Path::new(config).with_extension("log")).expect("log");
-            let child = Command::new(program(name)).args(["--config", config]).stderr(log).spawn();
-            self.running.push(child.expect("it starts"));
-        }
-    }
-
-    /// Joins with a token. A metadata server is waited for, so the programs start while the command runs.
-    fn join(&mut self, machine: u8, token: &str) {
-        let said = self.path(&format!("m{machine}.txt"));
-        let output = File::create(&said).expect("output");
-        let mut joining = self.command(machine, &["join", token]).stdout(output).spawn().expect("cairnctl starts");
-        let has_said = || {
-            let said = fs::read_to_string(&said).expect("output");
-            said.contains("cairn-chunk --config").then_some(said)
-        };
-        let said = wait_for("how to start the servers", BOUND, has_said);
-        self.start(&said);
-        let ended = wait_for("the end of joining", BOUND, || joining.try_wait().expect("it is ours"));
-        assert!(ended.success(), "machine {machine}: {ended}");
-    }
-
-    fn administrator(&self, arguments: &[&str]) -> Output {
-        let config = self.path("m1/etc/m1-admin.toml");
-        let mut command = Command::new(program("cairnctl"));
-        command.args(arguments).arg("--config").arg(config).output().expect("cairnctl starts")
-    }
-
-    fn token(&self, arguments: &[&str]) -> String {
-        let made = self.administrator(&[&["token", "create"], arguments].concat());
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        String::from_utf8(made.stdout).expect("text").trim().to_owned()
-    }
-
     /// Gives a program a certificate that has lived for more than half of its time.
     fn shorten(&self, role: Role, name: &str, config: &Path) {
         let authority = self.path("m1/etc/authority");
@@ -177,51 +101,6 @@ impl Machines {
         let log = || fs::read_to_string(config.with_extension("log")).expect("log");
         wait_for("the chunk server to find the others", BOUND, || log().contains("registered").then_some(()));
         assert!(self.administrator(&["token", "list"]).status.success(), "so does the administrator");
-    }
-
-    /// Stops the chunk server of this configuration, and starts it again.
-    fn restart(&mut self, config: &Path) {
-        self.stop(config);
-        self.start(&format!("cairn-chunk --config {}", config.display()));
-    }
-
-    fn stop(&mut self, config: &Path) {
-        let is_it = |child: &Child| {
-            let line = fs::read(format!("/proc/{}/cmdline", child.id())).unwrap_or_default();
-            String::from_utf8_lossy(&line).contains(config.to_str().expect("UTF-8"))
-        };
-        for child in self.running.iter_mut().filter(|child| is_it(child)) {
-            child.kill().and_then(|()| child.wait()).expect("it ends");
-        }
-    }
-
-    /// Joins as a client, and mounts.
-    fn mount(&mut self, machine: u8, token: &str) -> PathBuf {
-        let joined = self.command(machine, &["join", token]).output().expect("cairnctl starts");
-        assert!(joined.status.success(), "{}", String::from_utf8_lossy(&joined.stderr));
-        let point = self.path(&format!("m{machine}/mount"));
-        fs::create_dir(&point).expect("mkdir");
-        let config = self.path(&format!("m{machine}/etc/m{machine}-mount.toml"));
-        let log = File::create(config.with_extension("log")).expect("log");
-        let mut command = Command::new(program("cairn-mount"));
-        self.running.push(command.arg("--config").arg(config).arg(&point).stderr(log).spawn().expect("it starts"));
-        self.mounts.push(point.clone());
-        let is_mounted =
-            || fs::read_to_string("/proc/self/mountinfo").expect("mounts").contains(point.to_str()?).then_some(());
-        wait_for("the mount", BOUND, is_mounted);
-        point
-    }
-}
-
-impl Drop for Machines {
-    fn drop(&mut self) {
-        for mount in &self.mounts {
-            let _ = unmount(mount, UnmountFlags::DETACH);
-        }
-        for child in &mut self.running {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
 

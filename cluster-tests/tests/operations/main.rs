@@ -7,6 +7,7 @@ mod folder_replicas;
 mod grants;
 mod health;
 mod joining;
+mod machines;
 mod metadata_group;
 mod monitoring;
 mod mount_command;

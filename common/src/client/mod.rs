@@ -1,6 +1,7 @@
 //! The client's side of the services: [`metadata_client`] finds the leader and changes things exactly
 //! once, [`chunk_client`] writes to a quorum and reads around failures. Used by mounts; no FUSE here.
 
+mod access_follower;
 pub mod block_read;
 pub mod block_write;
 mod channel;
@@ -28,6 +29,7 @@ pub mod slot_pool;
 pub mod table_cache;
 pub mod write_grant;
 
+pub use access_follower::follow_access_list;
 pub use block_write::{Placed, PutRoom, PutTerms};
 pub use chunk_client::{ChunkClient, ChunkClientSettings, TableSource, VerifiedRange};
 pub use error::ClientError;

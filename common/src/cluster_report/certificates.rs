@@ -1,8 +1,11 @@
-//! When certificates end, for people and for JSON. Field names of the JSON are part of the interface: fields are
+//! When certificates end and which servers are revoked, for people and for JSON. Field names of the JSON are part of the interface: fields are
 //! added, never renamed.
 
-use crate::protocol::certificates::CertificateStatus;
 use serde::Serialize;
+
+use crate::protocol::Role;
+use crate::protocol::access_list::{AccessStatus, RecordPolicy};
+use crate::protocol::certificates::CertificateStatus;
 
 /// A certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -29,10 +32,38 @@ impl CertificateView {
     }
 }
 
+/// What is notable about the access list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct AccessView {
+    /// Unknown certificates of the joining authority are still admitted at their first use.
+    pub admits_first_use: bool,
+    /// The names of revoked metadata servers that are still members.
+    pub revoked_metadata_servers: Vec<String>,
+    /// The names of revoked chunk servers that are still registered.
+    pub revoked_chunk_servers: Vec<String>,
+}
+
+impl AccessView {
+    pub fn of(status: &AccessStatus) -> Self {
+        let names = |wanted| {
+            status.revoked_servers.iter().filter(|(role, _)| *role == wanted).map(|(_, name)| name.clone()).collect()
+        };
+        Self {
+            admits_first_use: status.policy == RecordPolicy::FirstUse,
+            revoked_metadata_servers: names(Role::Metadata),
+            revoked_chunk_servers: names(Role::Chunk),
+        }
+    }
+
+    /// Returns whether the server with this role ("metadata" or "chunk") and name is revoked.
+    pub fn is_revoked(&self, role: &str, name: &str) -> bool {
+        let revoked = if role == "metadata" { &self.revoked_metadata_servers } else { &self.revoked_chunk_servers };
+        revoked.iter().any(|revoked| revoked == name)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use crate::protocol::Role;
-
     use super::*;
     use crate::cluster_report::{report::Report, text::json_text};
 

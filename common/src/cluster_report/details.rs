@@ -1,5 +1,6 @@
 //! What the leader says beside the first status. Each answer is of its own: an older leader does not know every question.
 
+use crate::protocol::access_list::AccessStatus;
 use crate::protocol::admin::{AdminReply, AdminRequest};
 use crate::protocol::availability::Availability;
 use crate::protocol::block_report::SpaceReport;
@@ -26,20 +27,23 @@ pub struct Details {
     pub members: Option<Vec<Member>>,
     /// Chunk servers and disks that count for less than they have.
     pub weights: Option<Vec<WeightStatus>>,
+    /// Revoked servers, and whether keys need a record.
+    pub access: Option<AccessStatus>,
 }
 
 impl Details {
     /// Has all of it asked at once, by who knows the leader; None: there was no answer.
     pub async fn ask<F: Future<Output = Option<AdminReply>>>(ask: impl Fn(AdminRequest) -> F) -> Self {
         let all = AdminRequest::Availability { without: Vec::new() };
-        let (redundancy, certificates, space, slow_disks, availability, members, weights) = tokio::join!(
+        let (redundancy, certificates, space, slow_disks, availability, members, weights, access) = tokio::join!(
             ask(AdminRequest::Redundancy),
             ask(AdminRequest::Certificates),
             ask(AdminRequest::Space),
             ask(AdminRequest::SlowDisks),
             ask(all),
             ask(AdminRequest::Members),
-            ask(AdminRequest::Weights)
+            ask(AdminRequest::Weights),
+            ask(AdminRequest::AccessStatus)
         );
         Self {
             redundancy: match redundancy {
@@ -68,6 +72,10 @@ impl Details {
             },
             weights: match weights {
                 Some(AdminReply::Weights(weights)) => Some(weights),
+                _ => None,
+            },
+            access: match access {
+                Some(AdminReply::AccessStatus(access)) => Some(access),
                 _ => None,
             },
         }

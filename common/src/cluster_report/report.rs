@@ -13,7 +13,7 @@ use crate::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 use crate::protocol::write_reserve::ReserveStatus;
 use serde::Serialize;
 
-use crate::cluster_report::certificates::CertificateView;
+use crate::cluster_report::certificates::{AccessView, CertificateView};
 use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::details::Details;
 use crate::cluster_report::drains::DrainView;
@@ -49,6 +49,8 @@ pub struct Report {
     pub availability: Option<AvailabilityView>,
     /// When certificates end; null if the leader is too old to say it.
     pub certificates: Option<Vec<CertificateView>>,
+    /// Revoked servers, and whether keys need a record; null if the leader is too old to say it.
+    pub access: Option<AccessView>,
     /// What mounts may acknowledge before it is committed.
     pub write_reserve: Option<ReserveView>,
     /// What blocks take on the disks; null if the leader is too old to say it.
@@ -219,6 +221,7 @@ impl Report {
             copies: details.redundancy.as_ref().map(CopiesView::of),
             availability: details.availability.as_ref().map(AvailabilityView::of),
             certificates: details.certificates.as_ref().map(|known| known.iter().map(CertificateView::of).collect()),
+            access: details.access.as_ref().map(AccessView::of),
             write_reserve: Some(ReserveView::of(status.write_reserve)),
             space: details.space.map(SpaceView::of),
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),

@@ -12,9 +12,9 @@ use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::IdentityError;
 use super::certificate_name::{PRIVATE_KEYS, authority_uri, cluster_of_authority, member_uri, server_name};
 use super::credentials::certificates;
+use super::{IdentityError, ShownCertificate};
 use crate::config::{IdentityFiles, check_name};
 use crate::durable_file::{self, Access};
 use crate::ids::ClusterId;
@@ -77,7 +77,7 @@ impl Authority {
     /// An authority that this one vouches for, to issue certificates where this one's key must not be.
     pub fn delegate(&self) -> Result<Self, IdentityError> {
         let cluster = self.cluster;
-        let mut params = authority_params(cluster, &format!("Cairn cluster {cluster}, joining"), 0)?;
+        let mut params = authority_params(cluster, &joining_name(cluster), 0)?;
         params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate_pem = params.signed_by(&key, &self.issuer)?.pem();
@@ -142,6 +142,14 @@ impl Authority {
         self.certify(role, name, Validity::MEMBER, &SubjectPublicKeyInfo::from_der(public_key)?)
     }
 
+    /// Issues the successor of a certificate. It keeps the start of validity, so that a revocation by date covers both.
+    pub fn renew(&self, shown: &ShownCertificate, public_key: &[u8]) -> Result<String, IdentityError> {
+        let from_s = shown.valid_from_s.saturating_sub(OffsetDateTime::now_utc().unix_timestamp());
+        // The second may change before the certificate is made, which must not move the start forward.
+        let validity = Validity { from_s: from_s.saturating_sub(1), ..Validity::MEMBER };
+        self.certify(shown.key.role, &shown.key.name, validity, &SubjectPublicKeyInfo::from_der(public_key)?)
+    }
+
     /// The key of this authority: secret.
     pub fn key_pem(&self) -> &str {
         &self.key_pem
@@ -202,6 +210,11 @@ impl IssuedCertificate {
         durable_file::write(certificate, self.certificate_pem.as_bytes())?;
         Ok(())
     }
+}
+
+/// The common name of a cluster's joining authority.
+pub(super) fn joining_name(cluster: ClusterId) -> String {
+    format!("Cairn cluster {cluster}, joining")
 }
 
 /// What every authority has; `below`: how many others may follow it in a chain.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::credentials::Current;
 use super::ends::{renewal, warning};
-use super::{PeerCertificates, Revoked};
+use super::{Gate, PeerCertificates, ShownCertificate};
 use crate::protocol::Role;
 use crate::protocol::certificates::CertificateStatus;
 
@@ -20,12 +20,18 @@ const MAX_USERS: usize = 100;
 pub struct KnownCertificates {
     pub(super) current: Arc<Current>,
     pub(super) peers: Arc<PeerCertificates>,
+    pub(super) gate: Arc<Gate>,
 }
 
 impl KnownCertificates {
-    /// From now on this server refuses these, also where they are connected.
-    pub fn revoke(&self, revoked: Revoked) {
-        self.peers.revoke(revoked);
+    /// Returns the gate of this server.
+    pub fn gate(&self) -> &Arc<Gate> {
+        &self.gate
+    }
+
+    /// Returns the certificate that this server presents.
+    pub fn own(&self) -> Option<ShownCertificate> {
+        ShownCertificate::of(&self.current.get().chain[0]).ok()
     }
 
     /// The authority, this server and the named ones; and of all mounts and administrators those whose certificates

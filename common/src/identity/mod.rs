@@ -2,10 +2,13 @@
 //! TLS configurations made of them. TLS 1.3 with certificates on both sides, always (P8). It opens
 //! no connection and knows no service; `protocol::Service::admits` says what a role may do.
 
+mod access_file;
+mod access_list;
 mod authority;
 mod certificate_name;
 mod credentials;
 mod ends;
+mod gate;
 mod handshake;
 mod join_token;
 mod known;
@@ -14,12 +17,16 @@ mod peer_certificates;
 mod period;
 mod process;
 mod renewable;
-mod revoked;
+mod revocation;
+mod shown;
 mod tls;
 
+pub use access_file::ACCESS_FILE;
+pub use access_list::{AccessList, NotAdmitted};
 pub use authority::{Authority as ClusterAuthority, IssuedCertificate, Validity};
 pub use certificate_name::{peer_of_certificate, server_name};
 pub use ends::{CertificateEnds, CertificateWarning};
+pub use gate::{Closed, Gate};
 pub use join_token::{AuthorityPin, JoinToken, TokenSecret};
 pub use known::KnownCertificates;
 pub use member_key::MemberKey;
@@ -27,7 +34,8 @@ pub use peer_certificates::PeerCertificates;
 pub use period::Period;
 pub use process::Identity;
 pub use renewable::Renewable;
-pub use revoked::{Revocation, Revoked};
+pub use revocation::Revocation;
+pub use shown::{ShownCertificate, key_id};
 pub use tls::{client_config, client_config_without_certificate, guest_config, server_config};
 
 use std::path::PathBuf;
@@ -69,6 +77,14 @@ pub enum IdentityError {
     Exposed {
         /// The key's file.
         path: PathBuf,
+    },
+    /// A copy of the access list cannot be read or written.
+    #[error("cannot use the access list {path}: {reason}")]
+    AccessFile {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong.
+        reason: String,
     },
     /// The TLS library refused the material.
     #[error("cannot set up TLS: {0}")]

@@ -1,17 +1,13 @@
-//! The certificates of those that this process talks to: when they end, so that somebody is warned in time, and which are
-//! refused. The transport notes what TLS has verified; who reads it decides whom it belongs to.
+//! When the certificates of this process's peers expire, so that an administrator is warned in time. The transport notes
+//! the certificates that it has admitted.
 
-use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use tokio::sync::watch;
 
 use super::certificate_name::peer_of_certificate;
 use super::period::Period;
-use super::revoked::Revoked;
 use crate::protocol::Role;
 
 /// Most peers that are remembered: the ones that connected last.
@@ -21,7 +17,6 @@ const PEERS: usize = 20_000;
 #[derive(Debug, Default)]
 pub struct PeerCertificates {
     known: Mutex<Known>,
-    revoked: watch::Sender<Arc<Revoked>>,
 }
 
 #[derive(Debug, Default)]
@@ -38,29 +33,7 @@ struct Noted {
 }
 
 impl PeerCertificates {
-    /// From now on the server refuses these, also where they are connected.
-    pub fn revoke(&self, revoked: Revoked) {
-        self.revoked.send_if_modified(|current| {
-            let is_new = **current != revoked;
-            *current = Arc::new(revoked);
-            is_new
-        });
-    }
-
-    /// What is refused.
-    pub(crate) fn revoked(&self) -> watch::Receiver<Arc<Revoked>> {
-        self.revoked.subscribe()
-    }
-
-    /// Notes what a connection says of its peer: the certificates that it showed and TLS has verified.
-    pub(crate) fn note_session(&self, shown: Option<Box<dyn Any>>) {
-        let chain = shown.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
-        if let Some(certificate) = chain.as_ref().and_then(|chain| chain.first()) {
-            self.note(certificate);
-        }
-    }
-
-    /// The same of a certificate that TLS has verified.
+    /// Notes a certificate that TLS has verified.
     pub(crate) fn note(&self, certificate: &CertificateDer<'_>) {
         let (Ok(peer), Some(period)) = (peer_of_certificate(certificate), Period::of(certificate)) else { return };
         let mut known = self.known.lock();

@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 
 use super::credentials::{Credentials, Current};
 use super::ends::{self, CertificateEnds};
-use super::{IdentityError, KnownCertificates, PeerCertificates, Renewable};
+use super::{Gate, IdentityError, KnownCertificates, PeerCertificates, Renewable};
 use crate::clock::Clock;
 use crate::config::IdentityFiles;
 use crate::transport::PeerIdentity;
@@ -23,6 +23,7 @@ pub struct Identity {
     peer: PeerIdentity,
     current: Arc<Current>,
     peers: Arc<PeerCertificates>,
+    gate: Arc<Gate>,
     files: IdentityFiles,
     renewed: Option<PathBuf>,
 }
@@ -48,6 +49,7 @@ impl Identity {
             peer: credentials.peer.clone(),
             current: Current::new(credentials),
             peers: Arc::default(),
+            gate: Arc::default(),
             files: files.clone(),
             renewed: renewed.map(Path::to_owned),
         })
@@ -111,6 +113,11 @@ impl Identity {
         &self.peers
     }
 
+    /// Returns the gate that decides which peers this identity's server and transport admit.
+    pub fn gate(&self) -> &Arc<Gate> {
+        &self.gate
+    }
+
     /// When its certificate ends, and the authority's that signed it.
     pub fn ends(&self) -> CertificateEnds {
         self.current.get().ends.clone()
@@ -118,7 +125,7 @@ impl Identity {
 
     /// All certificates that this process knows.
     pub fn known(&self) -> KnownCertificates {
-        KnownCertificates { current: self.current.clone(), peers: self.peers.clone() }
+        KnownCertificates { current: self.current.clone(), peers: self.peers.clone(), gate: self.gate.clone() }
     }
 
     /// The certificates of the authorities.

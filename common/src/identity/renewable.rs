@@ -4,6 +4,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::authority::Validity;
 use super::certificate_name::peer_of_certificate;
 use super::period::Period;
 use crate::transport::PeerIdentity;
@@ -31,7 +32,8 @@ impl Renewable {
     /// From this second on, since 1970, it is time for the next one.
     pub fn due_s(&self) -> i64 {
         let Period { from_s, until_s } = self.period;
-        from_s.saturating_add(until_s.saturating_sub(from_s) / 2)
+        // A renewed certificate keeps its first start, so its whole life can be much longer than one term.
+        until_s.saturating_sub(until_s.saturating_sub(from_s).min(Validity::MEMBER.until_s) / 2)
     }
 
     /// Whether this certificate, PEM, is the same one for longer.
@@ -47,7 +49,7 @@ impl Renewable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::{ClusterAuthority, MemberKey, Validity};
+    use crate::identity::{ClusterAuthority, MemberKey, ShownCertificate};
     use crate::ids::ClusterId;
     use crate::protocol::Role;
 
@@ -65,5 +67,18 @@ mod tests {
         assert!(!own.is_followed_by(&to(Role::Admin, "c", own.public_key())));
         assert!(!own.is_followed_by(&to(Role::Chunk, "c", &MemberKey::generate().unwrap().public())));
         assert!(!own.is_followed_by("nothing"));
+    }
+
+    #[test]
+    fn a_renewed_certificate_keeps_its_start_and_is_due_after_half_a_term() {
+        let authority = ClusterAuthority::generate(ClusterId::random()).unwrap();
+        let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let term_s = Validity::MEMBER.until_s;
+        let old = Validity { from_s: -2 * term_s, until_s: 300 };
+        let old = der(&authority.issue_for(Role::Chunk, "c", old).unwrap().certificate_pem);
+        let (shown, old) = (ShownCertificate::of(&old).unwrap(), Renewable::of(&old).unwrap());
+        let new = Renewable::of(&der(&authority.renew(&shown, old.public_key()).unwrap())).unwrap();
+        assert!(new.period.from_s <= old.period.from_s);
+        assert_eq!(new.period.until_s - new.due_s(), term_s / 2);
     }
 }

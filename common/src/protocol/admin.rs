@@ -15,6 +15,7 @@ use crate::ids::{
 };
 use crate::name::Name;
 use crate::protocol::access::{GrantStatus, SessionOrigin};
+use crate::protocol::access_list::{AccessStatus, Identities, NamedKey};
 use crate::protocol::availability::Availability;
 use crate::protocol::backups::{BackupHead, BackupPage, BackupStatus};
 use crate::protocol::block_report::{CheckedPage, SpaceReport};
@@ -208,6 +209,23 @@ pub enum AdminRequest {
     },
     /// Answer: `Replicas`.
     Replicas,
+    // From here on: cairn/3.
+    /// Fetches a page of the access list (leader only). Answer: `Identities`.
+    Identities {
+        /// The index of the first entry.
+        from: u64,
+    },
+    /// Records a key, so that its certificate is admitted (leader only). Answer: `Done`.
+    AdmitKey {
+        /// The key.
+        key: NamedKey,
+        /// The joining authority has signed its certificate.
+        has_joined: bool,
+    },
+    /// Stops admitting certificates of the joining authority at their first use (leader only). Answer: `Done`.
+    RequireKeyRecords,
+    /// Asks which servers are revoked, and for the policy of the access list (leader only). Answer: `AccessStatus`.
+    AccessStatus,
 }
 
 impl Versioned for AdminRequest {
@@ -245,6 +263,9 @@ impl Versioned for AdminRequest {
             | Self::SetReplicas { .. }
             | Self::Replicas
             | Self::ForgetBackup { .. } => WireVersion::V2,
+            Self::Identities { .. } | Self::AdmitKey { .. } | Self::RequireKeyRecords | Self::AccessStatus => {
+                WireVersion::V3
+            }
             _ => WireVersion::V1,
         }
     }
@@ -568,4 +589,9 @@ pub enum AdminReply {
     Backups(Vec<BackupStatus>, u64),
     /// Folders with a number of replicas of their own.
     Replicas(ReplicasReport),
+    // From here on: cairn/3.
+    /// A page of the access list.
+    Identities(Identities),
+    /// What is notable about the access list.
+    AccessStatus(AccessStatus),
 }

@@ -1,5 +1,5 @@
-//! Service `Joining`: certificates from metadata servers that have an authority for this. Machines with a token and without
-//! a certificate ask for their first ones; the leader answers them (`NotLeader` redirects). Since `cairn/2`.
+//! Service `Joining`: certificates and the access list, for programs of every role. A machine that has a token asks for its
+//! first certificates. The leader answers (`NotLeader` redirects). Since `cairn/2`.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,6 +10,7 @@ use crate::clock::Timestamp;
 use crate::identity::TokenSecret;
 use crate::ids::{MetadataNodeId, TokenId};
 use crate::protocol::access::Grant;
+use crate::protocol::access_list::{AccessPage, AccessVersion};
 use crate::protocol::{Role, Versioned, WireVersion};
 
 /// A request for certificates. Answered by [`JoiningReply`] or a `ServiceError`.
@@ -27,16 +28,30 @@ pub enum JoiningRequest {
         /// The programs, their names in the cluster, and their public keys.
         programs: Vec<(Role, String, Vec<u8>)>,
     },
-    /// The certificate of this connection's peer anew, for this public key. Any server answers: `Renewed`.
+    /// Renews the certificate of this connection. Answer: `Renewed`.
     Renew {
-        /// The key.
+        /// The key of that certificate.
         public_key: Vec<u8>,
+    },
+    // From here on: cairn/3.
+    /// Fetches a page of the access list if it differs from the caller's. A server that is not the leader answers only if
+    /// its list is newer. Answer: `AccessList`.
+    AccessList {
+        /// The version that the caller has.
+        known: AccessVersion,
+        /// The index of the first entry.
+        from: u64,
+        /// The leader waits this long for a change.
+        wait_ms: u32,
     },
 }
 
 impl Versioned for JoiningRequest {
     fn wire_version(&self) -> WireVersion {
-        WireVersion::V2
+        match self {
+            Self::Look { .. } | Self::Join { .. } | Self::Renew { .. } => WireVersion::V2,
+            Self::AccessList { .. } => WireVersion::V3,
+        }
     }
 }
 
@@ -52,6 +67,9 @@ pub enum JoiningReply {
         /// PEM.
         certificate: String,
     },
+    // From here on: cairn/3.
+    /// A page of the access list. None means that the caller's list is current.
+    AccessList(Option<AccessPage>),
 }
 
 /// What a machine needs to be a part of the cluster.

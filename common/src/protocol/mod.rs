@@ -4,6 +4,7 @@
 //! File data never goes through the codec: it is the raw payload behind a message.
 
 pub mod access;
+pub mod access_list;
 pub mod admin;
 mod attributes;
 pub mod availability;

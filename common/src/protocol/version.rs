@@ -11,19 +11,22 @@ pub enum WireVersion {
     /// `cairn/1`: frozen.
     #[default]
     V1,
-    /// `cairn/2`: frozen since release 0.2.0. The next new message starts `cairn/3`.
+    /// `cairn/2`: frozen since release 0.2.0.
     V2,
+    /// `cairn/3`: not released yet. New messages belong here.
+    V3,
 }
 
 impl WireVersion {
     /// All versions, the newest first: the order in which they are offered.
-    pub const ALL: [Self; 2] = [Self::V2, Self::V1];
+    pub const ALL: [Self; 3] = [Self::V3, Self::V2, Self::V1];
 
     /// The name in the TLS handshake.
     pub fn alpn(self) -> &'static [u8] {
         match self {
             Self::V1 => b"cairn/1",
             Self::V2 => b"cairn/2",
+            Self::V3 => b"cairn/3",
         }
     }
 
@@ -58,7 +61,7 @@ mod tests {
 
     #[test]
     fn names_are_unique_and_the_newest_is_offered_first() {
-        assert_eq!(WireVersion::offered(), [b"cairn/2".to_vec(), b"cairn/1".to_vec()]);
+        assert_eq!(WireVersion::offered(), [b"cairn/3".to_vec(), b"cairn/2".to_vec(), b"cairn/1".to_vec()]);
         for version in WireVersion::ALL {
             assert_eq!(WireVersion::from_alpn(version.alpn()), Some(version));
         }

@@ -17,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec;
+use crate::identity::ShownCertificate;
 use crate::ids::{ClusterId, RequestId};
 use crate::protocol::{Role, Service, ServiceError, Versioned, WireVersion};
 
@@ -48,6 +49,8 @@ pub struct Incoming {
     pub timeout: Duration,
     /// Where the caller is; None if that is not known.
     pub from: Option<SocketAddr>,
+    /// The certificate of the connection. A guest and a simulated peer have none.
+    pub certificate: Option<Arc<ShownCertificate>>,
     /// The encoded message.
     pub header: Bytes,
     /// Raw bytes.

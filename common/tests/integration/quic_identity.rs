@@ -11,9 +11,10 @@ use crate::support::{Cluster, Echo, call, eventually, local, tuning};
 use async_trait::async_trait;
 use cairn_common::clock::{Clock, SystemClock};
 use cairn_common::identity::{
-    AuthorityPin, ClusterAuthority, Identity, IdentityError, MemberKey, Revocation, Validity,
+    AccessList, AuthorityPin, ClusterAuthority, Identity, IdentityError, MemberKey, Revocation, Validity,
     client_config_without_certificate, guest_config,
 };
+use cairn_common::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_common::protocol::{Role, Service, ServiceError};
 use cairn_common::transport::quic::{QuicServer, QuicTransport};
 use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
@@ -297,7 +298,11 @@ async fn a_revoked_certificate_is_refused_at_once() {
         ask(client).await.expect("admitted");
     }
     let revoked = Revocation::now(Role::Mount, "stolen".into(), SystemClock.wall().seconds);
-    served.known().revoke([revoked].into_iter().collect());
+    served.gate().install(Arc::new(AccessList::new(
+        1,
+        RecordPolicy::NotRecorded,
+        vec![AccessEntry::Revocation(revoked)],
+    )));
     let reason = identity_reason(ask(0).await);
     assert!(reason.contains("revoked"), "{reason}");
     ask(1).await.expect("still admitted");

@@ -12,7 +12,8 @@ use super::context::{Context, broken};
 use super::leadership::{CurrentLeader, Leader};
 use super::rebalance::Rebalance;
 use super::{
-    backups, collector, conversion, enforcement, feature_level, garbage, gauges, inventory, repair, session_end,
+    backups, collector, conversion, enforcement, feature_level, garbage, gauges, inventory, key_records, repair,
+    session_end,
 };
 use crate::lease::LeaseTable;
 use crate::namespace::cluster;
@@ -82,6 +83,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) {
         feature_level::raise_while_empty(context),
         enforcement::enforce(context, &leader),
         enforcement::index_names(context),
+        key_records::record_first_uses(context, &leader),
     );
 }
 

@@ -10,6 +10,7 @@ use cairn_common::protocol::ServiceError;
 use cairn_common::telemetry::AuditLog;
 use cairn_common::transport::Transport;
 
+use super::access_lists::AccessLists;
 use super::data_folder::DataFolder;
 use super::joining_authority::JoiningAuthority;
 use super::options::ServiceOptions;
@@ -25,6 +26,7 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) options: ServiceOptions,
     pub(crate) table: TableCache,
+    pub(crate) access_lists: AccessLists,
     /// For the report to administrators; a simulated server has none.
     pub(crate) certificates: OnceLock<KnownCertificates>,
     /// If the configuration wants one.
@@ -43,8 +45,14 @@ impl Context {
         options: ServiceOptions,
     ) -> Self {
         let (certificates, audit, data) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
-        let (table, joining) = (TableCache::default(), OnceLock::new());
-        Self { group, transport, clock, options, table, certificates, audit, data, joining }
+        let (table, access_lists, joining) = (TableCache::default(), AccessLists::default(), OnceLock::new());
+        Self { group, transport, clock, options, table, access_lists, certificates, audit, data, joining }
+    }
+
+    /// Returns the authority with which this server issues certificates.
+    pub(crate) fn joining_authority(&self) -> Result<&JoiningAuthority, ServiceError> {
+        let reason = "this metadata server has no [joining] in its configuration: `cairnctl cluster joining` says how";
+        self.joining.get().ok_or_else(|| ServiceError::Invalid { reason: reason.to_owned() })
     }
 
     /// A view that shows all that was committed before this call.

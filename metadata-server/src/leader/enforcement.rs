@@ -1,5 +1,4 @@
-//! Puts into force what was said of certificates: sessions end, connections are refused, and the names that grants need are
-//! recorded.
+//! Puts revocations and grants into force: it ends the sessions that they affect, and records the names that grants need.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -87,26 +86,5 @@ pub(crate) async fn index_names(context: &Context) {
             Err(_) => INTERVAL,
         };
         tokio::time::sleep(pause).await;
-    }
-}
-
-/// Has this server refuse revoked certificates, whether it leads or not.
-pub(crate) async fn follow_revocations(context: &Context) {
-    let mut known = 0;
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let Some(certificates) = context.certificates.get() else { continue };
-        let read = || {
-            let view = context.group.view();
-            let count = access::revocation_count(&*view)?;
-            Ok((count, if count == known { Vec::new() } else { access::revocations(&*view)? }))
-        };
-        match read().map_err(broken) {
-            Ok((count, revocations)) if count != known => {
-                certificates.revoke(revocations.into_iter().map(|(revocation, _)| revocation).collect());
-                known = count;
-            }
-            Ok(_) | Err(_) => {}
-        }
     }
 }

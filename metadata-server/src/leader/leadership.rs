@@ -14,6 +14,7 @@ use super::chunk_server_registry::ChunkServerRegistry;
 use super::collection::Collection;
 use super::context::{Context, broken};
 use super::conversion_progress::ConversionProgress;
+use super::key_records::KeyChanges;
 use super::leases::Leases;
 use super::lock_waits::LockWaits;
 use super::mount_programs::MountPrograms;
@@ -34,6 +35,8 @@ pub(crate) struct Leader {
     pub(crate) cluster: ClusterRecord,
     /// What certificates open, and whose sessions are.
     pub(crate) access: Access,
+    /// Orders the changes of the access list.
+    pub(crate) keys: KeyChanges,
     /// Which programs mounts run.
     pub(crate) mount_programs: MountPrograms,
     /// When sessions last sent a request.
@@ -71,6 +74,7 @@ impl Leader {
     pub(crate) fn new(cluster: ClusterRecord, leases: LeaseTable, reserve: Ledger) -> Self {
         Self {
             access: Access::default(),
+            keys: KeyChanges::default(),
             mount_programs: MountPrograms::default(),
             sessions: SessionActivity::default(),
             leases: Leases::new(leases),

@@ -3,6 +3,7 @@
 //! state and from what others report. All work may be repeated by the next leader without harm.
 
 pub(crate) mod access;
+pub(crate) mod access_lists;
 pub(crate) mod availability;
 pub(crate) mod backfill;
 pub(crate) mod background;
@@ -25,6 +26,7 @@ mod healing;
 pub(crate) mod held;
 pub(crate) mod inventory;
 pub(crate) mod joining_authority;
+pub(crate) mod key_records;
 pub(crate) mod leadership;
 pub(crate) mod leases;
 pub(crate) mod lock_waits;

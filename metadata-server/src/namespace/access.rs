@@ -9,7 +9,7 @@ use cairn_common::posix_acl::{AclKind, AclTag, PosixAcl};
 use cairn_common::protocol::access::Grant;
 
 use super::fault::corrupt;
-use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, ROLES, Table};
+use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
 use super::read::{self, Direction};
 use super::records::{self, Entry, Granted, Indexed, Inode, Opaque, Open, OrderedEntry, RevokedCertificates};
 use crate::storage::{ReadView, StorageError};
@@ -29,8 +29,7 @@ pub fn revocations(view: &dyn ReadView) -> Result<Vec<(Revocation, Timestamp)>, 
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::Revoked, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
         let mut fields = KeyFields::of(key);
-        let role = fields.u8()?.checked_sub(1).and_then(|place| ROLES.get(usize::from(place)));
-        let role = *role.ok_or_else(|| corrupt(format!("key {key:02x?} names no role")))?;
+        let role = fields.role()?;
         let RevokedCertificates { valid_from_s, at } = records::decode(value)?;
         all.push((Revocation { role, name: text(fields.rest())?, valid_from_s }, at));
         Ok(ControlFlow::Continue(()))
@@ -38,7 +37,7 @@ pub fn revocations(view: &dyn ReadView) -> Result<Vec<(Revocation, Timestamp)>, 
     Ok(all)
 }
 
-/// Counts up with each revocation.
+/// Counts up with each revocation, and from feature level 6 on with each change of a key or a grant.
 pub fn revocation_count(view: &dyn ReadView) -> Result<u64, StorageError> {
     read::counter(view, Counter::Revocations, 0)
 }

@@ -16,6 +16,7 @@ use cairn_common::ids::{
 use cairn_common::partition_table::PartitionRow;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::access::Grant;
+use cairn_common::protocol::access_list::NamedKey;
 use cairn_common::protocol::chunk_control::Registration;
 use cairn_common::protocol::joining::TokenTerms;
 use cairn_common::protocol::metadata::{Mutation, MutationResult, Stamp, TakenFor};
@@ -223,6 +224,18 @@ pub enum Action {
         /// The pool.
         pool: PoolId,
     },
+    // From here on: feature level 6. Below it these change nothing.
+    /// Records keys. Outcome: `Done`; `BadSequence` if the access list has changed; `Fenced` if the token cannot be used.
+    RecordKeys {
+        /// The number of changes of the access list when the leader checked the keys.
+        base: u64,
+        /// The keys. One that was revoked stays revoked.
+        keys: Vec<NamedKey>,
+        /// The token with which they join, as in `UseToken`. Earlier keys of their names are then revoked.
+        token: Option<TokenId>,
+    },
+    /// Stops admitting certificates of the joining authority at their first use. Outcome: `Done`.
+    RequireKeyRecords,
 }
 
 /// Blocks that all of their owners have on stable storage.
@@ -266,7 +279,7 @@ pub enum Outcome {
     },
     /// The session, the token or the backup is gone, or another; nothing changed.
     Fenced,
-    /// The slot's sequence is neither the last nor the next; nothing changed.
+    /// The slot's sequence is neither the last nor the next, or the access list has changed; nothing changed.
     BadSequence,
     /// Numbers of a chunk server and its disks, in the order of the registration.
     Registered {

@@ -8,8 +8,9 @@
 //! | 3 | blocks that no file refers to are condemned and deleted ([`BLOCK_GC_LEVEL`]) |
 //! | 4 | sessions belong to certificates, which can be revoked and granted less than everything ([`ACCESS_LEVEL`]) |
 //! | 5 | mounts hold directories exclusively, and tell of changes in batches ([`OPERATION_LOG_LEVEL`]); chunk servers are drained and removed ([`WEIGHTS_LEVEL`]); machines join with tokens ([`TOKENS_LEVEL`]); blocks are kept for backups ([`BACKUPS_LEVEL`]); folders have numbers of replicas ([`FOLDER_POOLS_LEVEL`]) |
+//! | 6 | the keys of members are recorded ([`KEY_RECORDS_LEVEL`]) |
 //!
-//! Levels 1 to 5 are released and frozen. A new command or record, or a change to what a command does, starts level 6.
+//! Levels 1 to 5 are released and frozen. A new command or record, or a change to what a command does, belongs to level 6.
 
 use super::cluster;
 use crate::storage::{ReadView, StorageError};
@@ -35,10 +36,12 @@ pub const TOKENS_LEVEL: u32 = 5;
 pub const BACKUPS_LEVEL: u32 = 5;
 /// From this level on folders may have their own numbers of replicas, and blocks belong to their pools.
 pub const FOLDER_POOLS_LEVEL: u32 = 5;
+/// From this level on the state records keys, and a certificate of the joining authority needs such a record.
+pub const KEY_RECORDS_LEVEL: u32 = 6;
 /// The newest level that this program applies.
-pub const NEWEST_FEATURE_LEVEL: u32 = 5;
+pub const NEWEST_FEATURE_LEVEL: u32 = 6;
 /// The newest level that a leader raises a cluster to.
-pub const OFFERED_FEATURE_LEVEL: u32 = 5;
+pub const OFFERED_FEATURE_LEVEL: u32 = 6;
 
 /// The level that the state is at.
 pub fn in_force(view: &dyn ReadView) -> Result<u32, StorageError> {

@@ -6,10 +6,11 @@
 
 use cairn_common::block::{BlockHash, BlockId};
 use cairn_common::ids::{
-    BackupId, ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, PoolId, SessionId, SlotId, TokenId,
-    VolumeId,
+    BackupId, ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, KeyId, PoolId, SessionId, SlotId,
+    TokenId, VolumeId,
 };
 use cairn_common::protocol::Role;
+use cairn_common::protocol::access_list::NamedKey;
 use cairn_common::protocol::locks::{LockKind, LockOwner};
 use cairn_common::protocol::weights::Weighed;
 
@@ -113,11 +114,13 @@ pub(crate) enum Table {
     Granted = 0x51,
     /// Cluster-wide: `{token u128}` → what machines may join with it.
     Token = 0x52,
+    /// Cluster-wide: `{role u8}{length u8}{name}{key u128}` → whether the key is admitted.
+    Key = 0x53,
 }
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 41] = [
+    pub(crate) const ALL: [Self; 42] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -159,6 +162,7 @@ impl Table {
         Self::Revoked,
         Self::Granted,
         Self::Token,
+        Self::Key,
     ];
 }
 
@@ -190,7 +194,7 @@ pub(crate) enum Counter {
     GenerationFloor = 11,
     /// Grows whenever something that stays may lie elsewhere (of a volume).
     Moves = 12,
-    /// Grows with every revocation of certificates.
+    /// Grows with every revocation, and from feature level 6 on with every change of a key or a grant.
     Revocations = 13,
     /// The last backup number given out.
     LastBackup = 14,
@@ -200,6 +204,8 @@ pub(crate) enum Counter {
     KeptBlocks = 16,
     /// The folder pools that there are: bit N for the one with N replicas.
     FolderPools = 17,
+    /// It is 1 while keys of machines that joined before feature level 6 are recorded at their first use.
+    AdmitsFirstUse = 18,
 }
 
 fn key(table: Table, volume: VolumeId, fields: &[&[u8]]) -> Vec<u8> {
@@ -256,6 +262,7 @@ pub(crate) fn counter(counter: Counter) -> Vec<u8> {
         | Counter::LastBackup
         | Counter::NewestBackup
         | Counter::FolderPools
+        | Counter::AdmitsFirstUse
         | Counter::KeptBlocks => CLUSTER_WIDE,
     };
     key(Table::Counter, volume, &[&[counter as u8]])
@@ -455,8 +462,20 @@ pub(crate) fn reserved_inodes(session: SessionId) -> Vec<u8> {
 }
 
 pub(crate) fn revoked(role: Role, name: &str) -> Vec<u8> {
-    let byte = 1 + ROLES.into_iter().take_while(|other| *other != role).count() as u8;
-    key(Table::Revoked, CLUSTER_WIDE, &[&[byte], name.as_bytes()])
+    key(Table::Revoked, CLUSTER_WIDE, &[&[role_byte(role)], name.as_bytes()])
+}
+
+pub(crate) fn recorded_key(named: &NamedKey) -> Vec<u8> {
+    [&recorded_keys_of(named.role, &named.name).0[..], &named.key.0.to_be_bytes()].concat()
+}
+
+/// All recorded keys of a role and a name. A name has at most 63 bytes.
+pub(crate) fn recorded_keys_of(role: Role, name: &str) -> (Vec<u8>, Vec<u8>) {
+    prefix_range(key(Table::Key, CLUSTER_WIDE, &[&[role_byte(role), name.len() as u8], name.as_bytes()]))
+}
+
+fn role_byte(role: Role) -> u8 {
+    1 + ROLES.into_iter().take_while(|other| *other != role).count() as u8
 }
 
 pub(crate) fn granted(certificate: &str) -> Vec<u8> {
@@ -552,6 +571,19 @@ impl<'k> KeyFields<'k> {
         let kinds = [LockKind::Posix, LockKind::Ofd, LockKind::Flock, LockKind::Unseen];
         let kind = kinds.into_iter().find(|kind| lock_kind_byte(*kind) == byte).ok_or_else(|| self.corrupt())?;
         Ok(LockOwner { kind, id: self.u64()? })
+    }
+
+    pub(crate) fn role(&mut self) -> Result<Role, StorageError> {
+        let role = self.u8()?.checked_sub(1).and_then(|place| ROLES.get(usize::from(place)));
+        role.copied().ok_or_else(|| self.corrupt())
+    }
+
+    pub(crate) fn named_key(mut self) -> Result<NamedKey, StorageError> {
+        let role = self.role()?;
+        let name = (0..self.u8()?).map(|_| self.u8()).collect::<Result<Vec<u8>, _>>()?;
+        let name = String::from_utf8(name).map_err(|_| self.corrupt())?;
+        let key = KeyId(self.u128()?);
+        self.end().map(|()| NamedKey { role, name, key })
     }
 
     pub(crate) fn u8(&mut self) -> Result<u8, StorageError> {

@@ -5,6 +5,7 @@
 //! about durability: the engine takes a transaction in together with the applied index.
 
 pub mod access;
+pub mod access_list;
 mod affected_inodes;
 pub mod backups;
 pub mod cluster;
@@ -83,6 +84,8 @@ fn apply_within(tx: &mut Transaction<'_>, command: &Command, max_removals: usize
         Action::RemoveChunkServer { base, name, nodes } => ops::remove_chunk_server(state, *base, name, nodes),
         Action::PutToken { token, terms } => ops::put_token(state, *token, terms.as_ref()),
         Action::UseToken { token, mounts } => ops::use_token(state, *token, mounts),
+        Action::RecordKeys { base, keys, token } => ops::record_keys(state, *base, keys, *token),
+        Action::RequireKeyRecords => ops::require_records(state).map(|()| Outcome::Done),
         Action::BeginBackup { until } => ops::begin_backup(state, *until),
         Action::EndBackup { backup } => ops::end_backup(state, *backup),
         Action::ForgetBackup { backup } => ops::forget_backup(state, *backup).map(|()| Outcome::Done),

@@ -1,13 +1,16 @@
 //! The state of a backup becomes the beginning of a new group.
 
 use cairn_common::clock::Timestamp;
+use cairn_common::identity::AccessList;
 use cairn_common::ids::{Generation, MetadataNodeId};
+use cairn_common::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_common::tunables::tunables;
 
 use super::condemned::watermark;
-use super::keys::Counter;
+use super::feature_level::KEY_RECORDS_LEVEL;
+use super::keys::{self, Counter};
 use super::state::State;
-use super::{backups, cluster, ops, read};
+use super::{backups, cluster, ops, read, tokens};
 use crate::storage::{StorageError, Transaction};
 
 /// Numbers that may have been given out since the backup, at most.
@@ -24,6 +27,10 @@ pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp) -> Result<MetadataNo
     }
     for backup in backups::all(state.view())?.into_iter().filter(|backup| !backup.is_complete) {
         ops::end_backup(state, backup.backup)?;
+    }
+    // They may have been used up or removed since.
+    for (token, _) in tokens::all(state.view())? {
+        state.delete(keys::token(token));
     }
     for (counter, given) in [
         (Counter::LastInode, GIVEN_SINCE),
@@ -45,4 +52,22 @@ pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp) -> Result<MetadataNo
         state.set_counter(counter, newest.saturating_add(GIVEN_SINCE));
     }
     ops::allocate_metadata_node(state)
+}
+
+/// Replaces the backup's keys, revocations and grants with those of a later access list.
+pub fn update_access(tx: &mut Transaction<'_>, now: Timestamp, later: &AccessList) -> Result<(), StorageError> {
+    let state = &mut State::new(tx, now, tunables().removals_per_command)?;
+    let records_keys = state.is_at_level(KEY_RECORDS_LEVEL)?;
+    for entry in later.entries() {
+        match entry {
+            AccessEntry::Revocation(revocation) => ops::revoke_by_date(state, revocation)?,
+            AccessEntry::Key(record) if records_keys => ops::put_key(state, record)?,
+            AccessEntry::Grant(name, grant) => ops::grant(state, name, *grant)?,
+            AccessEntry::Key(_) | AccessEntry::ChunkServer(_) => {}
+        }
+    }
+    if later.policy() == RecordPolicy::Required {
+        ops::require_records(state)?;
+    }
+    Ok(())
 }

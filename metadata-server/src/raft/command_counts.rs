@@ -62,6 +62,8 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::RemoveChunkServer { .. } => "remove_chunk_server",
         Action::PutToken { .. } => "put_token",
         Action::UseToken { .. } => "use_token",
+        Action::RecordKeys { .. } => "record_keys",
+        Action::RequireKeyRecords => "require_key_records",
         Action::BeginBackup { .. } => "begin_backup",
         Action::EndBackup { .. } => "end_backup",
         Action::ForgetBackup { .. } => "forget_backup",

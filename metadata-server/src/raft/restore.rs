@@ -8,6 +8,7 @@ use std::path::Path;
 
 use cairn_common::backup_file::BackupReader;
 use cairn_common::durable_file;
+use cairn_common::identity::AccessList;
 use cairn_common::ids::{ClusterId, Incarnation};
 use cairn_common::protocol::admin::MetadataMember;
 use cairn_common::protocol::backups::BackupHead;
@@ -51,6 +52,9 @@ pub enum RestoreError {
         /// The certificate's.
         own: ClusterId,
     },
+    /// The access list would undo restrictions that the backup has.
+    #[error("the access list is older than the backup: take it from a server that ran until the end, or leave it out")]
+    OlderAccessList,
     /// The state cannot be written, or contradicts itself.
     #[error("the metadata cannot be written: {0}")]
     State(#[from] StorageError),
@@ -60,9 +64,11 @@ pub enum RestoreError {
 }
 
 /// Fills the data folder of a server with this name and address, which is to be started next. Answers what the backup is of.
+/// `access_list` is the newest one that a server has kept.
 pub async fn restore(
     data: &Path,
     backup: impl Read,
+    access_list: Option<&AccessList>,
     cluster: ClusterId,
     name: String,
     address: SocketAddr,
@@ -84,6 +90,12 @@ pub async fn restore(
     let view = engine.view();
     feature_level::check_state(&*view)?;
     let mut tx = Transaction::new(&*view);
+    if let Some(list) = access_list {
+        if list.version().changes < namespace::access::revocation_count(&*view)? {
+            return Err(RestoreError::OlderAccessList);
+        }
+        namespace::restored::update_access(&mut tx, head.made, list)?;
+    }
     let node = namespace::restored::begin_anew(&mut tx, head.made)?;
     let changes = tx.into_changes();
     let incarnation = Incarnation::random();

@@ -1,9 +1,8 @@
-//! What administrators say and see of certificates: what they open, which are refused, whose sessions are.
+//! What administrators say and see of certificates: what they open, and whose sessions are.
 
 use std::sync::Arc;
 
 use cairn_common::config::check_name;
-use cairn_common::identity::Revocation;
 use cairn_common::ids::{InodeId, RequestId};
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::access::{Grant, GrantStatus, SessionOrigin};
@@ -11,6 +10,7 @@ use cairn_common::protocol::metadata::NodeKind;
 use cairn_common::transport::PeerIdentity;
 
 use super::{lease_report, mutations};
+use crate::leader::access_lists;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
@@ -38,25 +38,6 @@ pub(super) fn sessions(context: &Context, leader: &Leader) -> Result<Vec<Session
     origins.collect()
 }
 
-/// Refuses certificates.
-pub(super) async fn revoke(
-    context: &Context,
-    request: RequestId,
-    by: &PeerIdentity,
-    revocation: Revocation,
-) -> Result<(), ServiceError> {
-    check_level(context)?;
-    check(&revocation.name)?;
-    if (revocation.role, &revocation.name) == (by.role, &by.name) {
-        let reason = "this is the certificate that you use: revoke it with another administrator's".to_owned();
-        return Err(ServiceError::Invalid { reason });
-    }
-    let (role, name) = (revocation.role.as_str(), &revocation.name);
-    tracing::warn!(request = request.0, by = by.name, role, name, "revokes certificates");
-    context.group.propose(request, Action::Revoke(revocation)).await?;
-    Ok(())
-}
-
 /// Says what a certificate opens.
 pub(super) async fn grant(
     context: &Context,
@@ -65,7 +46,7 @@ pub(super) async fn grant(
     by: &PeerIdentity,
     wanted: Wanted,
 ) -> Result<(), ServiceError> {
-    check_level(context)?;
+    demand_level(context, ACCESS_LEVEL)?;
     check(&wanted.certificate)?;
     check_users(wanted.users)?;
     let grant = match &wanted.folder {
@@ -78,9 +59,10 @@ pub(super) async fn grant(
     };
     let certificate = wanted.certificate;
     tracing::warn!(request = request.0, by = by.name, certificate, ?grant, "changes what a certificate opens");
+    let _changing = leader.keys.lock.lock().await;
     context.group.propose(request, Action::Grant { certificate, grant }).await?;
     leader.access.forget_grants();
-    Ok(())
+    access_lists::refresh(context, true).map(drop)
 }
 
 /// A folder of which something is to be said that holds for all below it.
@@ -118,8 +100,8 @@ fn check(name: &str) -> Result<(), ServiceError> {
     check_name(name).map_err(|reason| ServiceError::Invalid { reason: format!("the name {reason}") })
 }
 
-fn check_level(context: &Context) -> Result<(), ServiceError> {
-    demand_level(context, ACCESS_LEVEL)
+pub(super) fn invalid(reason: String) -> ServiceError {
+    ServiceError::Invalid { reason }
 }
 
 /// Refuses what the state cannot record yet.

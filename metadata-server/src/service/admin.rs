@@ -8,7 +8,7 @@ use cairn_common::protocol::admin::{AdminReply, AdminRequest};
 use cairn_common::protocol::{Role, ServiceError};
 use cairn_common::transport::{Incoming, PeerIdentity};
 
-use super::{access_report, block_report, folder_replicas, joining, lease_report, lock_report, status};
+use super::{access_report, block_report, folder_replicas, identities, lease_report, lock_report, status, tokens};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::{availability, backups, drain, feature_level, members, session_end};
@@ -85,9 +85,23 @@ pub(super) async fn handle(
         }
         AdminRequest::Sessions => Ok(AdminReply::Sessions(access_report::sessions(context, &*current.get()?)?)),
         AdminRequest::Revoke(revocation) => {
-            current.get()?;
-            access_report::revoke(context, incoming.request, peer, revocation).await?;
+            identities::revoke(context, &*current.get()?, incoming.request, peer, revocation).await?;
             Ok(AdminReply::Done)
+        }
+        AdminRequest::Identities { from } => {
+            Ok(AdminReply::Identities(identities::list(context, &*current.get()?, from).await?))
+        }
+        AdminRequest::AdmitKey { key, has_joined } => {
+            identities::admit(context, &*current.get()?, incoming.request, peer, (key, has_joined)).await?;
+            Ok(AdminReply::Done)
+        }
+        AdminRequest::RequireKeyRecords => {
+            identities::require_records(context, &*current.get()?, incoming.request, peer).await?;
+            Ok(AdminReply::Done)
+        }
+        AdminRequest::AccessStatus => {
+            current.get()?;
+            Ok(AdminReply::AccessStatus(identities::status(context)?))
         }
         AdminRequest::Revocations => {
             current.get()?;
@@ -129,9 +143,10 @@ pub(super) async fn handle(
             Ok(AdminReply::Done)
         }
         AdminRequest::AddMetadata { new } => {
-            current.get()?;
+            let (leader, name) = (current.get()?, new.name.clone());
             tracing::warn!(request = incoming.request.0, by = peer.name, new = %new.node, name = %new.name, "adds a member");
             context.group.add_member(new).await?;
+            leader.keys.has_entered(&name);
             Ok(AdminReply::Done)
         }
         AdminRequest::RemoveMetadata { node } => {
@@ -148,16 +163,16 @@ pub(super) async fn handle(
         }
         AdminRequest::CreateToken { roles, uses, valid_s, folder, read_only, users } => {
             let leader = current.get()?;
-            let wanted = joining::Wanted { roles, uses, valid_s, folder, read_only, users };
-            Ok(AdminReply::Token(Box::new(joining::create(context, &leader, incoming, wanted).await?)))
+            let wanted = tokens::Wanted { roles, uses, valid_s, folder, read_only, users };
+            Ok(AdminReply::Token(Box::new(tokens::create(context, &leader, incoming, wanted).await?)))
         }
         AdminRequest::Tokens => {
             current.get()?;
-            Ok(AdminReply::Tokens(joining::list(context).await?))
+            Ok(AdminReply::Tokens(tokens::list(context).await?))
         }
         AdminRequest::RemoveToken { token } => {
             current.get()?;
-            joining::remove(context, incoming, token).await?;
+            tokens::remove(context, incoming, token).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::BeginBackup { keep_s } => {
@@ -219,6 +234,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::SlowDisks
         | AdminRequest::Availability { .. }
         | AdminRequest::Members
+        | AdminRequest::AccessStatus
         | AdminRequest::Weights => true,
         AdminRequest::AddMetadata { new } => new.name == peer.name,
         _ => false,

@@ -11,7 +11,7 @@ use super::admission;
 use super::metadata::newer_table;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
-use crate::leader::{drain, repair};
+use crate::leader::{access_lists, drain, repair};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::{access, cluster};
 
@@ -107,6 +107,7 @@ async fn register(
     match context.group.propose(request, Action::RegisterChunkServer(registration)).await? {
         Outcome::Registered { node, disks } => {
             tracing::info!(request = request.0, %name, %node, disks = disks.len(), "a chunk server has registered");
+            access_lists::refresh(context, true)?;
             leader.chunk_servers.readmit(node);
             leader.reload_chunk_servers(context)?;
             leader.chunk_servers.registered(node, context.clock.monotonic());

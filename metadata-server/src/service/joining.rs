@@ -1,152 +1,126 @@
-//! `Service::Joining`: machines that have a token get certificates, signed by an authority that the metadata servers have
-//! for this alone. And what administrators do with tokens.
+//! `Service::Joining`: the leader issues certificates to machines that have a token, and renews those of members. The
+//! joining authority signs them, but only the cluster's record of a key makes its certificate valid.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_common::config::check_name;
-use cairn_common::identity::{JoinToken, TokenSecret};
-use cairn_common::ids::TokenId;
-use cairn_common::protocol::access::Grant;
-use cairn_common::protocol::joining::{Joined, JoiningReply, JoiningRequest, TokenStatus, TokenTerms};
+use cairn_common::identity::{AccessList, ShownCertificate, TokenSecret, key_id};
+use cairn_common::protocol::access_list::{AccessEntry, NamedKey};
+use cairn_common::protocol::joining::{Joined, JoiningReply, JoiningRequest, TokenTerms};
 use cairn_common::protocol::{Role, ServiceError};
 use cairn_common::transport::{Incoming, PeerIdentity};
 
-use super::access_report::{check_users, demand_level, folder};
+use super::access_report::invalid;
+use super::{access_distribution, identities, tokens};
 use crate::leader::context::{Context, broken, unexpected};
-use crate::leader::joining_authority::JoiningAuthority;
 use crate::leader::leadership::{CurrentLeader, Leader};
+use crate::leader::{access_lists, key_records};
+use crate::namespace;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::TOKENS_LEVEL;
-use crate::namespace::{access, cluster, tokens};
-use crate::storage::ReadView;
 
-/// Machines become metadata servers beside other things until there are so many: more make every change slower.
+/// A token for several roles yields metadata servers until there are this many. More would slow down every change.
 const METADATA_SERVERS: usize = 3;
 
-/// `AdminRequest::CreateToken`
-pub(super) struct Wanted {
-    pub(super) roles: Vec<Role>,
-    pub(super) uses: u32,
-    pub(super) valid_s: u32,
-    pub(super) folder: Vec<u8>,
-    pub(super) read_only: bool,
-    pub(super) users: (u32, u32),
-}
-
-/// Makes a token.
-pub(super) async fn create(
-    context: &Context,
-    leader: &Arc<Leader>,
-    incoming: &Incoming,
-    wanted: Wanted,
-) -> Result<JoinToken, ServiceError> {
-    demand_level(context, TOKENS_LEVEL)?;
-    let own = own_authority(context)?;
-    check_users(wanted.users)?;
-    let Wanted { mut roles, uses, valid_s, read_only, users, .. } = wanted;
-    roles.sort();
-    roles.dedup();
-    if roles.is_empty() || roles.contains(&Role::Guest) || uses == 0 {
-        return Err(invalid("a token is for one program at least, and for one machine".to_owned()));
-    }
-    let grant = Grant { folder: folder(context, leader, &wanted.folder).await?, read_only, users };
-    let mut until = context.group.clock().now();
-    until.seconds += i64::from(valid_s);
-    let secret = TokenSecret::random();
-    let (token, terms) = (secret.id(), TokenTerms { roles, uses, until, grant });
-    tracing::warn!(request = incoming.request.0, %token, ?terms, "makes a token");
-    context.group.propose(incoming.request, Action::PutToken { token, terms: Some(terms) }).await?;
-    let metadata = context.group.status().members.iter().map(|member| member.member.address).collect();
-    Ok(JoinToken { cluster: own.authority.cluster(), authority: own.pin, secret, metadata })
-}
-
-/// Tokens that can still be used.
-pub(super) async fn list(context: &Context) -> Result<Vec<TokenStatus>, ServiceError> {
-    let (view, now) = (context.fresh_view().await?, context.group.clock().now());
-    let all = tokens::all(&*view).map_err(broken)?.into_iter().filter(|(_, terms)| terms.until >= now);
-    let all = all.map(|(token, terms)| {
-        let path = access::path_of(&*view, terms.grant.folder).map_err(broken)?;
-        Ok(TokenStatus { token, terms, path })
-    });
-    all.collect()
-}
-
-/// Has nobody join with a token any more.
-pub(super) async fn remove(context: &Context, incoming: &Incoming, token: TokenId) -> Result<(), ServiceError> {
-    if tokens::terms(&*context.fresh_view().await?, token).map_err(broken)?.is_none() {
-        return Err(invalid(format!("there is no token {token}: `cairnctl token list` shows them")));
-    }
-    tracing::warn!(request = incoming.request.0, %token, "removes a token");
-    context.group.propose(incoming.request, Action::PutToken { token, terms: None }).await.map(drop)
-}
-
-/// Answers who needs a certificate.
+/// Answers one request.
 pub(super) async fn handle(
     context: &Context,
     current: &CurrentLeader,
     peer: &PeerIdentity,
     incoming: &Incoming,
 ) -> Result<JoiningReply, ServiceError> {
-    let message = incoming.message::<JoiningRequest>()?;
-    let own = own_authority(context)?;
-    match message {
+    match incoming.message::<JoiningRequest>()? {
+        JoiningRequest::AccessList { known, from, wait_ms } => {
+            let wait = Duration::from_millis(wait_ms.into()).min(incoming.timeout);
+            access_distribution::page(context, current, peer.role, (known, from), wait)
+                .await
+                .map(JoiningReply::AccessList)
+        }
         JoiningRequest::Renew { public_key } => {
-            let (request, role, name) = (incoming.request.0, peer.role, &peer.name);
-            tracing::info!(request, role = role.as_str(), name, "renews a certificate");
-            let certificate = own.authority.issue_to(role, name, &public_key);
-            let certificate = certificate.map_err(|error| invalid(error.to_string()))?;
+            let certificate = renew(context, &*current.get()?, incoming, &public_key).await?;
             Ok(JoiningReply::Renewed { certificate })
         }
         JoiningRequest::Look { secret } => {
-            current.get()?;
-            let mut terms = usable(context, &*context.fresh_view().await?, &secret)?;
-            let others = terms.roles.len() > 1;
-            let has_enough = context.group.status().members.len() >= METADATA_SERVERS;
-            terms.roles.retain(|role| !(*role == Role::Metadata && others && has_enough));
+            let leader = current.get()?;
+            let mut terms = usable(context, &secret).await?;
+            if has_enough_metadata_servers(context, &leader, &terms) {
+                terms.roles.retain(|role| *role != Role::Metadata);
+            }
             Ok(JoiningReply::Terms(terms))
         }
         JoiningRequest::Join { secret, programs } => {
-            current.get()?;
-            Ok(JoiningReply::Joined(Box::new(join(context, own, incoming, &secret, programs).await?)))
+            Ok(JoiningReply::Joined(Box::new(join(context, &*current.get()?, incoming, &secret, programs).await?)))
         }
     }
 }
 
+/// Issues the next certificate for the key of this connection, if the current records still admit it.
+async fn renew(
+    context: &Context,
+    leader: &Leader,
+    incoming: &Incoming,
+    public_key: &[u8],
+) -> Result<String, ServiceError> {
+    let own = context.joining_authority()?;
+    let shown = incoming.certificate.as_ref().filter(|shown| shown.key.key == key_id(public_key));
+    let shown = shown.ok_or_else(|| forbidden("only the certificate of this connection can be renewed".to_owned()))?;
+    let _changing = leader.keys.lock.lock().await;
+    let list = access_lists::current(context).await?.whole;
+    list.admit(shown).map_err(|why| forbidden(format!("the certificate is not renewed: {why}")))?;
+    if key_records::are_recorded(&list) {
+        if !list.has_record(&shown.key) {
+            key_records::record(context, incoming.request, &list, vec![shown.key.clone()], None).await?;
+        }
+    } else if list.admit(&ShownCertificate { is_delegated: true, ..(**shown).clone() }).is_err() {
+        let reason = "renewing this certificate needs feature level 6: run `cairnctl feature-level --raise`";
+        return Err(invalid(reason.to_owned()));
+    }
+    tracing::info!(
+        request = incoming.request.0,
+        role = shown.key.role.as_str(),
+        name = shown.key.name,
+        "renews a certificate"
+    );
+    own.authority.renew(shown, public_key).map_err(|error| invalid(error.to_string()))
+}
+
 async fn join(
     context: &Context,
-    own: &JoiningAuthority,
+    leader: &Leader,
     incoming: &Incoming,
     secret: &TokenSecret,
     programs: Vec<(Role, String, Vec<u8>)>,
 ) -> Result<Joined, ServiceError> {
-    let (token, names) = (secret.id(), programs.iter().map(|(_, name, _)| name.as_str()).collect::<Vec<_>>());
-    let certificates = {
-        let view = context.fresh_view().await?;
-        let terms = usable(context, &*view, secret)?;
-        let mut wanted = terms.roles.iter();
-        // The token has them in order, too.
-        if programs.is_empty() || !programs.iter().all(|(role, ..)| wanted.any(|allowed| allowed == role)) {
-            return Err(invalid("the token is for other programs".to_owned()));
-        }
-        for (role, name, _) in &programs {
-            check_free(context, &*view, *role, name)?;
-        }
-        // Before the token is used up: a key may be none.
-        let issued = programs.iter().map(|(role, name, key)| own.authority.issue_to(*role, name, key));
-        issued.collect::<Result<Vec<_>, _>>().map_err(|error| invalid(error.to_string()))?
-    };
-    tracing::warn!(request = incoming.request.0, %token, ?names, from = ?incoming.from, "a machine joins");
-    let of = |wanted| programs.iter().filter(move |(role, ..)| *role == wanted);
-    let mounts = of(Role::Mount).map(|(_, name, _)| name.clone()).collect();
-    match context.group.propose(incoming.request, Action::UseToken { token, mounts }).await? {
-        Outcome::Done => {}
-        Outcome::Fenced => return Err(over()),
-        other => return Err(unexpected(&other)),
+    let own = context.joining_authority()?;
+    // A request without a valid token must not make others wait for the lock.
+    usable(context, secret).await?;
+    let _changing = leader.keys.lock.lock().await;
+    let terms = usable(context, secret).await?;
+    let mut allowed = terms.roles.iter();
+    // Both lists are in the order of the roles.
+    if programs.is_empty() || !programs.iter().all(|(role, ..)| allowed.any(|allowed| allowed == role)) {
+        return Err(invalid("the token is for other programs".to_owned()));
     }
-    let metadata_server = match of(Role::Metadata).next() {
+    let named =
+        |(role, name, key): &(Role, String, Vec<u8>)| NamedKey { role: *role, name: name.clone(), key: key_id(key) };
+    let keys: Vec<NamedKey> = programs.iter().map(named).collect();
+    let new_member = keys.iter().find(|key| key.role == Role::Metadata).map(|key| key.name.clone());
+    if new_member.is_some() && has_enough_metadata_servers(context, leader, &terms) {
+        let reason = "other machines have just become the missing metadata servers; run the command again";
+        return Err(ServiceError::Unavailable { reason: reason.to_owned() });
+    }
+    let list = access_lists::current(context).await?.whole;
+    keys.iter().try_for_each(|key| check_free(context, &list, key))?;
+    // This comes before the token is used, because a key may be malformed.
+    let issued = programs.iter().map(|(role, name, key)| own.authority.issue_to(*role, name, key));
+    let certificates = issued.collect::<Result<Vec<_>, _>>().map_err(|error| invalid(error.to_string()))?;
+    tracing::warn!(request = incoming.request.0, token = %secret.id(), ?keys, from = ?incoming.from, "a machine joins");
+    use_token(context, incoming, &list, keys, secret).await?;
+    leader.access.forget_grants();
+    let metadata_server = match new_member {
         None => None,
-        Some(_) => match context.group.propose(incoming.request, Action::AllocateMetadataNode).await? {
+        Some(name) => match context.group.propose(incoming.request, Action::AllocateMetadataNode).await? {
             Outcome::MetadataNode(node) => {
+                leader.keys.is_joining(&name);
                 Some((node, own.authority.certificate_pem().to_owned(), own.authority.key_pem().to_owned()))
             }
             other => return Err(unexpected(&other)),
@@ -156,47 +130,77 @@ async fn join(
     Ok(Joined { authorities: own.trusted_pem.clone(), certificates, metadata, metadata_server })
 }
 
-/// What the token is for that has this secret.
-fn usable(context: &Context, view: &dyn ReadView, secret: &TokenSecret) -> Result<TokenTerms, ServiceError> {
-    let terms = tokens::terms(view, secret.id()).map_err(broken)?;
-    terms.filter(|terms| terms.until >= context.group.clock().now()).ok_or_else(over)
+/// Uses the token once, and records the keys if the feature level allows it.
+async fn use_token(
+    context: &Context,
+    incoming: &Incoming,
+    list: &AccessList,
+    keys: Vec<NamedKey>,
+    secret: &TokenSecret,
+) -> Result<(), ServiceError> {
+    let token = secret.id();
+    let was_usable = if key_records::are_recorded(list) {
+        key_records::record(context, incoming.request, list, keys, Some(token)).await?
+    } else {
+        let mounts = keys.into_iter().filter(|key| key.role == Role::Mount).map(|key| key.name).collect();
+        let outcome = context.group.propose(incoming.request, Action::UseToken { token, mounts }).await?;
+        access_lists::refresh(context, true)?;
+        outcome == Outcome::Done
+    };
+    if was_usable { Ok(()) } else { Err(used_up()) }
 }
 
-/// Refuses a name that somebody has: its certificate would open what is the other's.
-fn check_free(context: &Context, view: &dyn ReadView, role: Role, name: &str) -> Result<(), ServiceError> {
+/// Returns whether this token yields no further metadata server, and thereby no copy of the joining authority's key. A
+/// token for metadata servers alone always does.
+fn has_enough_metadata_servers(context: &Context, leader: &Leader, terms: &TokenTerms) -> bool {
+    let mut servers = leader.keys.joining();
+    servers.extend(context.group.status().members.into_iter().map(|known| known.member.name));
+    terms.roles.len() > 1 && servers.len() >= METADATA_SERVERS
+}
+
+/// Returns the terms of the token that has this secret.
+async fn usable(context: &Context, secret: &TokenSecret) -> Result<TokenTerms, ServiceError> {
+    context.joining_authority()?;
+    let terms = namespace::tokens::terms(&*context.fresh_view().await?, secret.id()).map_err(broken)?;
+    let terms = terms.filter(|terms| terms.until >= context.group.clock().now()).ok_or_else(used_up)?;
+    tokens::check_restrictions(&terms).map(|()| terms)
+}
+
+/// Refuses a name that belongs to another machine, whose grant or place in the cluster the new one would share.
+fn check_free(context: &Context, list: &AccessList, new: &NamedKey) -> Result<(), ServiceError> {
+    let (role, name) = (new.role, new.name.as_str());
     check_name(name).map_err(|reason| invalid(format!("the name {reason}")))?;
-    let revoked = access::revocations(view).map_err(broken)?;
-    let is_taken = revoked.iter().any(|(revocation, _)| (revocation.role, revocation.name.as_str()) == (role, name))
-        || match role {
-            Role::Metadata => context.group.status().members.iter().any(|known| known.member.name == name),
-            Role::Chunk => cluster::chunk_servers(view).map_err(broken)?.iter().any(|known| known.name == name),
-            Role::Mount => {
-                let owners = cluster::sessions(view).map_err(broken)?.into_iter();
-                let mut owners = owners.map(|session| access::session_owner(view, session.session));
-                access::grants(view).map_err(broken)?.iter().any(|(known, ..)| known == name)
-                    || owners.any(|owner| owner.is_ok_and(|owner| owner.is_some_and(|owner| owner == name)))
-            }
-            Role::Admin | Role::Guest => false,
-        };
-    match is_taken {
-        true => Err(invalid(format!("the cluster has, or had, a {} called {name}: give --name", role.as_str()))),
-        false => Ok(()),
+    let is_revoked = list.entries().iter().any(
+        |entry| matches!(entry, AccessEntry::Revocation(revocation) if (revocation.role, &*revocation.name) == (role, name)),
+    );
+    let is_known = identities::known_names(context, list)?.contains(&(role, name.to_owned()));
+    let is_taken = match role {
+        _ if is_revoked && !key_records::are_recorded(list) => true,
+        Role::Metadata => context.group.status().members.iter().any(|known| known.member.name == name),
+        // The name of a server that is not in the cluster is free. Joining revokes its earlier keys.
+        Role::Chunk if !list.is_chunk_server(name) => false,
+        _ if is_revoked => identities::has_admitted_key(context, list, role, name),
+        _ => is_known,
+    };
+    if !is_taken {
+        return Ok(());
     }
+    let role = role.as_str();
+    let replace = match new.role {
+        Role::Metadata => format!("remove the old server first with `cairnctl node remove {name}`"),
+        _ if !key_records::are_recorded(list) => "raise the feature level and revoke the old certificate".to_owned(),
+        _ => format!("revoke the old certificate first with `cairnctl certificate revoke --role {role} --name {name}`"),
+    };
+    Err(invalid(format!(
+        "the name {name} is taken by another certificate with the role {role}: give --name. If this machine replaces \
+         that one, {replace}"
+    )))
 }
 
-fn own_authority(context: &Context) -> Result<&JoiningAuthority, ServiceError> {
-    context.joining.get().ok_or_else(|| {
-        invalid(
-            "this metadata server has no [joining] in its configuration: `cairnctl cluster joining` says how".into(),
-        )
-    })
+fn used_up() -> ServiceError {
+    forbidden("the token is used up, or its time is over: make a new one with `cairnctl token create`".to_owned())
 }
 
-fn over() -> ServiceError {
-    let reason = "the token is used up, or its time is over: make a new one with `cairnctl token create`".to_owned();
+fn forbidden(reason: String) -> ServiceError {
     ServiceError::Forbidden { reason }
-}
-
-fn invalid(reason: String) -> ServiceError {
-    ServiceError::Invalid { reason }
 }

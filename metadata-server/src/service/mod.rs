@@ -2,6 +2,7 @@
 //! write: service → leader → raft → namespace → storage. It changes nothing but through the group, and answers no read
 //! that the group has not confirmed to be linearizable. What it needs to remember is in [`crate::leader`].
 
+mod access_distribution;
 mod access_report;
 mod admin;
 mod admission;
@@ -10,6 +11,7 @@ mod block_report;
 mod checks;
 mod chunk_control;
 mod folder_replicas;
+mod identities;
 mod joining;
 mod lease_report;
 mod lock_releases;
@@ -27,6 +29,7 @@ mod scope;
 mod sessions;
 mod status;
 mod status_page;
+mod tokens;
 mod unsent_inodes;
 
 pub use crate::leader::data_folder::DataFolder;

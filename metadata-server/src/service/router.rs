@@ -13,12 +13,11 @@ use tokio::task::JoinHandle;
 
 use super::status_page::StatusPage;
 use super::{JoiningAuthority, admin, chunk_control, joining, metadata};
-use crate::leader::background;
 use crate::leader::context::Context;
 use crate::leader::data_folder::DataFolder;
-use crate::leader::enforcement;
 use crate::leader::leadership::CurrentLeader;
 use crate::leader::options::ServiceOptions;
+use crate::leader::{access_lists, background};
 use crate::raft::{MetadataGroup, RaftService};
 
 /// Answers every request of a metadata server, and does the leader's work while this server leads.
@@ -43,17 +42,19 @@ impl MetadataService {
         let (followed, led) = (context.clone(), leader.clone());
         let leading = tokio::spawn(async move {
             tokio::select! {
-                () = background::follow_leadership(followed.clone(), led) => {}
-                () = enforcement::follow_revocations(&followed) => {}
+                () = background::follow_leadership(followed.clone(), led.clone()) => {}
+                () = access_lists::follow_state(&followed, &led) => {}
             }
         });
         Arc::new(Self { context, leader, raft, leading: Mutex::new(Some(leading)) })
     }
 
-    /// Administrators learn from this server when these certificates end.
+    /// Puts the access list into force for this identity, and reports to administrators when its certificates expire.
     pub fn report_certificates(&self, known: KnownCertificates) {
         // A server has one identity.
         let _ = self.context.certificates.set(known);
+        // An error is logged, and the background task tries again.
+        let _ = access_lists::refresh(&self.context, false);
     }
 
     /// Tells who removed, renamed, or changed the rights of what, while this server leads.

@@ -395,7 +395,7 @@ impl Network {
             _ => call.payload.concat().into(),
         };
         let Call { service, request, timeout, header, .. } = call;
-        let incoming = Incoming { service, request, timeout, from: None, header, payload };
+        let incoming = Incoming { service, request, timeout, from: None, certificate: None, header, payload };
         let message = Message { from, to, life: None, call: number, body: Body::Request(incoming) };
         // A second session would be made, which a mount never sees: the transport itself doubles nothing.
         let may_double = matches!(service, Service::Metadata | Service::Raft | Service::Chunk);

@@ -98,7 +98,15 @@ impl PlantedService {
         let peer = Arc::new(PeerIdentity { cluster: CLUSTER, role: Role::Mount, name });
         let header = codec::encode(message).unwrap_or_default().into();
         let (service, request) = (Service::Metadata, RequestId::random());
-        let incoming = Incoming { service, request, timeout: TIMEOUT, from: None, header, payload: Default::default() };
+        let incoming = Incoming {
+            service,
+            request,
+            timeout: TIMEOUT,
+            from: None,
+            certificate: None,
+            header,
+            payload: Default::default(),
+        };
         let answer = self.service.handle(peer, incoming).await?;
         codec::decode(&answer.header).map_err(|error| ServiceError::Internal { reason: error.to_string() })
     }

@@ -143,8 +143,15 @@ impl Run {
         // Messages can be encoded.
         let header = codec::encode(message).expect("a message can be encoded").into();
         let (service, request) = (Service::Admin, RequestId::random());
-        let incoming =
-            Incoming { service, request, timeout: ANSWER_BOUND, from: None, header, payload: Default::default() };
+        let incoming = Incoming {
+            service,
+            request,
+            timeout: ANSWER_BOUND,
+            from: None,
+            certificate: None,
+            header,
+            payload: Default::default(),
+        };
         let mut asked = self.world.network.ask_at(leader, peer, incoming);
         let end = self.world.now + ANSWER_BOUND.as_nanos() as u64;
         loop {

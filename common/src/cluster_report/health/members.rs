@@ -18,6 +18,11 @@ const SILENT_MS: u64 = 5000;
 
 /// Certificates that end.
 pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
+    if report.access.as_ref().is_some_and(|access| access.admits_first_use) {
+        let text = "certificates that were obtained with a token are still admitted without a record.";
+        let action = "when `cairnctl certificate list` shows every machine, run `cairnctl certificate require-records`";
+        findings.push(Finding::new("key-records-optional", Severity::Notice, Vec::new(), text, action));
+    }
     // Before 1970 a clock is wrong, and then everything is far away.
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
     for certificate in report.certificates.iter().flatten() {

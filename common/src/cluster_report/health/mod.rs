@@ -29,6 +29,7 @@ pub fn assess(report: &Report) -> Health {
     data::add_lost(report, &mut findings);
     data::add_writes(report, &mut findings);
     data::add_full(report, &mut findings);
+    servers::add_revoked(report, &mut findings);
     servers::add_metadata(report, &mut findings);
     servers::add_data_folders(report, &mut findings);
     servers::add_chunk(report, &mut findings);

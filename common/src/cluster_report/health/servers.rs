@@ -25,6 +25,22 @@ pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
     findings.push(Finding::new("no-leader", Severity::Affected, down, text, action));
 }
 
+/// Servers whose certificates were revoked. They count as down, but starting them does not help.
+pub(super) fn add_revoked(report: &Report, findings: &mut Vec<Finding>) {
+    for (role, kind) in [("metadata", "metadata server"), ("chunk", "chunk server")] {
+        let revoked = names(report, role, |node| is_revoked(report, node));
+        if !revoked.is_empty() {
+            let text = format!("{} revoked, and refused by all others.", they_are(kind, &revoked));
+            let action = "issue a new certificate for it, or replace it (docs/security.md)";
+            findings.push(Finding::new("server-revoked", Severity::Degraded, revoked, text, action));
+        }
+    }
+}
+
+fn is_revoked(report: &Report, node: &NodeReport) -> bool {
+    report.access.as_ref().is_some_and(|access| access.is_revoked(node.role, &node.name))
+}
+
 /// Metadata servers that do not help.
 pub(super) fn add_metadata(report: &Report, findings: &mut Vec<Finding>) {
     if report.leader.is_none() {
@@ -39,7 +55,7 @@ pub(super) fn add_metadata(report: &Report, findings: &mut Vec<Finding>) {
             spare => format!("{spare} more can go until everything stops"),
         };
         let text = format!("{} down: {rest}.", they_are("metadata server", &down));
-        let action = start("cairn-meta", &down);
+        let action = start(report, "metadata", &down);
         findings.push(Finding::new("metadata-server-down", Severity::Degraded, down, text, action));
     }
     let behind = names(report, "metadata", |node| {
@@ -66,7 +82,7 @@ pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
     let down = names(report, "chunk", |node| is_silent(node) && owns(node));
     if !down.is_empty() {
         let text = format!("{} down, and the copies there are missing.", they_are("chunk server", &down));
-        let action = start("cairn-chunk", &down);
+        let action = start(report, "chunk", &down);
         findings.push(Finding::new("chunk-server-down", Severity::Degraded, down, text, action));
     }
     let empty = names(report, "chunk", |node| is_silent(node) && !owns(node));
@@ -154,8 +170,14 @@ pub(super) fn add_data_folders(report: &Report, findings: &mut Vec<Finding>) {
 }
 
 /// What to do about servers that are down.
-fn start(unit: &str, names: &[String]) -> String {
-    let name = if let [name] = names { name } else { "NAME" };
+fn start(report: &Report, role: &str, down: &[String]) -> String {
+    let unit = if role == "metadata" { "cairn-meta" } else { "cairn-chunk" };
+    let startable = names(report, role, |node| down.contains(&node.name) && !is_revoked(report, node));
+    let name = match &startable[..] {
+        [] => return "a revoked server needs a new certificate, or a replacement (docs/security.md)".to_owned(),
+        [name] => name,
+        _ => "NAME",
+    };
     format!(
         "`systemctl start {unit}@{name}` there (a local cluster: `cairnctl dev up`); the log says why it ended. Lost for \
          good: docs/operations.md, \"Replace what is lost\""

@@ -104,7 +104,7 @@ async fn answer_all(mut stream: UnixStream, shared: &Shared) -> io::Result<()> {
         let RequestFrame { service, request, timeout, .. } = frame;
         let result = match service.admits(shared.peer.role) {
             true => {
-                let incoming = Incoming { service, request, timeout, from: None, header, payload };
+                let incoming = Incoming { service, request, timeout, from: None, certificate: None, header, payload };
                 handle(&*shared.handler, shared.peer.clone(), incoming).await
             }
             false => Err(ServiceError::Forbidden { reason: format!("{service:?} is not asked for over this socket") }),

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, ReadError, RecvStream, SendStream, WriteError};
 
+use super::admission::Admission;
 use super::lane::Lane;
 use super::link::{Link, LinkMaker, unsent};
 use super::observed::Observed;
@@ -20,7 +21,7 @@ use super::socket::granted_buffer_bytes;
 use super::stream::{FrameReader, ReadFrameError, WriteFrameError, write_request};
 use super::tuning::Tuning;
 use super::{QuicError, STREAM_NOT_ACCEPTED};
-use crate::identity::{Identity, PeerCertificates, client_config};
+use crate::identity::{Identity, client_config};
 use crate::ids::ClusterId;
 use crate::protocol::Role;
 use crate::telemetry::metric_names as names;
@@ -45,19 +46,19 @@ impl QuicTransport {
 
     /// The same, with other network parameters.
     pub fn with_tuning(identity: &Identity, tuning: Tuning) -> Result<Self, QuicError> {
-        Self::build(identity.peer().cluster, client_config(identity)?, tuning, identity.peers().clone())
+        Self::build(identity.peer().cluster, client_config(identity)?, tuning, Admission::of(identity))
     }
 
     /// A transport with a TLS configuration of the caller's, who may be a stranger (tests of P8).
     pub fn with_tls(cluster: ClusterId, tls: rustls::ClientConfig, tuning: Tuning) -> Result<Self, QuicError> {
-        Self::build(cluster, tls, tuning, Arc::default())
+        Self::build(cluster, tls, tuning, Admission::default())
     }
 
     fn build(
         cluster: ClusterId,
         tls: rustls::ClientConfig,
         tuning: Tuning,
-        peers: Arc<PeerCertificates>,
+        admission: Admission,
     ) -> Result<Self, QuicError> {
         let address = (Ipv4Addr::LOCALHOST, 0).into();
         let granted = granted_buffer_bytes(&tuning).map_err(|source| QuicError::Socket { address, source })?;
@@ -76,7 +77,7 @@ impl QuicTransport {
             loopback: config(Ipv4Addr::LOCALHOST),
             network: config(Ipv4Addr::UNSPECIFIED),
             tuning: tuning.clone(),
-            peers,
+            admission,
             observed: observed.clone(),
         };
         Ok(Self {

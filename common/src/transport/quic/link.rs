@@ -11,13 +11,14 @@ use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig,
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::admission::{Admission, shown_by};
 use super::negotiated;
 use super::observed::Observed;
 use super::refusal::{Refusal, explain};
 use super::socket::{TunedSocket, address_towards};
 use super::tuning::Tuning;
 use super::{CLOSE_DONE, CLOSE_UNREACHABLE};
-use crate::identity::PeerCertificates;
+use crate::identity::{Closed, ShownCertificate};
 use crate::protocol::WireVersion;
 use crate::telemetry::metric_names as names;
 use crate::transport::TransportError;
@@ -28,7 +29,7 @@ pub(super) struct LinkMaker {
     pub(super) endpoint: EndpointConfig,
     pub(super) loopback: ClientConfig,
     pub(super) network: ClientConfig,
-    pub(super) peers: Arc<PeerCertificates>,
+    pub(super) admission: Admission,
     pub(super) observed: Arc<Observed>,
 }
 
@@ -118,7 +119,7 @@ impl LinkMaker {
             },
             () = closed_port.notified() => return Err(unreachable(NOBODY.to_owned())),
         };
-        self.peers.note_session(connection.peer_identity());
+        let server = self.admit(address, &connection).await?;
         let link = Arc::new(Link {
             address,
             version: negotiated(&connection),
@@ -130,8 +131,22 @@ impl LinkMaker {
         });
         let (tuning, from, observed) = (self.tuning.clone(), address_towards(address).ok(), self.observed.clone());
         let path = Path { endpoint, tuning, closed_port, from, observed };
-        tokio::spawn(link.clone().watch(path, lane));
+        tokio::spawn(link.clone().watch(path, lane, self.admission.clone(), server));
         Ok(link)
+    }
+
+    /// Refuses a server that the access list does not admit, before anything is sent to it.
+    async fn admit(&self, address: SocketAddr, connection: &Connection) -> Result<ShownCertificate, TransportError> {
+        let identity = |reason: String| TransportError::Identity { address, reason };
+        let shown = shown_by(connection).map_err(|error| identity(error.to_string()))?;
+        let shown = shown.ok_or_else(|| identity("it presented no certificate".to_owned()))?;
+        // To its callers such a server is down: their own certificate is fine, and they use the other servers.
+        let reason = match self.admission.admit(connection, &shown).await {
+            Ok(()) => return Ok(shown),
+            Err(Closed::Refused(why)) => format!("the certificate of {} is refused: {why}", shown.key.name),
+            Err(why @ Closed::NoList) => why.to_string(),
+        };
+        Err(TransportError::Unreachable { address, reason })
     }
 }
 
@@ -186,14 +201,25 @@ impl Link {
         self.connection.close(CLOSE_DONE, b"done");
     }
 
-    async fn watch(self: Arc<Self>, mut path: Path, lane: &'static str) {
+    async fn watch(
+        self: Arc<Self>,
+        mut path: Path,
+        lane: &'static str,
+        admission: Admission,
+        server: ShownCertificate,
+    ) {
         metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).increment(1.0);
         let (unused, closed_port) = (path.tuning.unused_timeout, path.closed_port.clone());
         let mut check = tokio::time::interval(unused / 4);
         let mut look = tokio::time::interval(path.tuning.keep_alive);
         let mut moved_bytes = 0;
+        let mut revoked = std::pin::pin!(admission.close_when_revoked(&self.connection, Some(&server)));
         loop {
             tokio::select! {
+                () = &mut revoked => {
+                    tracing::warn!(server = %self.address, lane, "connection closed: the server's certificate was revoked");
+                    break;
+                }
                 reason = self.connection.closed() => {
                     let path = self.connection.stats().path;
                     tracing::debug!(

@@ -5,6 +5,7 @@
 //! driver task. It retries a request only if not one byte of it was sent; whether anything else may
 //! be repeated is the caller's knowledge. It stores nothing.
 
+mod admission;
 mod budget;
 mod client;
 mod congestion;
@@ -57,7 +58,7 @@ pub enum QuicError {
 const CLOSE_DONE: VarInt = VarInt::from_u32(0);
 /// Closes a connection whose peer's port is unreachable (seen only on this side).
 const CLOSE_UNREACHABLE: VarInt = VarInt::from_u32(1);
-/// Closes a connection whose peer's certificate names nobody.
+/// Closes a connection whose peer's certificate names nobody, or has no record in the cluster.
 const CLOSE_NOBODY: VarInt = VarInt::from_u32(2);
 /// Closes a connection whose peer's certificate was revoked.
 const CLOSE_REVOKED: VarInt = VarInt::from_u32(3);

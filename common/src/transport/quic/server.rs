@@ -8,18 +8,18 @@ use std::time::{Duration, Instant};
 
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{Connection, Endpoint, RecvStream, SendStream, ServerConfig, TokioRuntime};
-use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use tracing::Instrument;
 
+use super::admission::{Admission, shown_by};
 use super::budget::{Budgets, Member, Taken};
 use super::refusal::{Refusal, explain};
 use super::reset_key::reset_key;
 use super::socket::{TunedSocket, granted_buffer_bytes};
 use super::stream::{FrameReader, ReadFrameError, write_answer};
 use super::tuning::Tuning;
-use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_REVOKED, CLOSE_TOO_MANY, QuicError, STREAM_GIVEN_UP, STREAM_NOT_ACCEPTED};
-use crate::identity::{Identity, PeerCertificates, peer_of_certificate, server_config};
+use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_TOO_MANY, QuicError, STREAM_GIVEN_UP, STREAM_NOT_ACCEPTED};
+use crate::identity::{Identity, ShownCertificate, server_config};
 use crate::ids::ClusterId;
 use crate::protocol::{Role, ServiceError};
 use crate::telemetry::metric_names as names;
@@ -53,7 +53,7 @@ struct Shared {
     loopback: Arc<ServerConfig>,
     network: Arc<ServerConfig>,
     connect_timeout: Duration,
-    peers: Arc<PeerCertificates>,
+    admission: Admission,
     budgets: Arc<Budgets>,
     /// Requests whose handlers run or whose answers are being sent.
     active: watch::Sender<usize>,
@@ -109,7 +109,7 @@ impl QuicServer {
             loopback: config(std::net::Ipv4Addr::LOCALHOST.into()),
             network: config(std::net::Ipv4Addr::UNSPECIFIED.into()),
             connect_timeout: tuning.connect_timeout,
-            peers: identity.peers().clone(),
+            admission: Admission::of(identity),
             budgets: Budgets::new(),
             active: watch::Sender::new(0),
         });
@@ -187,10 +187,7 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
         Err(_) => return tracing::debug!(%from, "handshake too slow"),
     };
     let (peer, certificate) = match identify(&connection, &shared) {
-        Ok((peer, certificate)) => {
-            certificate.iter().for_each(|certificate| shared.peers.note(certificate));
-            (Arc::new(peer), certificate)
-        }
+        Ok((peer, certificate)) => (Arc::new(peer), certificate.map(Arc::new)),
         Err(reason) => {
             metrics::counter!(names::TRANSPORT_REFUSED).increment(1);
             tracing::warn!(%from, "connection refused: {reason}");
@@ -202,28 +199,25 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
         tracing::debug!(%from, peer = %peer.name, "connection refused: there are too many");
         return connection.close(CLOSE_TOO_MANY, b"too many connections");
     };
-    let mut revoked = shared.peers.revoked();
-    let mut is_news = true;
+    if let Some(certificate) = &certificate
+        && let Err(why) = shared.admission.admit(&connection, certificate).await
+    {
+        metrics::counter!(names::TRANSPORT_REFUSED).increment(1);
+        return tracing::warn!(%from, peer = %peer.name, key = %certificate.key.key, "certificate refused: {why}");
+    }
+    let mut revoked = std::pin::pin!(shared.admission.close_when_revoked(&connection, certificate.as_deref()));
     tracing::debug!(%from, peer = %peer.name, role = peer.role.as_str(), "connection accepted");
     let gauge = metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "server", "lane" => peer.role.as_str());
     gauge.increment(1.0);
     let ended = loop {
-        if std::mem::take(&mut is_news)
-            && let Some(certificate) = &certificate
-            && revoked.borrow_and_update().has(certificate)
-        {
-            metrics::counter!(names::TRANSPORT_REFUSED).increment(1);
-            tracing::warn!(%from, peer = %peer.name, "connection closed: the certificate was revoked");
-            connection.close(CLOSE_REVOKED, b"revoked");
-            break connection.closed().await;
-        }
         let accepted = tokio::select! {
-            accepted = connection.accept_bi() => accepted,
-            // The sender lives as long as the server.
-            _ = revoked.changed() => {
-                is_news = true;
-                continue;
+            biased;
+            () = &mut revoked => {
+                metrics::counter!(names::TRANSPORT_REFUSED).increment(1);
+                tracing::warn!(%from, peer = %peer.name, "connection closed: the certificate was revoked");
+                break connection.closed().await;
             }
+            accepted = connection.accept_bi() => accepted,
         };
         let (mut send, mut recv) = match accepted {
             Ok(streams) => streams,
@@ -234,7 +228,8 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
             let _ = send.reset(STREAM_NOT_ACCEPTED);
             continue;
         }
-        let caller = Caller { peer: peer.clone(), from: connection.remote_address(), member: member.clone() };
+        let (from, certificate) = (connection.remote_address(), certificate.clone());
+        let caller = Caller { peer: peer.clone(), certificate, from, member: member.clone() };
         tokio::spawn(serve_stream(shared.clone(), caller, send, recv, drain.clone()));
     };
     gauge.decrement(1.0);
@@ -251,28 +246,25 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
 }
 
 /// Who the peer is, from the certificate that TLS has verified. Without one: a guest, where these get in.
-fn identify(
-    connection: &Connection,
-    shared: &Shared,
-) -> Result<(PeerIdentity, Option<CertificateDer<'static>>), String> {
+fn identify(connection: &Connection, shared: &Shared) -> Result<(PeerIdentity, Option<ShownCertificate>), String> {
     let cluster = shared.cluster;
-    let chain = connection.peer_identity().and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
-    let Some(certificate) = chain.and_then(|chain| chain.into_iter().next()) else {
+    let Some(certificate) = shown_by(connection).map_err(|error| error.to_string())? else {
         return match shared.handler.admits_guests() {
             true => Ok((PeerIdentity { cluster, role: Role::Guest, name: "a guest".to_owned() }, None)),
             false => Err("no certificate was shown".to_owned()),
         };
     };
-    let peer = peer_of_certificate(&certificate).map_err(|e| e.to_string())?;
-    if peer.cluster != cluster {
-        return Err(format!("the certificate is of cluster {}, this is cluster {cluster}", peer.cluster));
+    if certificate.cluster != cluster {
+        return Err(format!("the certificate is of cluster {}, this is cluster {cluster}", certificate.cluster));
     }
+    let peer = PeerIdentity { cluster, role: certificate.key.role, name: certificate.key.name.clone() };
     Ok((peer, Some(certificate)))
 }
 
 /// Whose request it is.
 struct Caller {
     peer: Arc<PeerIdentity>,
+    certificate: Option<Arc<ShownCertificate>>,
     from: SocketAddr,
     member: Arc<Member>,
 }
@@ -354,7 +346,8 @@ async fn read_request(
     let room = caller.member.request(frame.header_bytes + frame.payload_bytes).await;
     let (header, payload) = reader.body(frame.header_bytes, frame.payload_bytes).await?;
     let RequestFrame { service, request, timeout, .. } = frame;
-    let incoming = Incoming { service, request, timeout, from: Some(caller.from), header, payload };
+    let (from, certificate) = (Some(caller.from), caller.certificate.clone());
+    let incoming = Incoming { service, request, timeout, from, certificate, header, payload };
     Ok((frame, Ok((incoming, room))))
 }
 

@@ -1,9 +1,11 @@
 //! What certificates may do.
 
 use cairn_common::identity::Revocation;
+use cairn_common::protocol::Role;
 use cairn_common::protocol::access::Grant;
 
-use crate::namespace::feature_level::ACCESS_LEVEL;
+use super::key_records::{require_records, revoke_keys};
+use crate::namespace::feature_level::{ACCESS_LEVEL, KEY_RECORDS_LEVEL};
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::read;
 use crate::namespace::records::{Granted, RevokedCertificates};
@@ -12,6 +14,18 @@ use crate::storage::StorageError;
 
 /// Refuses certificates from now on; never fewer than before.
 pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
+    if state.is_at_level(KEY_RECORDS_LEVEL)? {
+        revoke_keys(state, revocation.role, &revocation.name)?;
+        // The server has the key of the joining authority, which must not vouch for any new key from now on.
+        if revocation.role == Role::Metadata {
+            require_records(state)?;
+        }
+    }
+    revoke_by_date(state, revocation)
+}
+
+/// Refuses the certificates without a record that were issued up to the date of the revocation.
+pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
     if !state.is_at_level(ACCESS_LEVEL)? {
         return Ok(());
     }
@@ -26,6 +40,9 @@ pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Resu
 pub(crate) fn grant(state: &mut State<'_, '_>, certificate: &str, grant: Option<Grant>) -> Result<(), StorageError> {
     if state.is_at_level(ACCESS_LEVEL)? {
         state.put(keys::granted(certificate), &Granted { grant, at: state.time });
+    }
+    if state.is_at_level(KEY_RECORDS_LEVEL)? {
+        state.next(Counter::Revocations, 0)?;
     }
     Ok(())
 }

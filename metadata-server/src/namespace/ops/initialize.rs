@@ -6,7 +6,7 @@ use cairn_common::name_rules;
 use cairn_common::protocol::metadata::NodeKind;
 
 use super::names;
-use crate::namespace::feature_level::{self, ACCESS_LEVEL, FIRST_FEATURE_LEVEL};
+use crate::namespace::feature_level::{self, ACCESS_LEVEL, FIRST_FEATURE_LEVEL, KEY_RECORDS_LEVEL, TOKENS_LEVEL};
 use crate::namespace::keys::Counter;
 use crate::namespace::records::{Cluster, FIRST_COOKIE, Inode};
 use crate::namespace::state::State;
@@ -72,6 +72,13 @@ pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Resu
     {
         if cluster.feature_level < ACCESS_LEVEL && level >= ACCESS_LEVEL {
             names::begin_index(state)?;
+        }
+        if cluster.feature_level < KEY_RECORDS_LEVEL && level >= KEY_RECORDS_LEVEL {
+            state.next(Counter::Revocations, 0)?;
+            // Machines may have joined, and their keys were not recorded.
+            if cluster.feature_level >= TOKENS_LEVEL {
+                state.set_counter(Counter::AdmitsFirstUse, 1);
+            }
         }
         state.put_cluster(Cluster { feature_level: level, ..cluster });
     }

@@ -25,6 +25,14 @@ pub(crate) struct Granted {
     pub(crate) at: Timestamp,
 }
 
+/// A key that the cluster knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RecordedKey {
+    pub(crate) is_revoked: bool,
+    /// When it was recorded.
+    pub(crate) since: Timestamp,
+}
+
 /// Names up to this one, in the order of directories and cookies, are recorded with their inodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Indexed {
@@ -85,6 +93,23 @@ impl Record for Granted {
             _ => return None,
         };
         Some(Self { grant, at })
+    }
+}
+
+impl Record for RecordedKey {
+    const NAME: &'static str = "recorded key";
+
+    /// `{revoked u8}{since}`
+    fn write(&self, out: &mut Writer) {
+        out.u8(self.is_revoked.into());
+        out.time(self.since);
+    }
+
+    fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
+        match version {
+            1 => Some(Self { is_revoked: input.u8().filter(|flag| *flag <= 1)? == 1, since: input.time()? }),
+            _ => None,
+        }
     }
 }
 

@@ -19,7 +19,7 @@ mod token;
 mod weight;
 mod wire;
 
-pub(crate) use access::{Granted, Indexed, RevokedCertificates};
+pub(crate) use access::{Granted, Indexed, RecordedKey, RevokedCertificates};
 pub(crate) use backup::{Backup, KeptBlock};
 pub(crate) use chunk_server::{ChunkNode, Disk};
 pub(crate) use cluster::{Cluster, Number};

@@ -3,9 +3,11 @@
 
 use cairn_common::block::{BlockHash, BlockId};
 use cairn_common::ids::{
-    BackupId, ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, PoolId, SessionId, SlotId, TokenId,
+    BackupId, ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, KeyId, PoolId, SessionId, SlotId,
+    TokenId,
 };
 use cairn_common::protocol::Role;
+use cairn_common::protocol::access_list::NamedKey;
 use cairn_common::protocol::locks::{LockKind, LockOwner};
 use cairn_common::protocol::weights::Weighed;
 
@@ -38,6 +40,7 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::counter(Counter::NewestBackup), "02 00000000 0f");
     assert_golden(&keys::counter(Counter::KeptBlocks), "02 00000000 10");
     assert_golden(&keys::counter(Counter::FolderPools), "02 00000000 11");
+    assert_golden(&keys::counter(Counter::AdmitsFirstUse), "02 00000000 12");
     assert_golden(&keys::folder_replicas(inode), "1f 00000001 0102030405060708");
     assert_golden(&keys::conversion(true, inode), "27 00000001 01 0102030405060708");
     assert_golden(&keys::inode(inode), "10 00000001 0102030405060708");
@@ -66,6 +69,8 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::revoked(Role::Admin, "a"), "50 00000000 04 61");
     assert_golden(&keys::granted("a"), "51 00000000 61");
     assert_golden(&keys::token(TokenId(uuid)), "52 00000000 2122232425262728292a2b2c2d2e2f30");
+    let named = NamedKey { role: Role::Mount, name: "a".into(), key: KeyId(uuid) };
+    assert_golden(&keys::recorded_key(&named), "53 00000000 03 01 61 2122232425262728292a2b2c2d2e2f30");
     assert_golden(&keys::lock_count(session), "32 00000000 1112131415161718");
     let backref = format!("20 00000000 0a0b {hash} 00000001 0102030405060708 0000000000001000");
     assert_golden(&keys::backref(&block, inode, 4096), &backref);

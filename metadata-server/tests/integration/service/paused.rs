@@ -70,7 +70,15 @@ impl Transport for Link {
         };
         let server = server.ok_or_else(|| TransportError::Unreachable { address, reason: "not connected".into() })?;
         let Call { service, request, timeout, header, payload, .. } = call;
-        let incoming = Incoming { service, request, timeout, from: self.own, header, payload: payload.concat().into() };
+        let incoming = Incoming {
+            service,
+            request,
+            timeout,
+            from: self.own,
+            certificate: None,
+            header,
+            payload: payload.concat().into(),
+        };
         let peer = self.peer.clone();
         // A server finishes a request even if the caller stops waiting.
         let handling = tokio::spawn(async move { server.handle(peer, incoming).await });

@@ -1,0 +1,161 @@
+//! Machines that form a cluster with `cairnctl cluster create` and `cairnctl join`. Each machine is a loopback address and a
+//! directory. Without systemd, the programs are started as `cairnctl` says.
+
+use std::fs::{self, File};
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output};
+use std::time::Duration;
+
+use cairn_cluster_tests::harness::{program, wait_for};
+use rustix::mount::{UnmountFlags, unmount};
+
+/// The longest time for a step.
+pub const BOUND: Duration = Duration::from_secs(60);
+
+/// What runs, and where everything is.
+pub struct Machines {
+    folder: tempfile::TempDir,
+    network: [u8; 2],
+    running: Vec<Child>,
+    mounts: Vec<PathBuf>,
+}
+
+impl Machines {
+    pub fn new() -> Self {
+        let folder = tempfile::Builder::new().prefix("cairn-joining-").tempdir().expect("temporary folder");
+        // A network of its own on the loopback: other tests run beside this one.
+        let network = [rand::random_range(20..250), rand::random()];
+        Self { folder, network, running: Vec::new(), mounts: Vec::new() }
+    }
+
+    /// Creates a cluster on machine 1, and waits until it can issue tokens.
+    pub fn with_cluster(replicas: u8) -> Self {
+        let mut machines = Self::new();
+        let create = ["cluster", "create", "--replicas", &replicas.to_string()];
+        let said = succeeded(&machines.command(1, &create).output().expect("cairnctl starts"));
+        machines.start(&said);
+        wait_for("the newest feature level", BOUND, || {
+            let status: serde_json::Value =
+                serde_json::from_slice(&machines.administrator(&["status", "--json"]).stdout).ok()?;
+            (status["feature_level"].as_u64()? > 1).then_some(())
+        });
+        machines
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// `cairnctl` on a machine, with the arguments that make it one of its own.
+    pub fn command(&self, machine: u8, arguments: &[&str]) -> Command {
+        let mut command = Command::new(program("cairnctl"));
+        let address = Ipv4Addr::new(127, self.network[0], self.network[1], machine);
+        command.args(arguments).args([
+            "--no-start",
+            "--name",
+            &format!("m{machine}"),
+            "--address",
+            &address.to_string(),
+        ]);
+        command.arg("--config-dir").arg(self.path(&format!("m{machine}/etc")));
+        command.arg("--data-dir").arg(self.path(&format!("m{machine}/var")));
+        command
+    }
+
+    /// Starts programs as `cairnctl` has said.
+    pub fn start(&mut self, said: &str) {
+        let programs = said.lines().filter_map(|line| line.trim().split_once(" --config "));
+        for (name, config) in programs.filter(|(name, _)| name.starts_with("cairn-")) {
+            let log = File::create(Path::new(config).with_extension("log")).expect("log");
+            let child = Command::new(program(name)).args(["--config", config]).stderr(log).spawn();
+            self.running.push(child.expect("it starts"));
+        }
+    }
+
+    /// Joins with a token. A metadata server is waited for, so the programs start while the command runs.
+    pub fn join(&mut self, machine: u8, token: &str) {
+        let said = self.path(&format!("m{machine}.txt"));
+        let output = File::create(&said).expect("output");
+        let mut joining = self.command(machine, &["join", token]).stdout(output).spawn().expect("cairnctl starts");
+        let has_said = || {
+            let said = fs::read_to_string(&said).expect("output");
+            said.contains("cairn-chunk --config").then_some(said)
+        };
+        let said = wait_for("how to start the servers", BOUND, has_said);
+        self.start(&said);
+        let ended = wait_for("the end of joining", BOUND, || joining.try_wait().expect("it is ours"));
+        assert!(ended.success(), "machine {machine}: {ended}");
+    }
+
+    pub fn administrator(&self, arguments: &[&str]) -> Output {
+        let config = self.path("m1/etc/m1-admin.toml");
+        let mut command = Command::new(program("cairnctl"));
+        command.args(arguments).arg("--config").arg(config).output().expect("cairnctl starts")
+    }
+
+    pub fn token(&self, arguments: &[&str]) -> String {
+        let made = self.administrator(&[&["token", "create"], arguments].concat());
+        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        String::from_utf8(made.stdout).expect("text").trim().to_owned()
+    }
+
+    /// Stops the chunk server of this configuration, and starts it again.
+    pub fn restart(&mut self, config: &Path) {
+        self.stop(config);
+        self.start(&format!("cairn-chunk --config {}", config.display()));
+    }
+
+    pub fn stop(&mut self, config: &Path) {
+        let is_it = |child: &Child| {
+            let line = fs::read(format!("/proc/{}/cmdline", child.id())).unwrap_or_default();
+            String::from_utf8_lossy(&line).contains(config.to_str().expect("UTF-8"))
+        };
+        for child in self.running.iter_mut().filter(|child| is_it(child)) {
+            child.kill().and_then(|()| child.wait()).expect("it ends");
+        }
+    }
+
+    /// Joins as a client, and mounts.
+    pub fn mount(&mut self, machine: u8, token: &str) -> PathBuf {
+        let joined = self.command(machine, &["join", token]).output().expect("cairnctl starts");
+        assert!(joined.status.success(), "{}", String::from_utf8_lossy(&joined.stderr));
+        let point = self.path(&format!("m{machine}/mount"));
+        fs::create_dir(&point).expect("mkdir");
+        let config = self.path(&format!("m{machine}/etc/m{machine}-mount.toml"));
+        let log = File::create(config.with_extension("log")).expect("log");
+        let mut command = Command::new(program("cairn-mount"));
+        self.running.push(command.arg("--config").arg(config).arg(&point).stderr(log).spawn().expect("it starts"));
+        self.mounts.push(point.clone());
+        let is_mounted =
+            || fs::read_to_string("/proc/self/mountinfo").expect("mounts").contains(point.to_str()?).then_some(());
+        wait_for("the mount", BOUND, is_mounted);
+        point
+    }
+}
+
+impl Drop for Machines {
+    fn drop(&mut self) {
+        for mount in &self.mounts {
+            let _ = unmount(mount, UnmountFlags::DETACH);
+        }
+        for child in &mut self.running {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+/// Returns the standard output of a command that must have succeeded.
+#[track_caller]
+pub fn succeeded(output: &Output) -> String {
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Returns the standard error of a command that must have failed.
+#[track_caller]
+pub fn failed(output: &Output) -> String {
+    assert!(!output.status.success(), "it succeeded: {}", String::from_utf8_lossy(&output.stdout));
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}

@@ -1,0 +1,178 @@
+//! `cairnctl certificate …`: lists, admits and revokes certificates. The field names of the JSON are part of the
+//! interface: fields are added, never renamed.
+
+use std::path::PathBuf;
+
+use cairn_common::clock::{Clock, SystemClock, Timestamp};
+use cairn_common::identity::{Revocation, ShownCertificate};
+use cairn_common::protocol::Role;
+use cairn_common::protocol::access_list::{AccessEntry, RecordPolicy};
+use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use clap::Subcommand;
+use serde::Serialize;
+
+use crate::admin_client::STATUS_WAIT;
+use crate::cluster::RoleWord;
+use crate::error::ControlError;
+use crate::known_names::{Known, NameCheck};
+use crate::output;
+use crate::target::Target;
+
+/// `cairnctl certificate …`
+#[derive(Subcommand)]
+pub(crate) enum CertificateCommand {
+    /// List the certificates that the cluster knows.
+    List {
+        #[command(flatten)]
+        target: Target,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Refuse all existing certificates of a name, and close their connections. A new certificate of that name is admitted.
+    Revoke {
+        #[command(flatten)]
+        target: Target,
+        /// The role in the certificate.
+        #[arg(long)]
+        role: RoleWord,
+        /// The name in the certificate, as `cairnctl certificate list` shows it.
+        #[arg(long)]
+        name: String,
+        #[command(flatten)]
+        check: NameCheck,
+    },
+    /// List the names that were revoked.
+    Revoked {
+        #[command(flatten)]
+        target: Target,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Record a certificate that the cluster refuses as unknown, for example after a backup was restored.
+    Admit {
+        #[command(flatten)]
+        target: Target,
+        /// The certificate (NAME.pem), copied from the machine that has its key.
+        file: PathBuf,
+    },
+    /// After an upgrade from release 0.2.0: stop admitting unknown certificates that were obtained with a token.
+    RequireRecords {
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+#[derive(Serialize)]
+struct RevocationView {
+    role: &'static str,
+    name: String,
+    /// Seconds since 1970.
+    revoked_s: i64,
+}
+
+#[derive(Serialize)]
+struct KeyView {
+    role: &'static str,
+    name: String,
+    /// It is "admitted", "revoked", or "unrecorded" if only the name is known.
+    state: &'static str,
+    /// The hash of the public key.
+    key: Option<String>,
+    /// When the key was recorded, in seconds since 1970.
+    recorded_s: Option<i64>,
+}
+
+/// Runs a `certificate` command.
+pub(crate) async fn run(command: &CertificateCommand) -> Result<(), ControlError> {
+    match command {
+        CertificateCommand::List { target, json } => list(target, *json).await,
+        CertificateCommand::Revoke { target, role, name, check } => revoke(target, (*role).into(), name, check).await,
+        CertificateCommand::Revoked { target, json } => list_revoked(target, *json).await,
+        CertificateCommand::Admit { target, file } => admit(target, ShownCertificate::read(file)?).await,
+        CertificateCommand::RequireRecords { target } => {
+            target.client()?.tell("require records of keys", &AdminRequest::RequireKeyRecords).await?;
+            output::line("A certificate that was obtained with a token is now refused unless its key is recorded.");
+            Ok(())
+        }
+    }
+}
+
+async fn list(target: &Target, json: bool) -> Result<(), ControlError> {
+    let Known { policy, entries, mut names } = Known::fetch(&target.client()?).await?;
+    let mut views = Vec::new();
+    for entry in entries {
+        let AccessEntry::Key(record) = entry else { continue };
+        let (role, name, key) = (record.key.role, record.key.name, Some(record.key.key.to_string()));
+        names.remove(&(role, name.clone()));
+        let state = if record.is_revoked { "revoked" } else { "admitted" };
+        views.push(KeyView { role: role.as_str(), name, state, key, recorded_s: Some(record.since.seconds) });
+    }
+    let unrecorded = |(role, name): (Role, String)| KeyView {
+        role: role.as_str(),
+        name,
+        state: "unrecorded",
+        key: None,
+        recorded_s: None,
+    };
+    views.extend(names.into_iter().map(unrecorded));
+    views.sort_by(|a, b| (a.role, &a.name, a.recorded_s).cmp(&(b.role, &b.name, b.recorded_s)));
+    let width = views.iter().map(|view| view.name.len()).max().unwrap_or(0);
+    output::write_list(&views, json, |view| {
+        let text =
+            format!("{:9} {:width$}  {:10}  {}", view.role, view.name, view.state, view.key.as_deref().unwrap_or(""));
+        text.trim_end().to_owned()
+    });
+    if !json && policy == RecordPolicy::NotRecorded {
+        output::line("Keys are recorded from feature level 6 on: run `cairnctl feature-level --raise`.");
+    }
+    Ok(())
+}
+
+async fn revoke(target: &Target, role: Role, name: &str, check: &NameCheck) -> Result<(), ControlError> {
+    let client = target.client()?;
+    check.check(&client, role, name).await?;
+    let revocation = Revocation::now(role, name.to_owned(), SystemClock.wall().seconds);
+    client.tell("revoke the certificate", &AdminRequest::Revoke(revocation)).await?;
+    output::line(format!("certificates of {name} that were issued until now are refused"));
+    if role == Role::Metadata {
+        output::line(
+            "A metadata server holds all metadata and the joining key. See docs/security.md for the next steps.",
+        );
+    }
+    Ok(())
+}
+
+async fn list_revoked(target: &Target, json: bool) -> Result<(), ControlError> {
+    let what = "list revoked certificates";
+    let AdminReply::Revocations(revoked) = target.client()?.ask_leader(what, &AdminRequest::Revocations).await? else {
+        return Err(ControlError::UnexpectedAnswer { what });
+    };
+    let view = |(Revocation { role, name, .. }, at): (Revocation, Timestamp)| RevocationView {
+        role: role.as_str(),
+        name,
+        revoked_s: at.seconds,
+    };
+    let revoked: Vec<RevocationView> = revoked.into_iter().map(view).collect();
+    output::write_list(&revoked, json, |view| format!("{:9} {}", view.role, view.name));
+    Ok(())
+}
+
+async fn admit(target: &Target, shown: ShownCertificate) -> Result<(), ControlError> {
+    let client = target.client()?;
+    let (_, status) = client.status(STATUS_WAIT).await?;
+    if shown.cluster != status.cluster {
+        return Err(ControlError::CertificateOfAnotherCluster { name: shown.key.name, cluster: shown.cluster });
+    }
+    let message = AdminRequest::AdmitKey { key: shown.key.clone(), has_joined: shown.is_delegated };
+    client.tell("admit the certificate", &message).await?;
+    let (role, name) = (shown.key.role, shown.key.name);
+    output::line(format!("{name} is admitted with the role {}.", role.as_str()));
+    if role == Role::Mount && shown.is_delegated {
+        output::line(format!(
+            "If its grant was lost, it can access nothing until you run `cairnctl grant add {name}`."
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! Derives the access list from this server's state, puts it into force here, and holds it for the programs that ask.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_common::identity::AccessList;
+use cairn_common::protocol::ServiceError;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::context::{Context, broken};
+use super::leadership::CurrentLeader;
+use crate::namespace::access_list;
+
+/// How often the state is checked for changes. The leader also checks right after each change that it makes.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// The list as the different roles get it.
+#[derive(Clone, Default)]
+pub(crate) struct Lists {
+    /// For servers and administrators.
+    pub(crate) whole: Arc<AccessList>,
+    /// For mounts.
+    pub(crate) of_servers: Arc<AccessList>,
+}
+
+/// The access list of this server's state.
+#[derive(Default)]
+pub(crate) struct AccessLists {
+    lists: watch::Sender<Lists>,
+    /// The counters of the state that `lists` was read from. The lock also keeps two readers in order.
+    counters: Mutex<Option<[u64; 3]>>,
+}
+
+impl AccessLists {
+    /// Returns a receiver that sees every new list.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Lists> {
+        self.lists.subscribe()
+    }
+}
+
+/// Reads the list again if it may have changed, and returns it.
+///
+/// A follower may have got a newer list from another server, and then keeps that one in force.
+pub(crate) fn refresh(context: &Context, is_leader: bool) -> Result<Lists, ServiceError> {
+    let held = &context.access_lists;
+    let mut counters = held.counters.lock();
+    let view = context.group.view();
+    let now = access_list::change_counters(&*view).map_err(broken)?;
+    let mut has_changed = false;
+    if now.is_none() || now != *counters {
+        let whole = access_list::list(&*view).map_err(broken)?;
+        *counters = now;
+        has_changed = whole.version() != held.lists.borrow().whole.version();
+        if has_changed {
+            held.lists.send_replace(Lists { of_servers: Arc::new(whole.of_servers()), whole: Arc::new(whole) });
+        }
+    }
+    let lists = held.lists.borrow().clone();
+    if let Some(certificates) = context.certificates.get() {
+        let (own, in_force) = (lists.whole.version(), certificates.gate().list().version());
+        if own != in_force
+            && (is_leader || own.changes > in_force.changes || has_changed && own.changes == in_force.changes)
+        {
+            certificates.gate().install(lists.whole.clone());
+        }
+    }
+    Ok(lists)
+}
+
+/// Returns the list with everything that was committed before this call. Only the leader can do that.
+pub(crate) async fn current(context: &Context) -> Result<Lists, ServiceError> {
+    context.group.linearize().await?;
+    refresh(context, true)
+}
+
+/// Keeps the list up to date, whether this server leads or not.
+pub(crate) async fn follow_state(context: &Context, leader: &CurrentLeader) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if context.certificates.get().is_some() {
+            // `refresh` has logged the error, and the next round tries again.
+            let _ = refresh(context, leader.get().is_ok());
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Answers `JoiningRequest::AccessList`, with which all other programs follow the access list.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_common::identity::AccessList;
+use cairn_common::protocol::access_list::{AccessPage, AccessVersion};
+use cairn_common::protocol::{Role, ServiceError};
+use cairn_common::tunables::tunables;
+
+use crate::leader::access_lists::{self, Lists};
+use crate::leader::context::Context;
+use crate::leader::key_records;
+use crate::leader::leadership::CurrentLeader;
+
+/// Returns a page of the list, or None if the caller's list is still current after `wait`.
+pub(super) async fn page(
+    context: &Context,
+    current: &CurrentLeader,
+    role: Role,
+    (known, from): (AccessVersion, u64),
+    wait: Duration,
+) -> Result<Option<AccessPage>, ServiceError> {
+    let part = |lists: &Lists| -> Arc<AccessList> {
+        if role == Role::Mount { lists.of_servers.clone() } else { lists.whole.clone() }
+    };
+    if role == Role::Guest {
+        return Err(ServiceError::Forbidden { reason: "only members of the cluster get its access list".to_owned() });
+    }
+    let page = |list: &AccessList, is_current| {
+        list.page(usize::try_from(from).unwrap_or(usize::MAX), tunables().access_entries_per_message, is_current)
+    };
+    let mut changes = context.access_lists.subscribe();
+    let leader = match current.get() {
+        Ok(leader) => leader,
+        Err(redirect) => {
+            let list = part(&changes.borrow());
+            let is_newer = key_records::are_recorded(&list) && list.version().changes > known.changes;
+            return if is_newer { Ok(Some(page(&list, false))) } else { Err(redirect) };
+        }
+    };
+    // The number of changes also grows with those that do not concern a mount.
+    let differs = |list: &AccessList| match role {
+        Role::Mount => list.version().digest != known.digest,
+        _ => list.version() != known,
+    };
+    if from == 0 {
+        let changed = async { changes.wait_for(|lists| differs(&part(lists))).await.map(drop) };
+        tokio::select! {
+            _ = tokio::time::timeout(wait, changed) => {}
+            () = leader.ended() => return Err(ServiceError::NotLeader { leader: None }),
+        }
+    }
+    let list = part(&access_lists::current(context).await?);
+    Ok((from > 0 || differs(&list)).then(|| page(&list, true)))
+}

@@ -1,0 +1,149 @@
+//! Administrators list, admit and revoke the keys of the cluster.
+
+use std::collections::BTreeSet;
+
+use cairn_common::config::check_name;
+use cairn_common::identity::{AccessList, Revocation};
+use cairn_common::ids::RequestId;
+use cairn_common::protocol::access_list::{AccessEntry, AccessStatus, Identities, NamedKey};
+use cairn_common::protocol::{Role, ServiceError};
+use cairn_common::transport::PeerIdentity;
+use cairn_common::tunables::tunables;
+
+use super::access_report::{demand_level, invalid};
+use crate::leader::context::{Context, broken};
+use crate::leader::leadership::Leader;
+use crate::leader::{access_lists, key_records};
+use crate::namespace::command::Action;
+use crate::namespace::feature_level::{ACCESS_LEVEL, KEY_RECORDS_LEVEL};
+use crate::namespace::{access, cluster};
+
+/// Returns a page of the access list for an administrator.
+pub(super) async fn list(context: &Context, leader: &Leader, from: u64) -> Result<Identities, ServiceError> {
+    if from == 0 {
+        let _changing = leader.keys.lock.lock().await;
+        key_records::record_seen(context, None).await?;
+    }
+    let list = access_lists::current(context).await?.whole;
+    let page = list.page(usize::try_from(from).unwrap_or(usize::MAX), tunables().access_entries_per_message, true);
+    let other_names = if from == 0 { names_in_use(context, &list)?.into_iter().collect() } else { Vec::new() };
+    Ok(Identities { page, other_names })
+}
+
+/// Returns what `cairnctl status` reports about the access list.
+pub(super) fn status(context: &Context) -> Result<AccessStatus, ServiceError> {
+    let list = access_lists::refresh(context, true)?.whole;
+    let members = context.group.status().members;
+    let revoked_servers = list.entries().iter().filter_map(|entry| {
+        let AccessEntry::Revocation(Revocation { role, name, .. }) = entry else { return None };
+        let is_server = match role {
+            Role::Metadata => members.iter().any(|known| known.member.name == *name),
+            Role::Chunk => list.is_chunk_server(name),
+            Role::Mount | Role::Admin | Role::Guest => false,
+        };
+        (is_server && !has_admitted_key(context, &list, *role, name)).then(|| (*role, name.clone()))
+    });
+    Ok(AccessStatus { policy: list.policy(), revoked_servers: revoked_servers.collect() })
+}
+
+/// Revokes all certificates of a role and a name.
+pub(super) async fn revoke(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    by: &PeerIdentity,
+    mut revocation: Revocation,
+) -> Result<(), ServiceError> {
+    demand_level(context, ACCESS_LEVEL)?;
+    check(revocation.role, &revocation.name)?;
+    let (role, name) = (revocation.role, revocation.name.clone());
+    if (role, &name) == (by.role, &by.name) {
+        return Err(invalid("this is the certificate that you use: revoke it with another administrator's".to_owned()));
+    }
+    // The date covers only keys without a record. For them, one correct clock of the two is enough.
+    let by_leader = Revocation::now(role, name.clone(), context.group.clock().now().seconds);
+    revocation.valid_from_s = revocation.valid_from_s.max(by_leader.valid_from_s);
+    let _changing = leader.keys.lock.lock().await;
+    key_records::record_seen(context, Some((role, &name))).await?;
+    tracing::warn!(request = request.0, by = by.name, role = role.as_str(), name, "revokes certificates");
+    context.group.propose(request, Action::Revoke(revocation)).await?;
+    access_lists::refresh(context, true).map(drop)
+}
+
+/// Records a key that the cluster has refused. A mount that had joined with a token gets access to nothing, because its
+/// grant was lost with its record.
+pub(super) async fn admit(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    by: &PeerIdentity,
+    (key, has_joined): (NamedKey, bool),
+) -> Result<(), ServiceError> {
+    demand_level(context, KEY_RECORDS_LEVEL)?;
+    check(key.role, &key.name)?;
+    let _changing = leader.keys.lock.lock().await;
+    let mut list = access_lists::current(context).await?.whole;
+    let is_revoked =
+        |entry: &AccessEntry| matches!(entry, AccessEntry::Key(record) if record.key == key && record.is_revoked);
+    if list.entries().iter().any(is_revoked) {
+        return Err(invalid(format!("this key of {} was revoked for good: issue a new certificate", key.name)));
+    }
+    tracing::warn!(request = request.0, by = by.name, ?key, "admits a key");
+    let has_grant =
+        list.entries().iter().any(|entry| matches!(entry, AccessEntry::Grant(name, _) if *name == key.name));
+    if key.role == Role::Mount && has_joined && !has_grant && !list.has_record(&key) {
+        context.group.propose(request, Action::Grant { certificate: key.name.clone(), grant: None }).await?;
+        leader.access.forget_grants();
+        list = access_lists::refresh(context, true)?.whole;
+    }
+    key_records::record(context, request, &list, vec![key], None).await.map(drop)
+}
+
+/// From now on, refuses certificates of the joining authority that have no record.
+pub(super) async fn require_records(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    by: &PeerIdentity,
+) -> Result<(), ServiceError> {
+    demand_level(context, KEY_RECORDS_LEVEL)?;
+    let _changing = leader.keys.lock.lock().await;
+    key_records::record_seen(context, None).await?;
+    tracing::warn!(request = request.0, by = by.name, "requires records of keys");
+    context.group.propose(request, Action::RequireKeyRecords).await?;
+    access_lists::refresh(context, true).map(drop)
+}
+
+/// Returns all names that the cluster knows.
+pub(super) fn known_names(context: &Context, list: &AccessList) -> Result<BTreeSet<(Role, String)>, ServiceError> {
+    let mut names = names_in_use(context, list)?;
+    names.extend(list.entries().iter().map(AccessEntry::holder).map(|(role, name)| (role, name.to_owned())));
+    Ok(names)
+}
+
+/// Returns whether a key of this role and name is known and admitted.
+pub(super) fn has_admitted_key(context: &Context, list: &AccessList, role: Role, name: &str) -> bool {
+    let is_meant = |key: &NamedKey| (key.role, &*key.name) == (role, name);
+    let is_admitted =
+        |entry: &AccessEntry| matches!(entry, AccessEntry::Key(record) if !record.is_revoked && is_meant(&record.key));
+    list.entries().iter().any(is_admitted) || key_records::unrecorded(context, list).iter().any(is_meant)
+}
+
+/// Returns the names of metadata servers, owners of sessions and connected peers, which the list may lack.
+fn names_in_use(context: &Context, list: &AccessList) -> Result<BTreeSet<(Role, String)>, ServiceError> {
+    let mut names: BTreeSet<_> =
+        key_records::unrecorded(context, list).into_iter().map(|key| (key.role, key.name)).collect();
+    names.extend(context.group.status().members.into_iter().map(|known| (Role::Metadata, known.member.name)));
+    let view = context.group.view();
+    for record in cluster::sessions(&*view).map_err(broken)? {
+        names.extend(access::session_owner(&*view, record.session).map_err(broken)?.map(|name| (Role::Mount, name)));
+    }
+    Ok(names)
+}
+
+fn check(role: Role, name: &str) -> Result<(), ServiceError> {
+    if role == Role::Guest {
+        return Err(invalid("a guest has no certificate".to_owned()));
+    }
+    check_name(name).map_err(|reason| invalid(format!("the name {reason}")))
+}

@@ -1,0 +1,87 @@
+//! Administrators create, list and remove the tokens with which machines join.
+
+use std::sync::Arc;
+
+use cairn_common::identity::{JoinToken, TokenSecret};
+use cairn_common::ids::TokenId;
+use cairn_common::protocol::access::Grant;
+use cairn_common::protocol::joining::{TokenStatus, TokenTerms};
+use cairn_common::protocol::{Role, ServiceError};
+use cairn_common::transport::Incoming;
+
+use super::access_report::{check_users, demand_level, folder, invalid};
+use crate::leader::context::{Context, broken};
+use crate::leader::leadership::Leader;
+use crate::namespace::command::Action;
+use crate::namespace::feature_level::TOKENS_LEVEL;
+use crate::namespace::{access, tokens};
+
+/// `AdminRequest::CreateToken`
+pub(super) struct Wanted {
+    pub(super) roles: Vec<Role>,
+    pub(super) uses: u32,
+    pub(super) valid_s: u32,
+    pub(super) folder: Vec<u8>,
+    pub(super) read_only: bool,
+    pub(super) users: (u32, u32),
+}
+
+/// Creates a token.
+pub(super) async fn create(
+    context: &Context,
+    leader: &Arc<Leader>,
+    incoming: &Incoming,
+    wanted: Wanted,
+) -> Result<JoinToken, ServiceError> {
+    demand_level(context, TOKENS_LEVEL)?;
+    let own = context.joining_authority()?;
+    check_users(wanted.users)?;
+    let Wanted { mut roles, uses, valid_s, read_only, users, .. } = wanted;
+    roles.sort();
+    roles.dedup();
+    if roles.is_empty() || roles.contains(&Role::Guest) || uses == 0 {
+        return Err(invalid("a token must be for at least one program and one machine".to_owned()));
+    }
+    let grant = Grant { folder: folder(context, leader, &wanted.folder).await?, read_only, users };
+    let mut until = context.group.clock().now();
+    until.seconds += i64::from(valid_s);
+    let secret = TokenSecret::random();
+    let (token, terms) = (secret.id(), TokenTerms { roles, uses, until, grant });
+    check_restrictions(&terms)?;
+    tracing::warn!(request = incoming.request.0, %token, ?terms, "makes a token");
+    context.group.propose(incoming.request, Action::PutToken { token, terms: Some(terms) }).await?;
+    let metadata = context.group.status().members.iter().map(|member| member.member.address).collect();
+    Ok(JoinToken { cluster: own.authority.cluster(), authority: own.pin, secret, metadata })
+}
+
+/// Refuses a token whose restrictions would have no effect on a certificate that it yields.
+pub(super) fn check_restrictions(terms: &TokenTerms) -> Result<(), ServiceError> {
+    match terms.roles.iter().find(|role| **role != Role::Mount) {
+        Some(role) if terms.grant != Grant::ALL => Err(invalid(format!(
+            "a folder, read-only access and a range of users restrict mounts only, but this token is for the role {}: \
+             create a token with `--for mount`, or one without these options",
+            role.as_str()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Lists the tokens that can still be used.
+pub(super) async fn list(context: &Context) -> Result<Vec<TokenStatus>, ServiceError> {
+    let (view, now) = (context.fresh_view().await?, context.group.clock().now());
+    let all = tokens::all(&*view).map_err(broken)?.into_iter().filter(|(_, terms)| terms.until >= now);
+    let all = all.map(|(token, terms)| {
+        let path = access::path_of(&*view, terms.grant.folder).map_err(broken)?;
+        Ok(TokenStatus { token, terms, path })
+    });
+    all.collect()
+}
+
+/// Removes a token.
+pub(super) async fn remove(context: &Context, incoming: &Incoming, token: TokenId) -> Result<(), ServiceError> {
+    if tokens::terms(&*context.fresh_view().await?, token).map_err(broken)?.is_none() {
+        return Err(invalid(format!("there is no token {token}: `cairnctl token list` shows them")));
+    }
+    tracing::warn!(request = incoming.request.0, %token, "removes a token");
+    context.group.propose(incoming.request, Action::PutToken { token, terms: None }).await.map(drop)
+}

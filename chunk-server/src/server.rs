@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_common::client::KnownServers;
 use cairn_common::identity::Identity;
 use cairn_common::ids::Incarnation;
-use cairn_common::short_circuit::{self, Serving};
+use cairn_common::short_circuit;
 use cairn_common::transport::Transport;
 use cairn_common::transport::local::{self, LocalServer};
 use cairn_common::transport::quic::{QuicError, QuicServer, QuicServerHandle};
@@ -57,7 +57,7 @@ pub struct ChunkServer {
     moved_copies: JoinHandle<()>,
     registered: watch::Receiver<bool>,
     /// None: mounts of this machine read and write over the network, too.
-    local_mounts: Option<(Serving, LocalServer)>,
+    local_mounts: Option<(LocalServer, LocalServer)>,
 }
 
 impl ChunkServer {
@@ -80,13 +80,14 @@ impl ChunkServer {
             Replicator::new(transport.clone(), disks.clone(), tables.clone(), traffic.clone(), generations.clone());
         let moved_copies =
             MovedCopies::new(transport, disks.clone(), tables.clone(), traffic.clone(), generations.clone());
-        let service = ChunkService::new(disks.clone(), tables.clone(), traffic, generations);
+        let service =
+            ChunkService::new(disks.clone(), tables.clone(), traffic, generations).guarded_by(identity.gate().clone());
         let service = Arc::new(service.introduced_as(settings.incarnation).fetching_with(replicator.clone()));
         let quic = QuicServer::serve(settings.listen, identity, service.clone())?;
         let address = quic.local_address();
-        let reading = short_circuit::serve(address, disks.clone());
+        let reading = short_circuit::serve(address, service.local_connections(), disks.clone());
         let local_mounts = reading.and_then(|reading| {
-            let writing = local::serve(address, identity.peer().cluster, service)?;
+            let writing = local::serve(address, service.local_connections(), service)?;
             Ok((reading, writing))
         });
         let local_mounts = local_mounts.inspect_err(|error| {

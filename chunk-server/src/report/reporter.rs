@@ -141,7 +141,7 @@ impl Reporter {
                     }
                     self.confirm(&pending);
                     if table > self.tables.current().epoch {
-                        self.tables.at_least(table).await;
+                        self.tables.announced(table).await;
                     }
                     if self.tables.current().epoch >= table && self.is_elsewhere() {
                         tracing::warn!("another server has registered as this one: registering again");

@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 
 use super::leader::{LeaderError, MetadataLeader};
 
-/// A request that was placed by a newer table waits for it this long, then goes on without.
+/// A request that was placed by a newer table waits for it this long.
 const FETCH_BOUND: Duration = Duration::from_secs(1);
 
 /// Keeps the newest table.
@@ -24,7 +24,7 @@ pub struct TableKeeper {
     cache: TableCache,
     /// One fetch at a time; who waits looks again first.
     fetching: Mutex<()>,
-    /// The newest epoch that anybody has named.
+    /// The newest epoch that the leader has announced.
     named: AtomicU64,
     /// Held for writing while nothing newer may become known.
     is_judging: RwLock<()>,
@@ -47,20 +47,26 @@ impl TableKeeper {
         self.cache.current()
     }
 
-    /// A table that is no older than `epoch`, if it can be had soon; else the newest known.
-    pub async fn at_least(&self, epoch: TableEpoch) -> Arc<PartitionTable> {
+    /// Fetches a table that the leader has announced. Until it is here, [`Self::while_newest`] does nothing.
+    pub async fn announced(&self, epoch: TableEpoch) {
         if self.named.load(Ordering::SeqCst) < epoch.0 {
             let _waits_for_judgement = self.is_judging.read();
             self.named.fetch_max(epoch.0, Ordering::SeqCst);
         }
+        self.at_least(epoch).await;
+    }
+
+    /// A table that is no older than `epoch`, if it can be had soon; else the newest known. The epoch may be a client's
+    /// invention, so it is not remembered.
+    pub async fn at_least(&self, epoch: TableEpoch) -> Arc<PartitionTable> {
         if self.current().epoch < epoch {
-            // Without it the caller goes on with what there is.
+            // The caller sees from the epoch whether the table has arrived.
             let _ = tokio::time::timeout(FETCH_BOUND, self.fetch(epoch)).await;
         }
         self.current()
     }
 
-    /// Does something that is right only by the newest table: none that is newer is used, or named by anybody,
+    /// Does something that is right only by the newest table: none that is newer is used, or announced,
     /// before it is done. None: there is a newer one than this server has.
     pub fn while_newest<T>(&self, act: impl FnOnce(&PartitionTable) -> T) -> Option<T> {
         let _judging = self.is_judging.write();

@@ -35,7 +35,6 @@ impl ChunkService {
         let Some(store) = self.disks.store(disk).filter(|_| table.epoch >= epoch) else {
             return Answer::message(&ChunkReply::Held(vec![None; blocks.len()]));
         };
-        blocks.iter().for_each(|(_, at_least)| self.generations.learn_newest(*at_least));
         let look = move || {
             let mut held = store.held(&blocks);
             for ((block, _), held) in blocks.iter().zip(&mut held) {

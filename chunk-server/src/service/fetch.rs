@@ -39,11 +39,10 @@ impl ChunkService {
         let unavailable = |reason: String| ServiceError::Unavailable { reason };
         let replicator =
             self.replicator.as_ref().ok_or_else(|| unavailable("it takes no blocks from others".into()))?;
-        self.generations.learn_newest(at_least);
         let newest = self.generations.newest();
-        let table = self.tables.at_least(epoch).await;
+        let table = self.confirm_table(epoch).await?;
         let Some(store) = self.disks.store(disk) else { return Ok((PutOutcome::NoDisk, Generation(0))) };
-        if table.epoch >= epoch && !owns(&table, disk, &block) {
+        if !owns(&table, disk, &block) {
             return Ok((PutOutcome::NotOwner, Generation(0)));
         }
         let (pool, mut sources, reserve) = match from {

@@ -1,7 +1,9 @@
 //! Answers requests of the service `Chunk`. Requests go service → block store → disk; what a request
 //! may ask for is bounded here, what it is answered is the block store's word.
 
+mod access;
 mod block_gc;
+mod claims;
 mod fetch;
 mod get;
 mod inventory;
@@ -10,11 +12,13 @@ mod put;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use cairn_common::identity::Gate;
 use cairn_common::ids::{Generation, Incarnation};
 use cairn_common::limits::{MAX_BLOCK_BYTES, MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES, VERIFY_GROUP_BYTES};
 use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, GetRange};
 use cairn_common::protocol::programs::Program;
 use cairn_common::protocol::{Role, Service, ServiceError};
+use cairn_common::transport::local::PendingConnections;
 use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use tokio::sync::Semaphore;
 use tokio::task::JoinError;
@@ -38,10 +42,12 @@ pub struct ChunkService {
     replicator: Option<Arc<Replicator>>,
     /// The incarnation of the data folder; None: the server does not say who it is.
     incarnation: Option<Incarnation>,
+    gate: Arc<Gate>,
+    local_connections: Arc<PendingConnections>,
 }
 
 impl ChunkService {
-    /// Serves these disks.
+    /// Serves these disks. Until [`Self::guarded_by`] is called, only the roles of peers are checked.
     pub fn new(
         disks: Arc<DiskSet>,
         tables: Arc<TableKeeper>,
@@ -49,7 +55,28 @@ impl ChunkService {
         generations: Arc<Generations>,
     ) -> Self {
         let reads = Semaphore::new(PARALLEL_READS);
-        Self { disks, tables, traffic, generations, reads, replicator: None, incarnation: None }
+        let (gate, local_connections) = Default::default();
+        Self {
+            disks,
+            tables,
+            traffic,
+            generations,
+            reads,
+            replicator: None,
+            incarnation: None,
+            gate,
+            local_connections,
+        }
+    }
+
+    /// Checks every request against the access list of this gate.
+    pub fn guarded_by(self, gate: Arc<Gate>) -> Self {
+        Self { gate, ..self }
+    }
+
+    /// Returns the local connections that mounts can attach through this service.
+    pub fn local_connections(&self) -> Arc<PendingConnections> {
+        self.local_connections.clone()
     }
 
     /// Answers the metadata leader that this incarnation of a data folder is here.
@@ -57,10 +84,10 @@ impl ChunkService {
         Self { incarnation: Some(incarnation), ..self }
     }
 
-    async fn answer(&self, peer: &PeerIdentity, incoming: Incoming) -> Result<Answer, ServiceError> {
-        let _user = (peer.role == Role::Mount).then(|| self.traffic.begin());
+    async fn answer(&self, peer: &Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
         let message = incoming.message()?;
-        check_role(peer, &message)?;
+        access::check(&self.gate, peer, &message, incoming.timeout).await?;
+        let _user = (peer.role == Role::Mount).then(|| self.traffic.begin());
         match message {
             ChunkRequest::Put { table, blocks } => {
                 check_count(blocks.len())?;
@@ -70,19 +97,24 @@ impl ChunkService {
             }
             ChunkRequest::PutNewer { table, blocks, at_least } => {
                 check_count(blocks.len())?;
+                self.confirm_generations(peer.role, at_least.clone()).await?;
                 Answer::message(&ChunkReply::PutNewer(self.put(table, blocks, at_least, incoming.payload).await?))
             }
             ChunkRequest::Fetch { table, block, at_least, from } => {
+                self.confirm_generations(peer.role, [at_least]).await?;
                 let from = fetch::Source::Owner { disk: from, reserve: block.reserve };
                 let stored = self.fetch(table, (block.block, block.disk), at_least, from).await?;
                 Answer::message(&ChunkReply::PutNewer(vec![stored]))
             }
             ChunkRequest::Convert { table, block, disk, at_least, from } => {
+                self.confirm_generations(peer.role, [at_least]).await?;
                 let stored = self.fetch(table, (block, disk), at_least, fetch::Source::Pool(from)).await?;
                 Answer::message(&ChunkReply::PutNewer(vec![stored]))
             }
             ChunkRequest::Held { table, disk, blocks } => {
                 check_count(blocks.len())?;
+                let newest = blocks.iter().map(|(_, at_least)| *at_least).max();
+                self.confirm_generations(peer.role, newest).await?;
                 self.held(table, disk, blocks).await
             }
             ChunkRequest::Collect { run, newest, floor, deletes } => {
@@ -99,6 +131,13 @@ impl ChunkService {
             }
             ChunkRequest::List { disk, partition, partitions, after, limit } => {
                 self.list(disk, partition, partitions, after, limit).await
+            }
+            ChunkRequest::AttachLocal(connection) => {
+                let attachment = incoming.certificate.and_then(|certificate| {
+                    access::local_attachment(self.gate.clone(), peer.clone(), certificate, &connection)
+                });
+                let attach = |attachment| self.local_connections.attach(&connection, attachment);
+                Answer::message(&ChunkReply::Attached(attachment.is_some_and(attach)))
             }
             ChunkRequest::Describe => Answer::message(&ChunkReply::Described(Program::own(None))),
             ChunkRequest::Identify => match self.incarnation {
@@ -134,30 +173,6 @@ impl RequestHandler for ChunkService {
         let Some(ChunkRequest::Get { ranges }) = message else { return 0 };
         let groups = |range: &GetRange| (range.length as usize).min(MAX_BLOCK_BYTES) + 2 * VERIFY_GROUP_BYTES;
         ranges.iter().map(groups).sum::<usize>().min(MAX_PAYLOAD_BYTES)
-    }
-}
-
-/// Blocks are the business of mounts and chunk servers, and what is to be deleted is the metadata leader's. A mount reads
-/// blocks of which it knows the names: nobody tells it any.
-fn check_role(peer: &PeerIdentity, message: &ChunkRequest) -> Result<(), ServiceError> {
-    let is_allowed = match message {
-        ChunkRequest::Identify | ChunkRequest::Held { .. } => true,
-        ChunkRequest::Collect { .. }
-        | ChunkRequest::Inventory { .. }
-        | ChunkRequest::Convert { .. }
-        | ChunkRequest::Describe => peer.role == Role::Metadata,
-        ChunkRequest::Put { .. }
-        | ChunkRequest::PutNewer { .. }
-        | ChunkRequest::Fetch { .. }
-        | ChunkRequest::Get { .. }
-        | ChunkRequest::Has { .. } => peer.role != Role::Metadata,
-        ChunkRequest::List { .. } => peer.role == Role::Chunk,
-    };
-    match is_allowed {
-        true => Ok(()),
-        false => Err(ServiceError::Forbidden {
-            reason: format!("{} has the role {:?}, which must not ask for this", peer.name, peer.role),
-        }),
     }
 }
 

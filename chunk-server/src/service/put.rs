@@ -32,17 +32,16 @@ impl ChunkService {
             let reason = format!("{} generations for {} blocks", at_least.len(), blocks.len());
             return Err(ServiceError::Invalid { reason });
         }
-        at_least.iter().for_each(|generation| self.generations.learn_newest(*generation));
         let newest = self.generations.newest();
         let pieces = cut(&blocks, &payload)?;
-        let table = self.tables.at_least(epoch).await;
+        let table = self.confirm_table(epoch).await?;
         let mut outcomes = vec![(PutOutcome::NoDisk, Generation(0)); blocks.len()];
         let mut accepted = Vec::new();
         for (index, (block, data)) in blocks.into_iter().zip(pieces).enumerate() {
             if self.disks.store(block.disk).is_none() {
                 continue;
             }
-            if table.epoch >= epoch && !owns(&table, block.disk, &block.block) {
+            if !owns(&table, block.disk, &block.block) {
                 outcomes[index].0 = PutOutcome::NotOwner;
             } else {
                 accepted.push((index, block, data));

@@ -8,8 +8,9 @@ use crate::support::{bytes, name_of, wait_until};
 use cairn_common::ids::{DiskId, Generation, TableEpoch};
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::block_gc::DeleteReplicas;
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, PutBlock, PutOutcome};
+use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, PutOutcome};
 use cairn_common::transport::TransportError;
+use futures::future::join_all;
 
 /// What the leader says; answers the server's number and what was done.
 async fn collect(
@@ -50,14 +51,7 @@ async fn replicas_are_deleted_for_the_leader_that_knows_this_start_of_the_server
     assert_eq!(answer, ChunkReply::Held(vec![Some(Generation(4))]), "as new as the first that the disk heard of");
 
     collect(&cluster, &server, run, 7, Vec::new()).await;
-    let block = PutBlock {
-        block: name_of(&new),
-        disk: server.disk,
-        encoding: Encoding::Plain,
-        logical_bytes: new.len() as u32,
-        stored_bytes: new.len() as u32,
-        reserve: false,
-    };
+    let block = server.put_block(&new);
     let put = ChunkRequest::PutNewer { table: TableEpoch(0), blocks: vec![block], at_least: vec![Generation(0)] };
     let stored = cluster.ask(&server, put, vec![new.clone()]).await.unwrap().0;
     assert_eq!(stored, ChunkReply::PutNewer(vec![(PutOutcome::Durable, Generation(7))]));
@@ -71,6 +65,54 @@ async fn replicas_are_deleted_for_the_leader_that_knows_this_start_of_the_server
     };
     assert_eq!((blocks.len(), blocks[0].block, blocks[0].generation, end), (1, name_of(&new), Generation(7), true));
     wait_until("the space is given back", || server.disks.slots()[0].store().unwrap().usage().returned_bytes > 250_000);
+    server.server.stop().await;
+}
+
+/// Replicas of a future generation would be spared by every delete.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_leader_introduces_generations() {
+    let cluster = Cluster::start().await;
+    let server = cluster.chunk("chunk1").await;
+    let (old, new, table) = (bytes(100, 1), bytes(100, 2), TableEpoch(0));
+    cluster.put(&server, 0, std::slice::from_ref(&old)).await;
+    let (run, _) = collect(&cluster, &server, 0, 4, Vec::new()).await;
+    collect(&cluster, &server, run, 4, Vec::new()).await;
+    let held = |at_least| ChunkRequest::Held { table, disk: server.disk, blocks: vec![(name_of(&old), at_least)] };
+    let put = |data, at_least| {
+        let message = ChunkRequest::PutNewer { table, blocks: vec![server.put_block(data)], at_least: vec![at_least] };
+        cluster.ask(&server, message, vec![data.clone()])
+    };
+    let is_unconfirmed = |error: Option<TransportError>| {
+        matches!(error, Some(TransportError::Refused { error: ServiceError::Unavailable { reason }, .. })
+            if reason.contains("has not confirmed generation"))
+    };
+    let claims = [Generation(5), Generation(u64::MAX)].map(async |at_least| {
+        let fetch = ChunkRequest::Fetch { table, block: server.put_block(&old), at_least, from: server.disk };
+        let (put, fetch, of_mount, of_server) = tokio::join!(
+            put(&old, at_least),
+            cluster.ask(&server, fetch, Vec::new()),
+            cluster.ask(&server, held(at_least), Vec::new()),
+            cluster.ask_as_chunk(&server, held(at_least)),
+        );
+        [put.err(), fetch.err(), of_mount.err(), of_server.err()].map(is_unconfirmed)
+    });
+    assert_eq!(join_all(claims).await, [[true; 4]; 2]);
+    let durable = |generation| ChunkReply::PutNewer(vec![(PutOutcome::Durable, Generation(generation))]);
+    assert_eq!(put(&new, Generation(0)).await.unwrap().0, durable(4), "new blocks are stamped as before");
+    assert_eq!(put(&old, Generation(4)).await.unwrap().0, durable(4), "the old replica was not raised");
+
+    // A mount may hear of a generation before the server does. A restore skips 2^32 of them.
+    let restored = 4 + (1 << 32);
+    let (early, _) =
+        tokio::join!(put(&old, Generation(restored)), collect(&cluster, &server, run, restored, Vec::new()));
+    let stored = match early {
+        Ok(stored) => stored,
+        // On a slow machine the leader's request can take longer than the server waits. A mount tries again.
+        Err(_) => put(&old, Generation(restored)).await.unwrap(),
+    };
+    assert_eq!(stored.0, durable(restored));
+    let raised = cluster.command(&server, held(Generation(restored + 1))).await.unwrap();
+    assert_eq!(raised, ChunkReply::Held(vec![Some(Generation(restored + 1))]), "the leader needs no confirmation");
     server.server.stop().await;
 }
 
@@ -97,6 +139,16 @@ async fn copies_of_a_moved_partition_go_when_its_owner_has_them() {
     let (moved, missed) = (bytes(5000, 1), bytes(5000, 2));
     cluster.put(&old, 0, &[moved.clone(), missed.clone()]).await;
     cluster.put(&new, 0, std::slice::from_ref(&moved)).await;
+    // An invented table epoch stores nothing, and does not keep the server from deleting moved copies below.
+    let (table, invented) = (TableEpoch(u64::MAX), bytes(5000, 3));
+    let put = ChunkRequest::Put { table, blocks: vec![old.put_block(&invented)] };
+    let refused = cluster.ask(&old, put, vec![invented.clone()]).await;
+    assert!(
+        matches!(refused, Err(TransportError::Refused { error: ServiceError::StaleTable { .. }, .. })),
+        "{refused:?}"
+    );
+    let held = ChunkRequest::Held { table, disk: old.disk, blocks: vec![(name_of(&moved), Generation(0))] };
+    assert_eq!(cluster.ask(&old, held, Vec::new()).await.unwrap().0, ChunkReply::Held(vec![None]));
     let has = |data| old.disks.slots()[0].store().unwrap().has(&name_of(data));
     {
         let mut state = cluster.leader.0.lock();
@@ -109,6 +161,7 @@ async fn copies_of_a_moved_partition_go_when_its_owner_has_them() {
     collect(&cluster, &old, run, 2, Vec::new()).await;
     wait_until("the copy is gone", || !has(&moved));
     assert!(has(&missed), "nobody else has it");
+    assert!(!has(&invented));
     cluster.leader.0.lock().owner = Some(DiskId(999));
     cluster.leader.0.lock().epoch += 1;
     cluster.put(&new, 0, std::slice::from_ref(&missed)).await;

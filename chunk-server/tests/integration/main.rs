@@ -1,5 +1,6 @@
 //! The block store and the chunk service, tested through their public interfaces.
 
+mod access;
 mod collection;
 mod crash_points;
 mod damage;

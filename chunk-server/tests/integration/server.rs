@@ -98,8 +98,7 @@ async fn a_partition_that_the_newest_table_gives_to_others_is_refused() {
     let cluster = Cluster::start().await;
     let server = cluster.chunk("chunk1").await;
     let (first, second) = (bytes(100, 1), bytes(100, 2));
-    // A table that nobody can give: accepted.
-    assert_eq!(cluster.put(&server, 1000, std::slice::from_ref(&first)).await, [PutOutcome::Durable]);
+    assert_eq!(cluster.put(&server, 1, std::slice::from_ref(&first)).await, [PutOutcome::Durable]);
     // A newer table than the server knows: it fetches that one first.
     let epoch = {
         let mut state = cluster.leader.0.lock();

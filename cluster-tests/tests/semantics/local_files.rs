@@ -1,5 +1,5 @@
-//! A mount reads data of chunk servers on its own machine from their files, and of all others over the network. Who could
-//! not open the files gets none, and nobody holds a disk for long.
+//! A mount reads data of chunk servers on its own machine from their files, and of all others over the network. A process
+//! without a certificate gets no file, and nobody holds a disk for long.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -14,16 +14,26 @@ const ALL: &str = "cairn_mount_get_bytes_total";
 /// Somebody who is neither root nor the servers' user.
 const STRANGER: u32 = 54_321;
 
-/// Asks the chunk server with this address for files, and prints whether it answers.
+/// Connects to each local socket of the chunk server with this address, also under the names of earlier releases. It
+/// asks for a block without a certificate, and prints the sizes of the challenge and of the response.
 const ASK: &str = "
 import socket, sys
-mount = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-mount.connect('\\0cairn-blocks/1/' + sys.argv[1])
-try:
-    mount.send(bytes([1, 1]) + bytes(32))
-    print(len(mount.recv(100)))
-except OSError:
-    print(0)
+def receive(mount):
+    try:
+        return len(mount.recv(1000))
+    except OSError:
+        return 0
+for name, kind in [('blocks/1', socket.SOCK_SEQPACKET), ('requests/2', socket.SOCK_STREAM),
+                   ('blocks/2', socket.SOCK_STREAM), ('requests/3', socket.SOCK_STREAM)]:
+    mount = socket.socket(socket.AF_UNIX, kind)
+    mount.bind('')
+    if mount.connect_ex('\\0cairn-' + name + '/' + sys.argv[1]):
+        print('closed', end=' ')
+        continue
+    challenge = receive(mount)
+    if challenge:
+        mount.send(bytes([34, 1, 1]) + bytes(125))
+    print(f'{challenge}+{receive(mount)}', end=' ')
 ";
 
 /// Files, and what is in them: of one group, of several, and of several blocks.
@@ -101,7 +111,7 @@ fn a_mount_that_is_told_so_reads_over_the_network() {
 }
 
 #[test]
-fn who_could_not_open_the_files_gets_none() {
+fn a_process_without_a_certificate_gets_no_file_even_as_root() {
     require_program("python3", "python3");
     let cluster = DevCluster::start();
     let config: toml::Table = fs::read_to_string(cluster.config("chunk1")).expect("read").parse().expect("TOML");
@@ -113,6 +123,5 @@ fn who_could_not_open_the_files_gets_none() {
         assert!(asked.status.success(), "{}", String::from_utf8_lossy(&asked.stderr));
         String::from_utf8_lossy(&asked.stdout).trim().to_owned()
     };
-    // It has no such block, and says so.
-    assert_eq!([answered(0), answered(STRANGER)], ["1", "0"]);
+    assert_eq!([answered(0), answered(STRANGER)], ["closed closed 16+0 16+0", "closed closed 0+0 0+0"]);
 }

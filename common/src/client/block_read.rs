@@ -17,11 +17,11 @@ use crate::block::{BlockHash, BlockId};
 use crate::block_tree;
 use crate::ids::{DiskId, RequestId};
 use crate::partition_table::{DiskLocation, PartitionTable};
-use crate::protocol::Service;
 use crate::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange};
+use crate::protocol::{Service, ServiceError};
 use crate::telemetry::metric_names::{MOUNT_FAILOVERS, MOUNT_GET_BYTES, MOUNT_VERIFICATION_FAILURES};
 use crate::transport::patience::Patience;
-use crate::transport::request as send_request;
+use crate::transport::{TransportError, request as send_request};
 use bytes::Bytes;
 
 /// First wait before another round over the replicas, and the longest.
@@ -51,12 +51,14 @@ enum Miss {
     Bad(String),
     /// It may have them.
     Unsure(String),
+    /// It does not permit this certificate to read.
+    Forbidden(String),
 }
 
 impl ChunkClient {
     /// The verification groups that cover `[offset, offset + length)` of a block of `block_bytes`.
     /// Waits at most `call_timeout` while nothing moves. `NoReplica`: every owner was asked and answered with something
-    /// else.
+    /// else. `Refused`: no owner gave the bytes, and most of them forbid the read.
     pub async fn read(
         &self,
         request: RequestId,
@@ -76,12 +78,18 @@ impl ChunkClient {
                 Ok(range) => return Ok(range),
                 Err(misses) => {
                     let all_bad = !misses.is_empty() && misses.iter().all(|miss| matches!(miss, Miss::Bad(_)));
+                    // A single server may have an outdated access list.
+                    let forbidden = misses.iter().filter(|miss| matches!(miss, Miss::Forbidden(_))).count();
+                    let is_forbidden = table.row_of(&block).is_some_and(|row| forbidden > row.write_set().len() / 2);
                     let said: Vec<String> = misses
                         .into_iter()
                         .map(|miss| match miss {
-                            Miss::Bad(said) | Miss::Unsure(said) => said,
+                            Miss::Bad(said) | Miss::Unsure(said) | Miss::Forbidden(said) => said,
                         })
                         .collect();
+                    if is_forbidden {
+                        return Err(ClientError::Refused { reason: said.join("; ") });
+                    }
                     (said.join("; "), all_bad)
                 }
             };
@@ -221,6 +229,9 @@ async fn read_replica(
     let sent = send_request(&*shared.transport, address, Service::Chunk, request, timeout, &message, Vec::new());
     let (reply, payload) = match Patience::new(&*shared.transport, Some(address), timeout).wait(sent).await {
         Some(Ok(answer)) => answer,
+        Some(Err(TransportError::Refused { error: ServiceError::Forbidden { reason }, .. })) => {
+            return Err(Miss::Forbidden(say(&reason)));
+        }
         Some(Err(error)) => {
             shared.health.failed(address);
             return Err(Miss::Unsure(say(&error.to_string())));

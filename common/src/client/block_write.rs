@@ -92,6 +92,8 @@ struct Put<'a> {
     ask_first: bool,
     tried: Vec<String>,
     full_disks: usize,
+    /// The owners that refused this certificate in the last round.
+    forbidden: BTreeSet<DiskId>,
 }
 
 /// How a round ended.
@@ -107,7 +109,8 @@ impl ChunkClient {
     ///
     /// # Errors
     /// `NoSpace` when full disks, alone or with servers that do not answer, leave no quorum; some disks
-    /// may have the block all the same, and no commit names it.
+    /// may have the block all the same, and no commit names it. `Refused` when so many owners forbid the put that no quorum
+    /// is left.
     pub async fn put(
         &self,
         request: RequestId,
@@ -137,6 +140,11 @@ impl ChunkClient {
                 }
                 Some(row) => match put.round(&table, row, &patience).await {
                     Round::Quorum(missed) => return Ok(put.placed(&table, missed)),
+                    Round::Failed { .. }
+                        if !put.forbidden.is_empty() && !row.is_quorum(|disk| !put.forbidden.contains(&disk)) =>
+                    {
+                        return Err(ClientError::Refused { reason: put.tried.join("; ") });
+                    }
                     Round::Failed { refresh } => {
                         let possible = row.write_set().len() - put.full_disks;
                         let impossible = possible <= row.current.len() / 2;
@@ -208,8 +216,21 @@ impl<'a> Put<'a> {
         room: PutRoom,
     ) -> Self {
         let ask_first = at_least > Generation(0) || shared.duplicates.are_likely(bytes.len());
-        let (row, confirmed, tried) = Default::default();
-        Self { shared, request, block, bytes, room, at_least, row, confirmed, ask_first, tried, full_disks: 0 }
+        let (row, confirmed, tried, forbidden) = Default::default();
+        Self {
+            shared,
+            request,
+            block,
+            bytes,
+            room,
+            at_least,
+            row,
+            confirmed,
+            ask_first,
+            tried,
+            full_disks: 0,
+            forbidden,
+        }
     }
 
     fn placed(&self, table: &PartitionTable, missed: Vec<DiskId>) -> Placed {
@@ -270,6 +291,7 @@ impl<'a> Put<'a> {
         }
         self.tried.clear();
         self.full_disks = 0;
+        self.forbidden.clear();
         let owners = row.write_set();
         let mut refresh = None;
         let mut unsent = Vec::new();
@@ -343,7 +365,13 @@ impl<'a> Put<'a> {
                                 TransportError::Refused { error: ServiceError::StaleTable { .. }, .. } => {
                                     refresh = Some(table.epoch);
                                 }
-                                TransportError::Unreachable { .. } => refresh = Some(table.epoch),
+                                TransportError::Refused { error: ServiceError::Forbidden { .. }, .. } => {
+                                    self.forbidden.insert(disk);
+                                }
+                                // If this certificate was revoked, the request for a table fails and ends the put.
+                                TransportError::Unreachable { .. } | TransportError::Identity { .. } => {
+                                    refresh = Some(table.epoch);
+                                }
                                 _ => {}
                             }
                             error.to_string()

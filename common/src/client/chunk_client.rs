@@ -100,7 +100,7 @@ impl ChunkClient {
         let health = Arc::new(ServerHealth::default());
         let puts = PutQueues::new(transport.clone(), health.clone(), settings.put_timeout);
         let (duplicates, hedges, reported) = (Duplicates::default(), Hedges::default(), Mutex::default());
-        let local = settings.reads_local_files.then(LocalBlocks::start);
+        let local = settings.reads_local_files.then(|| LocalBlocks::start(transport.clone()));
         Self {
             shared: Arc::new(Shared { transport, tables, settings, health, puts, duplicates, hedges, local, reported }),
         }

@@ -18,6 +18,7 @@ impl ChunkClient {
     /// The same, and waits for the disk as long as for a server that is well.
     pub async fn read_local(&self, block: BlockId, block_bytes: u32, offset: u32, target: &mut [u8]) -> bool {
         let Some((local, replicas)) = self.local_replicas(&block) else { return false };
+        local.connect(&replicas).await;
         let length = target.len();
         let reading = crate::blocking::run(move || {
             let mut bytes = vec![0; length];
@@ -55,7 +56,11 @@ impl ChunkClient {
     pub fn expect_local(&self, block: BlockId, block_bytes: u32) -> bool {
         let Some((local, replicas)) = self.local_replicas(&block) else { return false };
         if !local.known(&block).is_some_and(|known| known.is_expected()) {
-            crate::blocking::run(move || local.find(block, block_bytes, &replicas).as_deref().map(LocalBlock::expect));
+            tokio::spawn(async move {
+                local.connect(&replicas).await;
+                let expect = move || local.find(block, block_bytes, &replicas).as_deref().map(LocalBlock::expect);
+                crate::blocking::run(expect);
+            });
         }
         true
     }

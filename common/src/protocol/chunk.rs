@@ -54,7 +54,7 @@ pub enum ChunkRequest {
         limit: u32,
     },
     // From here on: cairn/2.
-    /// Who answers at this address. Answer: `Identified`.
+    /// Who answers at this address. Of the metadata leader only. Answer: `Identified`.
     Identify,
     /// Like `Put`, but the answer tells how new the replicas are. Answer: `PutNewer`.
     PutNewer {
@@ -63,7 +63,7 @@ pub enum ChunkRequest {
         /// As in `Put`.
         blocks: Vec<PutBlock>,
         /// For each block: an older replica that is there is raised to this generation, durably. 0: it stays as
-        /// it is.
+        /// it is. A generation that the leader has not confirmed to the server is refused.
         at_least: Vec<Generation>,
     },
     /// Which blocks a disk has whole and on stable storage, and how new they are. Only an owner has any, by a table
@@ -125,6 +125,20 @@ pub enum ChunkRequest {
         /// The pool that has the bytes.
         from: PoolId,
     },
+    // From here on: cairn/3.
+    /// Gives a connection to one of the server's local sockets the certificate of this request. Answer: `Attached`.
+    AttachLocal(LocalConnection),
+}
+
+/// Identifies a connection to a local socket. Both ends compute this, and their results must be equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LocalConnection {
+    /// The random number that the server has sent on the connection.
+    pub challenge: u128,
+    /// A hash of the name of the client's socket, the network namespace and the running kernel.
+    pub origin: u128,
+    /// True for the socket that passes descriptors of segments, false for the socket that takes requests.
+    pub for_files: bool,
 }
 
 /// A block to store.
@@ -241,6 +255,9 @@ pub enum ChunkReply {
     },
     /// The server's program.
     Described(Program),
+    // From here on: cairn/3.
+    /// Whether the local connection may be used. If not, the client uses the network.
+    Attached(bool),
 }
 
 impl Versioned for ChunkRequest {
@@ -255,6 +272,7 @@ impl Versioned for ChunkRequest {
             | Self::Fetch { .. }
             | Self::Convert { .. }
             | Self::Describe => WireVersion::V2,
+            Self::AttachLocal(_) => WireVersion::V3,
         }
     }
 }

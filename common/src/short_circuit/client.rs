@@ -5,19 +5,21 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
-use rustix::net::sockopt::{Timeout, set_socket_timeout};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 use tokio::time::Instant;
 
 use super::block::LocalBlock;
 use super::message::{Record, Replica, Wanted, receive, send};
-use super::socket_of;
 use crate::block::BlockId;
 use crate::ids::DiskId;
+use crate::transport::Transport;
+use crate::transport::local::{Connector, ServerCheck, Socket};
 
 /// A file is open for so long after it was asked for, and at most as long again.
 pub(super) const KEPT: Duration = Duration::from_secs(1);
@@ -32,8 +34,8 @@ const PATIENCE: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else {
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
 /// Blocks on this machine.
-#[derive(Debug, Default)]
 pub struct LocalBlocks {
+    connector: Connector,
     servers: Mutex<HashMap<SocketAddr, Arc<Server>>>,
     known: Mutex<Known>,
 }
@@ -48,15 +50,24 @@ struct Known {
 #[derive(Debug, Default)]
 struct Server {
     /// One question at a time.
-    socket: Mutex<Option<OwnedFd>>,
+    socket: Mutex<Option<(UnixStream, ServerCheck)>>,
+    /// Whether there is a socket. Tasks read this, because the socket's lock is held during IO.
+    is_connected: AtomicBool,
+    /// Held by the task that connects.
+    connecting: tokio::sync::Mutex<()>,
     /// Not before then is it looked for again.
     absent_until: Mutex<Option<Instant>>,
 }
 
 impl LocalBlocks {
-    /// None are known yet. Must be called inside a tokio runtime, which closes files in time.
-    pub fn start() -> Arc<Self> {
-        let blocks = Arc::new(Self::default());
+    pub(super) fn new(connector: Connector) -> Self {
+        Self { connector, servers: Mutex::default(), known: Mutex::default() }
+    }
+
+    /// None are known yet. Servers confirm local connections over `network`. Must be called inside a tokio runtime, which
+    /// closes files in time.
+    pub fn start(network: Arc<dyn Transport>) -> Arc<Self> {
+        let blocks = Arc::new(Self::new(Connector::new(network)));
         let watched = Arc::downgrade(&blocks);
         tokio::spawn(async move {
             while let Some(blocks) = watched.upgrade() {
@@ -77,10 +88,16 @@ impl LocalBlocks {
 
     /// Whether a server may be here: it was, or was not looked for lately.
     pub fn may_be_here(&self, server: SocketAddr) -> bool {
-        self.server(server).absent_until.lock().is_none_or(|until| Instant::now() >= until)
+        self.server(server).may_be_here()
     }
 
-    /// Asks the servers that are here for a block of so many bytes. Blocks on IO.
+    /// Connects to those servers of the replicas that are on this machine, unless that was done before.
+    pub async fn connect(&self, replicas: &[Replica]) {
+        let connect = |address| async move { self.server(address).connect(&self.connector, address).await };
+        join_all(replicas.iter().map(|(_, address)| connect(*address))).await;
+    }
+
+    /// Asks the servers that are connected for a block of so many bytes. Blocks on IO.
     pub fn find(&self, block: BlockId, bytes: u32, replicas: &[Replica]) -> Option<Arc<LocalBlock>> {
         if let Some(known) = self.known(&block) {
             return Some(known);
@@ -141,50 +158,70 @@ impl Known {
 }
 
 impl Server {
-    /// Asks for a block. None: it is not here, or the server is not.
-    fn ask(&self, address: SocketAddr, wanted: Wanted) -> Option<(Record, OwnedFd)> {
-        let mut socket = self.socket.lock();
-        if self.absent_until.lock().is_some_and(|until| Instant::now() < until) {
-            return None;
+    fn may_be_here(&self) -> bool {
+        self.absent_until.lock().is_none_or(|until| Instant::now() >= until)
+    }
+
+    fn remember_absent(&self) {
+        *self.absent_until.lock() = Some(Instant::now() + LOOK_AGAIN);
+    }
+
+    async fn connect(&self, connector: &Connector, address: SocketAddr) {
+        let is_due = || !self.is_connected.load(Ordering::Acquire) && self.may_be_here();
+        if !is_due() {
+            return;
         }
-        // A server that was started again is another end.
-        let attempts = if socket.is_some() { 2 } else { 1 };
-        for _ in 0..attempts {
-            match exchange(&mut socket, address, wanted) {
-                Ok(answer) => return answer,
-                Err(error) => {
-                    *socket = None;
-                    tracing::trace!(%address, %error, "no chunk server with this address is on this machine");
-                }
+        let _turn = self.connecting.lock().await;
+        if !is_due() {
+            return;
+        }
+        let connected = connector.connect(address, Socket::Files).await.and_then(|(stream, check)| {
+            let stream = stream.into_std()?;
+            stream.set_nonblocking(false)?;
+            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_write_timeout(Some(PATIENCE))?;
+            Ok((stream, check))
+        });
+        match connected {
+            Ok(connected) => {
+                let mut socket = self.socket.lock();
+                *socket = Some(connected);
+                self.is_connected.store(true, Ordering::Release);
+            }
+            Err(error) => {
+                tracing::trace!(%address, %error, "no local connection to this server");
+                self.remember_absent();
             }
         }
-        *self.absent_until.lock() = Some(Instant::now() + LOOK_AGAIN);
-        None
+    }
+
+    /// Asks for a block. None: it is not here, or the server is not connected.
+    fn ask(&self, address: SocketAddr, wanted: Wanted) -> Option<(Record, OwnedFd)> {
+        let mut socket = self.socket.lock();
+        let (stream, check) = socket.as_ref()?;
+        let answer = match check.is_revoked() {
+            true => Err(io::Error::other("the server's certificate was revoked")),
+            false => exchange(stream, wanted),
+        };
+        answer.unwrap_or_else(|error| {
+            tracing::trace!(%address, %error, "a local connection has ended");
+            // After a timeout the server may hang. One that has closed the connection may have restarted.
+            if error.kind() == io::ErrorKind::WouldBlock {
+                self.remember_absent();
+            }
+            *socket = None;
+            self.is_connected.store(false, Ordering::Release);
+            None
+        })
     }
 }
 
-fn exchange(
-    socket: &mut Option<OwnedFd>,
-    address: SocketAddr,
-    wanted: Wanted,
-) -> io::Result<Option<(Record, OwnedFd)>> {
-    let socket = match socket {
-        Some(socket) => socket,
-        None => socket.insert(connected(address)?),
-    };
+fn exchange(socket: &UnixStream, wanted: Wanted) -> io::Result<Option<(Record, OwnedFd)>> {
     send(socket.as_fd(), &wanted, None)?;
-    match receive::<Option<Record>>(&*socket)? {
+    match receive::<Option<Record>>(socket)? {
         Some((Some(record), Some(file))) => Ok(Some((record, file))),
         // Without a descriptor to spare the file does not arrive.
         Some(_) => Ok(None),
         None => Err(io::ErrorKind::UnexpectedEof.into()),
     }
-}
-
-fn connected(server: SocketAddr) -> io::Result<OwnedFd> {
-    let socket = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-    set_socket_timeout(&socket, Timeout::Recv, Some(PATIENCE))?;
-    set_socket_timeout(&socket, Timeout::Send, Some(PATIENCE))?;
-    connect(&socket, &socket_of(server)?)?;
-    Ok(socket)
 }

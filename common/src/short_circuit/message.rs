@@ -1,4 +1,5 @@
-//! The two messages, each a packet of its own. An answer that names a record comes with its file.
+//! The two messages. Each is sent as a length byte, its encoding, and zeros up to a fixed size. An answer that names a
+//! record comes with its file.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -16,8 +17,8 @@ use crate::block::BlockId;
 use crate::codec;
 use crate::ids::DiskId;
 
-/// More than either message has.
-const MESSAGE_BYTES: usize = 256;
+/// The size of every message on the socket.
+const MESSAGE_BYTES: usize = 128;
 
 /// A replica of a block: its disk, and the server that has it.
 pub type Replica = (DiskId, SocketAddr);
@@ -44,22 +45,25 @@ pub struct Record {
 
 /// Sends a message, with a file or without.
 pub(super) fn send(socket: BorrowedFd<'_>, message: &impl Serialize, file: Option<BorrowedFd<'_>>) -> io::Result<()> {
-    let bytes = codec::encode(message).map_err(io::Error::other)?;
+    let encoded = codec::encode(message).map_err(io::Error::other)?;
+    let mut bytes = [0; MESSAGE_BYTES];
+    bytes[0] = encoded.len() as u8;
+    bytes.get_mut(1..=encoded.len()).ok_or(io::ErrorKind::InvalidInput)?.copy_from_slice(&encoded);
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     let files = file.as_slice();
     if !files.is_empty() {
         ancillary.push(SendAncillaryMessage::ScmRights(files));
     }
-    sendmsg(socket, &[IoSlice::new(&bytes)], &mut ancillary, SendFlags::NOSIGNAL)?;
-    Ok(())
+    let sent = sendmsg(socket, &[IoSlice::new(&bytes)], &mut ancillary, SendFlags::NOSIGNAL)?;
+    if sent == MESSAGE_BYTES { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
 }
 
 /// Waits for a message; None when the other end has closed.
 pub(super) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Option<(T, Option<OwnedFd>)>> {
     let (mut bytes, mut space) = ([0; MESSAGE_BYTES], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    let flags = RecvFlags::CMSG_CLOEXEC;
+    let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::WAITALL;
     let received = recvmsg(socket, &mut [IoSliceMut::new(&mut bytes)], &mut ancillary, flags)?;
     let files = ancillary.drain().filter_map(|message| match message {
         RecvAncillaryMessage::ScmRights(files) => Some(files),
@@ -69,7 +73,8 @@ pub(super) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Opti
     if received.bytes == 0 {
         return Ok(None);
     }
-    let message = codec::decode(&bytes[..received.bytes]).map_err(io::Error::other)?;
+    let encoded = bytes.get(1..=usize::from(bytes[0])).filter(|_| received.bytes == MESSAGE_BYTES);
+    let message = codec::decode(encoded.ok_or(io::ErrorKind::InvalidData)?).map_err(io::Error::other)?;
     Ok(Some((message, file)))
 }
 

@@ -2,15 +2,17 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use super::{LocalBlocks, Record, Shelf, serve};
+use super::{LocalBlocks, Record, Replica, Shelf, serve};
 use crate::block::BlockId;
 use crate::block_tree::BlockTree;
 use crate::ids::{DiskId, PoolId};
+use crate::protocol::Role;
+use crate::transport::local::Connector;
+use crate::transport::local::test_network::{Network, address};
 
 const DISK: DiskId = DiskId(3);
 const BYTES: u32 = 100_000;
@@ -47,14 +49,25 @@ fn some_bytes() -> Vec<u8> {
     (0..BYTES).map(|at| (at * 7 / 3) as u8).collect()
 }
 
-#[tokio::test(start_paused = true)]
+async fn connected(network: &Arc<Network>, replicas: &[Replica]) -> LocalBlocks {
+    let blocks = LocalBlocks::new(Connector::unhurried(network.clone()));
+    blocks.connect(replicas).await;
+    // On this single thread the server needs a turn to start the connection's own thread.
+    tokio::task::yield_now().await;
+    blocks
+}
+
+#[tokio::test]
 async fn a_block_is_read_from_its_file_and_checked_each_time() {
-    let (bytes, server) = (some_bytes(), SocketAddr::from(([127, 0, 0, 1], 1)));
+    let (bytes, server, elsewhere, network) = (some_bytes(), address(), address(), Arc::new(Network::default()));
     let shelf = Arc::new(OneBlock::of(&bytes));
-    let _serving = serve(server, shelf.clone()).unwrap();
-    let blocks = LocalBlocks::default();
-    let elsewhere = SocketAddr::from(([127, 0, 0, 1], 2));
+    let _serving = serve(server, network.pending.clone(), shelf.clone()).unwrap();
     let replicas = [(DiskId(1), elsewhere), (DiskId(2), server), (DISK, server)];
+    let other = connected(&network, &replicas).await;
+    let blocks = connected(&network, &replicas[1..]).await;
+    tokio::time::pause();
+    blocks.connect(&replicas).await;
+    assert_eq!(network.counts(), (2, 0), "each client connects once");
     assert!(blocks.known(&shelf.block).is_none());
     let found = blocks.find(shelf.block, BYTES, &replicas).expect("one of the servers has it");
     assert!(!blocks.may_be_here(elsewhere) && blocks.may_be_here(server));
@@ -67,19 +80,20 @@ async fn a_block_is_read_from_its_file_and_checked_each_time() {
     assert!(!found.read(BYTES - 1, &mut [0; 2], true), "behind the end");
 
     // Another length than the file system knows, as a server could claim it.
-    assert!(!LocalBlocks::default().find(shelf.block, BYTES - 1, &replicas).unwrap().read(0, &mut [0; 9], true));
+    assert!(!other.find(shelf.block, BYTES - 1, &replicas).unwrap().read(0, &mut [0; 9], true));
 
     shelf.file.write_all_at(&[0; 4], shelf.record.bytes_at + 20_000).unwrap();
     assert!(!found.read(20_000, &mut [0; 100], true), "the bytes are others now");
     assert!(found.read(40_000, &mut [0; 100], true), "and those of other groups are not");
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn files_are_closed_after_a_moment() {
-    let server = SocketAddr::from(([127, 0, 0, 1], 3));
+    let (server, network) = (address(), Arc::new(Network::default()));
     let shelf = Arc::new(OneBlock::of(&some_bytes()));
-    let _serving = serve(server, shelf.clone()).unwrap();
-    let blocks = LocalBlocks::default();
+    let _serving = serve(server, network.pending.clone(), shelf.clone()).unwrap();
+    let blocks = connected(&network, &[(DISK, server)]).await;
+    tokio::time::pause();
     drop(blocks.find(shelf.block, BYTES, &[(DISK, server)]).unwrap());
     blocks.close_old();
     assert!(blocks.known(&shelf.block).is_some());
@@ -89,16 +103,36 @@ async fn files_are_closed_after_a_moment() {
     assert_eq!(blocks.open_files(), 0);
 }
 
-#[test]
-fn a_server_that_stops_is_another_end_after_its_next_start() {
-    let server = SocketAddr::from(([127, 0, 0, 1], 4));
-    let shelf = Arc::new(OneBlock::of(&some_bytes()));
-    let serving = serve(server, shelf.clone()).unwrap();
-    assert!(serve(server, shelf.clone()).is_err(), "one server has an address");
+#[tokio::test]
+async fn a_server_that_stops_is_another_end_after_its_next_start() {
+    let (server, network) = (address(), Arc::new(Network::default()));
+    let (shelf, replicas) = (Arc::new(OneBlock::of(&some_bytes())), [(DISK, server)]);
+    let start = || serve(server, network.pending.clone(), shelf.clone());
+    let serving = start().unwrap();
+    assert!(start().is_err(), "one server has an address");
+    let blocks = connected(&network, &replicas).await;
     drop(serving);
-    let again = (0..6000).find_map(|_| {
-        std::thread::sleep(std::time::Duration::from_millis(10));
-        serve(server, shelf.clone()).ok()
-    });
-    assert!(again.is_some(), "the address is free once the server has stopped");
+    tokio::task::yield_now().await;
+    let _serving = start().expect("the address is free once the server has stopped");
+    assert!(blocks.find(shelf.block, BYTES, &replicas).is_none(), "the connection has ended with its server");
+    blocks.connect(&replicas).await;
+    tokio::task::yield_now().await;
+    assert!(blocks.find(shelf.block, BYTES, &replicas).is_some());
+}
+
+#[tokio::test]
+async fn no_file_is_passed_after_either_end_is_revoked() {
+    for role in [Role::Mount, Role::Chunk] {
+        let (server, network) = (address(), Arc::new(Network::default()));
+        let (shelf, replicas) = (Arc::new(OneBlock::of(&some_bytes())), [(DISK, server)]);
+        let _serving = serve(server, network.pending.clone(), shelf.clone()).unwrap();
+        let blocks = connected(&network, &replicas).await;
+        assert!(blocks.find(shelf.block, BYTES, &replicas).is_some());
+        blocks.forget(&shelf.block);
+        network.revoke(role);
+        tokio::task::yield_now().await;
+        assert!(blocks.find(shelf.block, BYTES, &replicas).is_none(), "{role:?}");
+        blocks.connect(&replicas).await;
+        assert!(!blocks.may_be_here(server), "{role:?}");
+    }
 }

@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec;
-use crate::identity::ShownCertificate;
+use crate::identity::{Gate, NotAdmitted, ShownCertificate};
 use crate::ids::{ClusterId, RequestId};
 use crate::protocol::{Role, Service, ServiceError, Versioned, WireVersion};
 
@@ -75,6 +75,20 @@ pub struct PeerIdentity {
     pub role: Role,
     /// Its name.
     pub name: String,
+}
+
+/// The certificate that a server has presented, together with the access list that admitted it.
+#[derive(Clone, Debug)]
+pub struct AdmittedServer {
+    gate: Arc<Gate>,
+    certificate: Arc<ShownCertificate>,
+}
+
+impl AdmittedServer {
+    /// Returns whether the certificate has been revoked since.
+    pub fn is_revoked(&self) -> bool {
+        self.gate.list().admit(&self.certificate) == Err(NotAdmitted::Revoked)
+    }
 }
 
 /// Why there is no answer. Everything but `Refused` may have been carried out by the server.
@@ -151,6 +165,12 @@ pub trait Transport: Send + Sync + 'static {
     /// For how long file data has moved between this process and a server, or any, in all. Zero if that is not known.
     fn moving(&self, _server: Option<SocketAddr>) -> Duration {
         Duration::ZERO
+    }
+
+    /// Returns the server of the newest connection to this address. None if there was none, or if servers have no
+    /// certificates.
+    fn admitted(&self, _server: SocketAddr) -> Option<AdmittedServer> {
+        None
     }
 }
 

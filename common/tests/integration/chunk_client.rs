@@ -33,6 +33,8 @@ enum Mood {
     NotOwner,
     /// It speaks `cairn/1` only.
     Old,
+    /// Its access list refuses the client.
+    Forbidding,
 }
 
 /// What the servers give to new blocks.
@@ -201,6 +203,10 @@ impl Transport for Servers {
                 tokio::time::sleep(call.timeout).await;
                 return Err(TransportError::NoAnswer { address: to, reason: "told to be silent".into() });
             }
+            Mood::Forbidding => {
+                let error = ServiceError::Forbidden { reason: "no grant".into() };
+                return Err(TransportError::Refused { address: to, error });
+            }
             Mood::Old if call.version > WireVersion::V1 => {
                 let (speaks, needs) = (WireVersion::V1, call.version);
                 return Err(TransportError::TooOld { address: to, speaks, needs });
@@ -236,6 +242,30 @@ impl TableSource for Servers {
 fn block(bytes: usize, seed: u8) -> (BlockId, Bytes) {
     let bytes: Bytes = (0..bytes).map(|n| (n as u8).wrapping_mul(7) ^ seed ^ (n >> 10) as u8).collect();
     (BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&bytes) }, bytes)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_by_most_owners_ends_a_call_at_once_and_a_refusal_by_one_does_not() {
+    let servers = Servers::new();
+    let (client, (id, bytes)) = (servers.client(), block(1000, 1));
+    let put = || client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), PutRoom::Free);
+    let read = || client.read(RequestId::random(), id, 1000, 0, 1000);
+    servers.mood(1, Mood::Forbidding);
+    assert_eq!(put().await.map(|placed| placed.missed), Ok(vec![DiskId(1)]));
+    assert_eq!(read().await.unwrap().bytes, bytes);
+
+    servers.mood(2, Mood::Dead);
+    servers.mood(3, Mood::Dead);
+    for error in [put().await.unwrap_err(), read().await.unwrap_err()] {
+        assert!(matches!(error, ClientError::TimedOut { .. }), "{error}");
+    }
+
+    servers.mood(2, Mood::Forbidding);
+    let begun = Instant::now();
+    for error in [put().await.unwrap_err(), read().await.unwrap_err()] {
+        assert!(matches!(&error, ClientError::Refused { reason } if reason.contains("no grant")), "{error}");
+    }
+    assert!(begun.elapsed() < Duration::from_millis(500), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,7 +35,7 @@ const OF_OTHERS: [&str; 29] = [
     "subtype",
 ];
 /// Flags of `cairn-mount` that are options with a value.
-const VALUES: [&str; 4] = ["metadata", "metrics", "dirty-limit-mib", "call-timeout-s"];
+const VALUES: [&str; 5] = ["metadata", "metrics", "dirty-limit-mib", "call-timeout-s", "local-files"];
 
 /// Options of a mount or a remount. Where two contradict each other, the last one counts.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -125,6 +125,7 @@ mod tests {
         assert_eq!([flags("delay_names"), flags("dirsync")], ["--delay-names", "--delay-names=false"]);
         assert_eq!(flags("ro,rw,nosuid,suid,noatime,relatime"), "", "the last one counts");
         assert_eq!(flags("call-timeout-s=5,dirty_limit_mib=9"), "--call-timeout-s=5 --dirty-limit-mib=9");
+        assert_eq!(flags("local_files=false"), "--local-files=false");
         assert!(Options::parse(&["rw".to_owned(), "remount,ro".to_owned()], false).unwrap().remounts);
     }
 

@@ -8,6 +8,7 @@ use cairn_common::block::BlockId;
 use cairn_common::ids::{DiskId, Generation};
 use cairn_common::protocol::block_gc::DiskSpace;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::condemned_batches::CondemnedBatches;
 
@@ -21,6 +22,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Collection {
     pub(crate) batches: Mutex<CondemnedBatches>,
+    /// Notified when blocks were condemned, which starts a generation.
+    pub(crate) condemned: Notify,
     discarded: Mutex<BTreeSet<BlockId>>,
     space: Mutex<BTreeMap<DiskId, DiskSpace>>,
     /// Bytes given back until some moments of the last seconds.

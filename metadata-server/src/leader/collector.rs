@@ -38,14 +38,12 @@ const IDLE: Duration = Duration::from_secs(1);
 const REST: u32 = 4;
 /// Batches that one step forgets.
 const CLOSED_PER_STEP: usize = 8;
-/// Every chunk server hears of the newest generation this often.
+/// Every chunk server hears of the newest generation this often, and of a new one at once: puts may be waiting for it.
 const TELL_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest wait for an answer: a server syncs its index before it confirms.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a request that has failed.
 const RETRY: Duration = Duration::from_secs(1);
-/// A server that is too old to delete anything is asked again after this long.
-const RETRY_OLD: Duration = Duration::from_secs(60);
 /// A chunk server that was silent for so long is not waited for.
 const SILENT: Duration = Duration::from_secs(10);
 
@@ -111,6 +109,7 @@ async fn condemn_step(
     if !blocks.is_empty() {
         let pause = if blocks.len() < tunables().blocks_per_command { CONDEMN_INTERVAL } else { CONDEMN_PAUSE };
         note(&context.propose(Action::CondemnBlocks { blocks }).await?);
+        leader.collection.condemned.notify_one();
         condemned.next = context.clock.monotonic() + pause;
     }
     Ok(true)
@@ -148,6 +147,8 @@ struct Peer {
     run: Option<Run>,
     /// When it is next told of the newest generation, at the latest.
     next: Duration,
+    /// The newest generation when it was last told.
+    told: Generation,
     /// It is not asked before then.
     rests_until: Duration,
     /// Its program deletes nothing.
@@ -169,9 +170,11 @@ pub(crate) async fn delete(context: &Arc<Context>, leader: &Leader) {
         if is_on {
             let servers = leader.chunk_servers.servers();
             settle(leader, &servers, &peers, now);
+            // If the state cannot be read, `collect` reports that.
+            let newest = condemned::watermark(&*context.group.view()).unwrap_or_default().generation;
             for server in servers.iter().filter(|server| is_there(server, now)) {
                 let peer = peers.entry(server.record.node).or_default();
-                if let Some((run, deletes)) = peer.next_request(leader, server, now) {
+                if let Some((run, deletes)) = peer.next_request(leader, server, newest, now) {
                     let (node, address) = (server.record.node, server.record.address);
                     exchanges.push(async move { (node, run, collect(context, address, run, &deletes).await, deletes) });
                 }
@@ -182,6 +185,7 @@ pub(crate) async fn delete(context: &Arc<Context>, leader: &Leader) {
         loop {
             tokio::select! {
                 () = &mut pause => break,
+                () = leader.collection.condemned.notified() => break,
                 Some((node, run, answer, deletes)) = exchanges.next() => {
                     let peer = peers.entry(node).or_default();
                     peer.answered(leader, run, answer, &deletes, context.clock.monotonic());
@@ -214,7 +218,13 @@ fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Pee
 
 impl Peer {
     /// What to send now, if it is time.
-    fn next_request(&mut self, leader: &Leader, server: &Server, now: Duration) -> Option<(Run, Vec<DeleteReplicas>)> {
+    fn next_request(
+        &mut self,
+        leader: &Leader,
+        server: &Server,
+        newest: Generation,
+        now: Duration,
+    ) -> Option<(Run, Vec<DeleteReplicas>)> {
         if self.is_busy || now < self.rests_until {
             return None;
         }
@@ -223,10 +233,10 @@ impl Peer {
             Some(run) => leader.collection.batches.lock().take_deletes(&self.disks, run, now),
             None => Vec::new(),
         };
-        if deletes.is_empty() && now < self.next {
+        if deletes.is_empty() && now < self.next && newest <= self.told {
             return None;
         }
-        (self.is_busy, self.next) = (true, now + TELL_INTERVAL);
+        (self.is_busy, self.next, self.told) = (true, now + TELL_INTERVAL, newest);
         Some((self.run.unwrap_or(0), deletes))
     }
 
@@ -244,7 +254,7 @@ impl Peer {
                     (self.run, self.next) = (Some(current), now);
                 }
             }
-            Err(TransportError::TooOld { .. }) => (self.is_old, self.rests_until) = (true, now + RETRY_OLD),
+            Err(TransportError::TooOld { .. }) => (self.is_old, self.rests_until) = (true, now + RETRY),
             Ok(_) | Err(_) => self.rests_until = now + RETRY,
         }
     }

@@ -13,7 +13,7 @@ use cairn_chunk::identity::{DataFolder, KnownDisk};
 use cairn_chunk::server::{ChunkServer, ServerSettings};
 use cairn_common::block::BlockId;
 use cairn_common::config::IdentityFiles;
-use cairn_common::identity::{ClusterAuthority, Identity};
+use cairn_common::identity::{ClusterAuthority, Gate, Identity};
 use cairn_common::ids::{ChunkNodeId, ClusterId, DiskId, PoolId, RequestId, TableEpoch};
 use cairn_common::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutBlock, PutOutcome};
@@ -133,6 +133,21 @@ pub(crate) struct Running {
     /// Keeps the lock of the data folder.
     pub _data: DataFolder,
     pub disk: DiskId,
+    pub gate: Arc<Gate>,
+}
+
+impl Running {
+    /// Describes these bytes for a put on this server's disk.
+    pub(crate) fn put_block(&self, data: &Bytes) -> PutBlock {
+        PutBlock {
+            block: name_of(data),
+            disk: self.disk,
+            encoding: Encoding::Plain,
+            logical_bytes: data.len() as u32,
+            stored_bytes: data.len() as u32,
+            reserve: false,
+        }
+    }
 }
 
 /// Network parameters whose timeouts a slow machine does not reach.
@@ -166,6 +181,12 @@ impl Cluster {
         self.folder.path().join(name)
     }
 
+    /// Returns a transport with a new identity, and that identity's gate.
+    pub(crate) fn peer(&self, role: Role, name: &str) -> (QuicTransport, Arc<Gate>) {
+        let identity = identity(&self.path("pki"), &self.authority, role, name);
+        (QuicTransport::with_tuning(&identity, tuning()).unwrap(), identity.gate().clone())
+    }
+
     pub(crate) async fn chunk(&self, name: &str) -> Running {
         self.chunk_on(name, |disks| DiskSet::open(disks, quiet())).await
     }
@@ -186,7 +207,7 @@ impl Cluster {
         let mut registered = server.registered();
         tokio::time::timeout(LIMIT, registered.wait_for(|yes| *yes)).await.unwrap().unwrap();
         let disk = disks.numbered()[0].0;
-        Running { server, disks, _data: folder, disk }
+        Running { server, disks, _data: folder, disk, gate: identity.gate().clone() }
     }
 
     pub(crate) async fn ask(
@@ -209,14 +230,7 @@ impl Cluster {
     }
 
     pub(crate) async fn put(&self, to: &Running, table: u64, blocks: &[Bytes]) -> Vec<PutOutcome> {
-        let put = |data: &Bytes| PutBlock {
-            block: name_of(data),
-            disk: to.disk,
-            encoding: Encoding::Plain,
-            logical_bytes: data.len() as u32,
-            stored_bytes: data.len() as u32,
-            reserve: false,
-        };
+        let put = |data: &Bytes| to.put_block(data);
         let message = ChunkRequest::Put { table: TableEpoch(table), blocks: blocks.iter().map(put).collect() };
         match self.ask(to, message, blocks.to_vec()).await.unwrap().0 {
             ChunkReply::Put(outcomes) => outcomes,
@@ -241,7 +255,7 @@ impl Cluster {
     }
 }
 
-async fn send(
+pub(crate) async fn send(
     end: &QuicTransport,
     to: &Running,
     message: ChunkRequest,

@@ -13,20 +13,19 @@ use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
+use super::connecting::{Connector, ServerCheck};
+use super::socket::{Socket, VERSION};
 use super::stream::{invalid, read_body, write};
-use super::{VERSION, socket_of};
 use crate::protocol::Service;
 use crate::telemetry::metric_names;
 use crate::transport::answering::{outcome, payload_bytes, received};
 use crate::transport::frame::{ANSWER_BYTES, AnswerFrame, RequestFrame, Status};
-use crate::transport::{Answer, Call, Transport, TransportError};
+use crate::transport::{AdmittedServer, Answer, Call, Transport, TransportError};
 
 /// With less data the network is as good, and its connections are there.
 const LEAST_BYTES: usize = 64 << 10;
 /// Connections to a server that are kept for the next request.
 const IDLE_MAX: usize = 8;
-/// A server that accepts says so within this, or the network is taken.
-const GREETS_WITHIN: Duration = Duration::from_millis(100);
 /// A server that was not on this machine, or did not answer here, is looked for again after so long.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
@@ -34,13 +33,16 @@ const LOOK_AGAIN: Duration = Duration::from_secs(5);
 pub struct LocalTransport {
     network: Arc<dyn Transport>,
     servers: Mutex<HashMap<SocketAddr, Server>>,
-    greets_within: Duration,
+    connector: Connector,
 }
+
+/// An attached connection.
+type Connection = (UnixStream, ServerCheck);
 
 /// A server, which may be on this machine.
 #[derive(Default)]
 struct Server {
-    idle: Vec<UnixStream>,
+    idle: Vec<Connection>,
     /// Not before then is it looked for again.
     absent_until: Option<Instant>,
 }
@@ -48,12 +50,11 @@ struct Server {
 impl LocalTransport {
     /// All that does not stay on this machine goes over `network`.
     pub fn new(network: Arc<dyn Transport>) -> Self {
-        Self::patient(network, GREETS_WITHIN)
+        Self::with_connector(network.clone(), Connector::new(network))
     }
 
-    /// The same; a server that accepts may take so long to say so.
-    pub(super) fn patient(network: Arc<dyn Transport>, greets_within: Duration) -> Self {
-        Self { network, servers: Mutex::default(), greets_within }
+    pub(super) fn with_connector(network: Arc<dyn Transport>, connector: Connector) -> Self {
+        Self { network, servers: Mutex::default(), connector }
     }
 
     /// None: the server is not here, or the connection to it broke.
@@ -63,15 +64,15 @@ impl LocalTransport {
         call: &Call,
         bytes: usize,
     ) -> Option<Result<Answer, TransportError>> {
-        let mut stream = self.connection(address).await?;
+        let (mut stream, check) = self.connection(address).await?;
         let began = Instant::now();
         let result = match tokio::time::timeout(call.timeout, exchange(&mut stream, call, bytes)).await {
             Ok(Ok((status, header, payload))) => {
-                self.keep(address, stream);
+                self.keep(address, (stream, check));
                 received(address, status, header, payload)
             }
             Ok(Err(error)) => {
-                // It may be that this user is not served there.
+                // The server closes the connection when this certificate loses its rights.
                 tracing::debug!(%address, %error, "a connection on this machine broke: the network is taken");
                 self.remember_absent(address);
                 return None;
@@ -82,26 +83,25 @@ impl LocalTransport {
         Some(result)
     }
 
-    async fn connection(&self, address: SocketAddr) -> Option<UnixStream> {
+    async fn connection(&self, address: SocketAddr) -> Option<Connection> {
         {
             let mut servers = self.servers.lock();
             let server = servers.entry(address).or_default();
             // One that its server has closed shows it before anything is sent.
-            while let Some(stream) = server.idle.pop() {
+            while let Some((stream, check)) = server.idle.pop() {
                 let closed = stream.try_read(&mut [0]);
-                if closed.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-                    return Some(stream);
+                if closed.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) && !check.is_revoked() {
+                    return Some((stream, check));
                 }
             }
             if server.absent_until.is_some_and(|until| Instant::now() < until) {
                 return None;
             }
         }
-        let greeted = tokio::time::timeout(self.greets_within, connect(address)).await;
-        match greeted.unwrap_or_else(|late| Err(late.into())) {
-            Ok(stream) => Some(stream),
+        match self.connector.connect(address, Socket::Requests).await {
+            Ok(connection) => Some(connection),
             Err(error) => {
-                tracing::trace!(%address, %error, "no server with this address is on this machine");
+                tracing::trace!(%address, %error, "no local connection to this server");
                 self.remember_absent(address);
                 None
             }
@@ -113,20 +113,13 @@ impl LocalTransport {
         self.servers.lock().insert(address, Server { idle: Vec::new(), absent_until });
     }
 
-    fn keep(&self, address: SocketAddr, stream: UnixStream) {
+    fn keep(&self, address: SocketAddr, connection: Connection) {
         let mut servers = self.servers.lock();
         let server = servers.entry(address).or_default();
         if server.idle.len() < IDLE_MAX {
-            server.idle.push(stream);
+            server.idle.push(connection);
         }
     }
-}
-
-/// The kernel connects to a server that is stopped, or has no descriptor left to accept with, too.
-async fn connect(address: SocketAddr) -> io::Result<UnixStream> {
-    let mut stream = UnixStream::connect(socket_of(address)).await?;
-    stream.read_u8().await?;
-    Ok(stream)
 }
 
 async fn exchange(stream: &mut UnixStream, call: &Call, payload_bytes: usize) -> io::Result<(Status, Bytes, Bytes)> {
@@ -164,5 +157,9 @@ impl Transport for LocalTransport {
 
     fn moving(&self, server: Option<SocketAddr>) -> Duration {
         self.network.moving(server)
+    }
+
+    fn admitted(&self, server: SocketAddr) -> Option<AdmittedServer> {
+        self.network.admitted(server)
     }
 }

@@ -5,16 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
-use tokio::task::{JoinHandle, JoinSet};
 
-use super::socket_of;
+use super::listener::{LocalServer, PendingConnections};
+use super::socket::Socket;
 use super::stream::{invalid, read_body, write};
-use crate::ids::ClusterId;
-use crate::protocol::{Role, ServiceError};
-use crate::short_circuit::may_open_files;
+use crate::protocol::ServiceError;
 use crate::telemetry::metric_names;
 use crate::transport::answering::{handle, outgoing, payload_bytes};
 use crate::transport::frame::{AnswerFrame, REQUEST_BYTES, RequestFrame};
@@ -27,67 +25,28 @@ const ROOM: u32 = 32 << 10;
 const UNIT_BYTES: usize = 4 << 10;
 /// A sender that was stopped gives its room back after this.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
-/// Pause after a connection could not be accepted, for want of descriptors for instance.
-const PAUSE: Duration = Duration::from_millis(100);
-
-/// Serves until it is dropped.
-#[derive(Debug)]
-pub struct LocalServer {
-    accepting: JoinHandle<()>,
-}
-
-impl Drop for LocalServer {
-    fn drop(&mut self) {
-        self.accepting.abort();
-    }
-}
 
 /// What the connections of a server share.
 struct Shared {
     handler: Arc<dyn RequestHandler>,
-    peer: Arc<PeerIdentity>,
     room: Semaphore,
 }
 
 /// Answers mounts on this machine as the server with this address. Must be called inside a tokio runtime.
 ///
 /// # Errors
-/// The machine's, or that another server has the address.
-pub fn serve(server: SocketAddr, cluster: ClusterId, handler: Arc<dyn RequestHandler>) -> io::Result<LocalServer> {
-    let listener = UnixListener::bind(socket_of(server))?;
-    let peer = PeerIdentity { cluster, role: Role::Mount, name: "a mount on this machine".to_owned() };
-    let shared = Shared { handler, peer: Arc::new(peer), room: Semaphore::new(ROOM as usize) };
-    Ok(LocalServer { accepting: tokio::spawn(accept_all(listener, Arc::new(shared))) })
+/// The machine's, or that another process has the socket's name.
+pub fn serve(
+    server: SocketAddr,
+    pending: Arc<PendingConnections>,
+    handler: Arc<dyn RequestHandler>,
+) -> io::Result<LocalServer> {
+    let shared = Arc::new(Shared { handler, room: Semaphore::new(ROOM as usize) });
+    let serve = move |stream, peer| answer_all(stream, peer, shared.clone());
+    LocalServer::listen((server, Socket::Requests), CONNECTIONS_MAX, pending, serve)
 }
 
-async fn accept_all(listener: UnixListener, shared: Arc<Shared>) {
-    let mut connections = JoinSet::new();
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            Some(_) = connections.join_next() => continue,
-        };
-        match accepted {
-            Ok((stream, _)) if may_open_files(&stream) && connections.len() < CONNECTIONS_MAX => {
-                let shared = shared.clone();
-                connections.spawn(async move {
-                    if let Err(error) = answer_all(stream, &shared).await {
-                        tracing::debug!(%error, "a connection of this machine has ended");
-                    }
-                });
-            }
-            Ok(_) => {}
-            Err(error) => {
-                tracing::debug!(%error, "cannot accept a connection of this machine");
-                tokio::time::sleep(PAUSE).await;
-            }
-        }
-    }
-}
-
-async fn answer_all(mut stream: UnixStream, shared: &Shared) -> io::Result<()> {
-    // The greeting: whoever connects cannot know otherwise that somebody has accepted.
-    stream.write_u8(0).await?;
+async fn answer_all(mut stream: UnixStream, peer: Arc<PeerIdentity>, shared: Arc<Shared>) -> io::Result<()> {
     loop {
         let mut fixed = [0; REQUEST_BYTES];
         match stream.read_exact(&mut fixed).await {
@@ -102,10 +61,10 @@ async fn answer_all(mut stream: UnixStream, shared: &Shared) -> io::Result<()> {
         let body = read_body(&mut stream, frame.header_bytes, frame.payload_bytes);
         let (header, payload) = tokio::time::timeout(ARRIVES_WITHIN, body).await??;
         let RequestFrame { service, request, timeout, .. } = frame;
-        let result = match service.admits(shared.peer.role) {
+        let result = match service.admits(peer.role) {
             true => {
                 let incoming = Incoming { service, request, timeout, from: None, certificate: None, header, payload };
-                handle(&*shared.handler, shared.peer.clone(), incoming).await
+                handle(&*shared.handler, peer.clone(), incoming).await
             }
             false => Err(ServiceError::Forbidden { reason: format!("{service:?} is not asked for over this socket") }),
         };

@@ -1,13 +1,17 @@
 //! The short way, with a network beside it that only counts.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
+use super::listener::PENDING_TIMEOUT;
+use super::socket::{Namespace, VERSION};
+use super::test_network::{NAME, Network, address};
 use super::*;
 use crate::ids::{ClusterId, RequestId};
 use crate::protocol::{Role, Service, ServiceError};
@@ -21,7 +25,7 @@ struct Echo;
 #[async_trait]
 impl RequestHandler for Echo {
     async fn handle(&self, peer: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
-        assert_eq!(peer.role, Role::Mount);
+        assert_eq!((peer.role, &peer.name[..]), (Role::Mount, NAME));
         match &incoming.header[..] {
             b"refuse" => Err(ServiceError::BadSequence),
             _ => Ok(Answer { header: incoming.header, payload: vec![incoming.payload] }),
@@ -29,28 +33,9 @@ impl RequestHandler for Echo {
     }
 }
 
-/// Counts what is sent over it.
-#[derive(Default)]
-struct Network(AtomicUsize);
-
-#[async_trait]
-impl Transport for Network {
-    async fn call(&self, _: SocketAddr, call: Call) -> Result<Answer, TransportError> {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        Ok(Answer { header: call.header, payload: Vec::new() })
-    }
-}
-
-/// The sockets of all tests of a process share one namespace, and those of other processes, too.
-fn address() -> SocketAddr {
-    static NEXT: AtomicU16 = AtomicU16::new(1);
-    let [_, _, high, low] = std::process::id().to_be_bytes();
-    SocketAddr::from(([127, 99, high, low], NEXT.fetch_add(1, Ordering::Relaxed)))
-}
-
 /// Also on a busy machine a server that is there is found.
 fn patient(network: Arc<Network>) -> LocalTransport {
-    LocalTransport::patient(network, Duration::from_secs(60))
+    LocalTransport::with_connector(network.clone(), Connector::unhurried(network))
 }
 
 fn call(service: Service, header: &'static [u8], bytes: usize) -> Call {
@@ -62,7 +47,7 @@ fn call(service: Service, header: &'static [u8], bytes: usize) -> Call {
 #[tokio::test]
 async fn much_data_stays_on_this_machine() {
     let (network, server) = (Arc::new(Network::default()), address());
-    let serving = serve(server, ClusterId(1), Arc::new(Echo)).unwrap();
+    let serving = serve(server, network.pending.clone(), Arc::new(Echo)).unwrap();
     let transport = Arc::new(patient(network.clone()));
     let many = (0..20).map(|_| {
         let transport = transport.clone();
@@ -75,11 +60,11 @@ async fn much_data_stays_on_this_machine() {
     }
     let refused = transport.call(server, call(Service::Chunk, b"refuse", LARGE)).await;
     assert!(matches!(refused, Err(TransportError::Refused { error: ServiceError::BadSequence, .. })), "{refused:?}");
-    assert_eq!(network.0.load(Ordering::Relaxed), 0);
-    // Nobody showed a certificate there: other services are not asked, and few bytes are not worth it.
+    assert_eq!(network.counts().1, 0);
+    // Other services are not asked there, and few bytes are not worth it.
     transport.call(server, call(Service::Metadata, b"commit", LARGE)).await.unwrap();
     transport.call(server, call(Service::Chunk, b"put", 100)).await.unwrap();
-    assert_eq!(network.0.load(Ordering::Relaxed), 2);
+    assert_eq!(network.counts().1, 2);
     drop(serving);
 }
 
@@ -89,17 +74,17 @@ async fn the_network_helps_out() {
     let transport = patient(network.clone());
     let put = || transport.call(server, call(Service::Chunk, b"put", LARGE));
     put().await.unwrap();
-    assert_eq!(network.0.load(Ordering::Relaxed), 1, "nobody is here");
+    assert_eq!(network.counts().1, 1, "nobody is here");
     let transport = patient(network.clone());
     let put = || transport.call(server, call(Service::Chunk, b"put", LARGE));
-    let serving = serve(server, ClusterId(1), Arc::new(Echo)).unwrap();
+    let serving = serve(server, network.pending.clone(), Arc::new(Echo)).unwrap();
     put().await.unwrap();
-    assert_eq!(network.0.load(Ordering::Relaxed), 1);
+    assert_eq!(network.counts().1, 1);
     drop(serving);
     tokio::task::yield_now().await;
     put().await.unwrap();
-    assert_eq!(network.0.load(Ordering::Relaxed), 2, "the server has gone");
-    let serving = serve(server, ClusterId(1), Arc::new(Echo)).unwrap();
+    assert_eq!(network.counts().1, 2, "the server has gone");
+    let serving = serve(server, network.pending.clone(), Arc::new(Echo)).unwrap();
     drop(serving);
 }
 
@@ -107,7 +92,7 @@ async fn the_network_helps_out() {
 #[tokio::test]
 async fn who_is_not_served_takes_the_network() {
     let (network, server) = (Arc::new(Network::default()), address());
-    let listener = tokio::net::UnixListener::bind(socket_of(server)).unwrap();
+    let listener = UnixListener::bind(Socket::Requests.name(server)).unwrap();
     let refused = Arc::new(AtomicUsize::new(0));
     let count = refused.clone();
     tokio::spawn(async move {
@@ -119,36 +104,116 @@ async fn who_is_not_served_takes_the_network() {
     for _ in 0..3 {
         transport.call(server, call(Service::Chunk, b"put", LARGE)).await.unwrap();
     }
-    assert_eq!((network.0.load(Ordering::Relaxed), refused.load(Ordering::Relaxed)), (3, 1));
+    assert_eq!((network.counts().1, refused.load(Ordering::Relaxed)), (3, 1));
 }
 
 /// The kernel connects to it all the same.
 #[tokio::test(start_paused = true)]
 async fn a_server_that_does_not_accept_holds_nobody_up() {
     let (network, server) = (Arc::new(Network::default()), address());
-    let _listener = tokio::net::UnixListener::bind(socket_of(server)).unwrap();
+    let _listener = UnixListener::bind(Socket::Requests.name(server)).unwrap();
     let transport = LocalTransport::new(network.clone());
     let begun = tokio::time::Instant::now();
     for _ in 0..3 {
         transport.call(server, call(Service::Chunk, b"put", LARGE)).await.unwrap();
     }
-    assert_eq!(network.0.load(Ordering::Relaxed), 3);
+    assert_eq!(network.counts().1, 3);
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
 }
 
 /// What is no request ends the connection, and no other one.
 #[tokio::test]
 async fn other_bytes_are_refused() {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let server = address();
-    let _serving = serve(server, ClusterId(1), Arc::new(Echo)).unwrap();
-    let mut stranger = tokio::net::UnixStream::connect(socket_of(server)).await.unwrap();
-    assert_eq!(stranger.read_u8().await.unwrap(), 0, "the greeting");
-    stranger.write_all(&[0xff; 64]).await.unwrap();
-    assert!(!matches!(stranger.read(&mut [0; 16]).await, Ok(1..)));
-    let transport = patient(Arc::new(Network::default()));
-    assert_eq!(
-        transport.call(server, call(Service::Chunk, b"put", LARGE)).await.unwrap().payload.concat().len(),
-        LARGE
-    );
+    let (network, server) = (Arc::new(Network::default()), address());
+    let _serving = serve(server, network.pending.clone(), Arc::new(Echo)).unwrap();
+    let (mut stream, _) = Connector::unhurried(network.clone()).connect(server, Socket::Requests).await.unwrap();
+    stream.write_all(&[0xff; 64]).await.unwrap();
+    assert!(is_closed(&mut stream).await);
+    let answer = patient(network).call(server, call(Service::Chunk, b"put", LARGE)).await;
+    assert_eq!(answer.unwrap().payload.concat().len(), LARGE);
+}
+
+async fn is_closed(stream: &mut UnixStream) -> bool {
+    let read = tokio::time::timeout(2 * PENDING_TIMEOUT, stream.read(&mut [0; 16])).await;
+    matches!(read, Ok(Ok(0) | Err(_)))
+}
+
+/// Connects from a socket with a new name. Returns the connection, that name and the challenge.
+async fn connect_by_hand(server: std::net::SocketAddr) -> (UnixStream, String, u128) {
+    let (socket, name) = (UnixSocket::new_stream().unwrap(), format!("test/{}", rand::random::<u64>()));
+    socket.bind(format!("\0{name}")).unwrap();
+    let mut stream = socket.connect(Socket::Requests.name(server)).await.unwrap();
+    let challenge = stream.read_u128().await.unwrap();
+    (stream, name, challenge)
+}
+
+/// The listener has the name that the client looks for, and passes on a challenge of the real server.
+#[tokio::test]
+async fn a_listener_that_is_not_the_server_receives_nothing_even_if_it_relays() {
+    let (network, real, wanted) = (Arc::new(Network::default()), address(), address());
+    let _serving = serve(real, network.pending.clone(), Arc::new(Echo)).unwrap();
+    let listener = UnixListener::bind(Socket::Requests.name(wanted)).unwrap();
+    let (_upstream, _, challenge) = connect_by_hand(real).await;
+    for challenge in [0, challenge] {
+        let relay = async {
+            let (mut client, _) = listener.accept().await.unwrap();
+            client.write_u128(challenge).await.unwrap();
+            client.read(&mut [0; 64]).await.unwrap()
+        };
+        let transport = patient(network.clone());
+        let put = transport.call(wanted, call(Service::Chunk, b"put", LARGE));
+        let (answer, received) = tokio::join!(put, relay);
+        assert_eq!((answer.is_ok(), received), (true, 0));
+    }
+    assert_eq!(network.counts(), (0, 2));
+}
+
+#[tokio::test]
+async fn a_connection_is_attached_once_and_only_if_both_ends_agree() {
+    let (network, server) = (Arc::new(Network::default()), address());
+    let _serving = serve(server, network.pending.clone(), Arc::new(Echo)).unwrap();
+    let (_stream, name, challenge) = connect_by_hand(server).await;
+    let attach = |socket: Socket, challenge, namespace, name: &str| {
+        let peer = Arc::new(PeerIdentity { cluster: ClusterId(1), role: Role::Mount, name: NAME.into() });
+        let attachment = Attachment { peer, withdrawn: Box::pin(std::future::pending()) };
+        network.pending.attach(&socket.connection(challenge, namespace, name.as_bytes()), attachment)
+    };
+    let (here, elsewhere) = (Namespace::current().unwrap(), Namespace([0; 32]));
+    assert!(!attach(Socket::Requests, challenge, &elsewhere, &name), "a relay between namespaces can copy the name");
+    assert!(!attach(Socket::Requests, challenge, &here, "another"));
+    assert!(!attach(Socket::Requests, !challenge, &here, &name));
+    assert!(!attach(Socket::Files, challenge, &here, &name));
+    assert!(attach(Socket::Requests, challenge, &here, &name));
+    assert!(!attach(Socket::Requests, challenge, &here, &name));
+}
+
+#[tokio::test]
+async fn a_connection_that_is_not_attached_is_closed_without_a_response() {
+    let (network, server) = (Arc::new(Network::default()), address());
+    let _serving = serve(server, network.pending.clone(), Arc::new(Echo)).unwrap();
+    let (mut early, ..) = connect_by_hand(server).await;
+    early.write_all(&[0; 64]).await.unwrap();
+    assert!(is_closed(&mut early).await);
+
+    let begun = tokio::time::Instant::now();
+    let (mut silent, ..) = connect_by_hand(server).await;
+    tokio::time::pause();
+    assert_eq!(silent.read(&mut [0; 16]).await.unwrap(), 0);
+    assert!(begun.elapsed() >= PENDING_TIMEOUT);
+}
+
+#[tokio::test]
+async fn a_connection_is_authenticated_once_and_ends_when_either_end_is_revoked() {
+    for role in [Role::Mount, Role::Chunk] {
+        let (network, server) = (Arc::new(Network::default()), address());
+        let _serving = serve(server, network.pending.clone(), Arc::new(Echo)).unwrap();
+        let transport = patient(network.clone());
+        let put = || transport.call(server, call(Service::Chunk, b"put", 64 << 10));
+        put().await.unwrap();
+        put().await.unwrap();
+        assert_eq!(network.counts(), (1, 0));
+        network.revoke(role);
+        put().await.unwrap();
+        assert_eq!(network.counts(), (1, 1), "{role:?}");
+    }
 }

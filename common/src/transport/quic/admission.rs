@@ -7,6 +7,7 @@ use rustls::pki_types::CertificateDer;
 
 use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_REVOKED};
 use crate::identity::{Closed, Gate, Identity, IdentityError, NotAdmitted, PeerCertificates, ShownCertificate};
+use crate::transport::AdmittedServer;
 
 /// Decides about the connections of one identity. The default admits every peer that TLS has verified.
 #[derive(Clone, Default)]
@@ -25,23 +26,32 @@ impl Admission {
         let decision = self.gate.admit(shown).await;
         match decision {
             Ok(()) => leaf(connection).iter().for_each(|certificate| self.peers.note(certificate)),
-            Err(Closed::Refused(NotAdmitted::Revoked)) => connection.close(CLOSE_REVOKED, b"revoked"),
-            Err(Closed::Refused(why)) => {
-                let reason = format!("the certificate of {} is refused: {why}", shown.key.name);
-                connection.close(CLOSE_NOBODY, reason.as_bytes());
-            }
-            Err(why @ Closed::NoList) => connection.close(CLOSE_DONE, why.to_string().as_bytes()),
+            Err(why) => close(connection, shown, why),
         }
         decision
     }
 
+    /// Returns a handle that tells whether a server with this certificate is revoked later.
+    pub(super) fn server(&self, shown: &ShownCertificate) -> AdmittedServer {
+        AdmittedServer { gate: self.gate.clone(), certificate: Arc::new(shown.clone()) }
+    }
+
     /// Closes the connection and completes as soon as the peer's certificate is revoked.
     pub(super) async fn close_when_revoked(&self, connection: &Connection, shown: Option<&ShownCertificate>) {
-        match shown {
-            Some(shown) => self.gate.revoked(shown).await,
-            None => std::future::pending().await,
+        let Some(shown) = shown else { return std::future::pending().await };
+        self.gate.revoked(shown).await;
+        close(connection, shown, Closed::Refused(self.gate.list().admit(shown).err().unwrap_or(NotAdmitted::Revoked)));
+    }
+}
+
+fn close(connection: &Connection, shown: &ShownCertificate, why: Closed) {
+    match why {
+        Closed::Refused(NotAdmitted::Revoked) => connection.close(CLOSE_REVOKED, b"revoked"),
+        Closed::Refused(why) => {
+            connection
+                .close(CLOSE_NOBODY, format!("the certificate of {} is refused: {why}", shown.key.name).as_bytes());
         }
-        connection.close(CLOSE_REVOKED, b"revoked");
+        Closed::NoList => connection.close(CLOSE_DONE, why.to_string().as_bytes()),
     }
 }
 

@@ -28,7 +28,7 @@ use crate::telemetry::metric_names as names;
 use crate::transport::answering::{outcome, payload_bytes, received};
 use crate::transport::frame::RequestFrame;
 use crate::transport::patience::Patience;
-use crate::transport::{Answer, Call, Transport, TransportError};
+use crate::transport::{AdmittedServer, Answer, Call, Transport, TransportError};
 
 /// Sends requests over QUIC. Must be used inside a tokio runtime. Dropping it closes its connections.
 pub struct QuicTransport {
@@ -163,6 +163,10 @@ impl Transport for QuicTransport {
 
     fn moving(&self, server: Option<SocketAddr>) -> Duration {
         self.observed.moving.read(server)
+    }
+
+    fn admitted(&self, server: SocketAddr) -> Option<AdmittedServer> {
+        self.observed.admitted.lock().get(&server).cloned()
     }
 }
 

@@ -120,6 +120,7 @@ impl LinkMaker {
             () = closed_port.notified() => return Err(unreachable(NOBODY.to_owned())),
         };
         let server = self.admit(address, &connection).await?;
+        self.observed.admitted.lock().insert(address, self.admission.server(&server));
         let link = Arc::new(Link {
             address,
             version: negotiated(&connection),

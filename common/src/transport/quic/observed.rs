@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::transport::AdmittedServer;
 use crate::transport::patience::MovingTime;
 
 /// A round trip counts for so long before the newest: the way may have changed.
@@ -16,6 +17,8 @@ const MEMORY: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     pub(super) moving: MovingTime,
+    /// The server of the newest connection to each address.
+    pub(super) admitted: Mutex<HashMap<SocketAddr, AdmittedServer>>,
     /// The newest is last.
     round_trips: Mutex<HashMap<SocketAddr, VecDeque<(Instant, Duration)>>>,
 }

@@ -1,0 +1,137 @@
+//! The one place that decides what a peer may ask of a chunk server, by its role and the access list. Whatever no rule
+//! permits is refused, and a new kind of request does not compile without a rule.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_common::identity::{AccessList, Gate, NotAdmitted, ShownCertificate};
+use cairn_common::ids::InodeId;
+use cairn_common::protocol::chunk::{ChunkRequest, LocalConnection};
+use cairn_common::protocol::{Role, ServiceError};
+use cairn_common::transport::PeerIdentity;
+use cairn_common::transport::local::Attachment;
+
+/// What the access list must say about a peer.
+#[derive(Clone, Copy, Debug)]
+enum Need {
+    /// The role is enough.
+    Nothing,
+    /// It is a registered chunk server.
+    Registration,
+    /// It has any grant.
+    Grant,
+    /// It has a grant that is not read-only.
+    WriteGrant,
+    /// It may read and write every file.
+    FullGrant,
+}
+
+impl Need {
+    /// Returns None if the role must never send this request.
+    fn of(role: Role, request: &ChunkRequest) -> Option<Self> {
+        let (mount, chunk, metadata) = match request {
+            ChunkRequest::Get { .. } => (Some(Self::Grant), Some(Self::Registration), None),
+            // `local_attachment` has the rules of the two sockets.
+            ChunkRequest::AttachLocal(_) => (Some(Self::Grant), None, None),
+            ChunkRequest::Put { .. } | ChunkRequest::PutNewer { .. } | ChunkRequest::Fetch { .. } => {
+                (Some(Self::WriteGrant), None, None)
+            }
+            ChunkRequest::Has { .. } => (Some(Self::WriteGrant), Some(Self::Registration), None),
+            ChunkRequest::Held { .. } => (Some(Self::WriteGrant), Some(Self::Registration), Some(Self::Nothing)),
+            // The name of a block opens it, so a mount must not learn names here.
+            ChunkRequest::List { .. } => (None, Some(Self::Registration), None),
+            ChunkRequest::Identify
+            | ChunkRequest::Collect { .. }
+            | ChunkRequest::Inventory { .. }
+            | ChunkRequest::Convert { .. }
+            | ChunkRequest::Describe => (None, None, Some(Self::Nothing)),
+        };
+        match role {
+            Role::Mount => mount,
+            Role::Chunk => chunk,
+            Role::Metadata => metadata,
+            Role::Admin | Role::Guest => None,
+        }
+    }
+
+    fn is_met(self, list: &AccessList, name: &str) -> bool {
+        let writable = || list.grant_of(name).filter(|grant| !grant.read_only);
+        match self {
+            Self::Nothing => true,
+            Self::Registration => list.is_chunk_server(name),
+            Self::Grant => list.grant_of(name).is_some(),
+            Self::WriteGrant => writable().is_some(),
+            Self::FullGrant => writable().is_some_and(|grant| grant.folder == InodeId::ROOT && grant.has_root()),
+        }
+    }
+}
+
+/// Refuses a request that the peer may not send. `timeout` is how long the peer waits for the response.
+pub(super) async fn check(
+    gate: &Gate,
+    peer: &PeerIdentity,
+    request: &ChunkRequest,
+    timeout: Duration,
+) -> Result<(), ServiceError> {
+    let name = &peer.name;
+    let Some(need) = Need::of(peer.role, request) else {
+        let reason = format!("{name} has the role {:?}, which must not ask for this", peer.role);
+        return Err(ServiceError::Forbidden { reason });
+    };
+    // The gate waits for a newer list before it refuses. The refusal must still reach the peer in time.
+    if tokio::time::timeout(timeout / 2, gate.permits(|list| need.is_met(list, name))).await == Ok(true) {
+        return Ok(());
+    }
+    let reason = match (need, gate.list().grant_of(name)) {
+        (Need::Registration, _) => format!("{name} is not a registered chunk server of this cluster"),
+        (_, Some(_)) => {
+            format!("the grant of {name} is read-only; an administrator can change it with `cairnctl grant add`")
+        }
+        (_, None) => format!("{name} has no grant; an administrator can give it one with `cairnctl grant add`"),
+    };
+    Err(ServiceError::Forbidden { reason })
+}
+
+/// Returns the attachment for a mount's local connection, or None if the mount must use the network.
+pub(super) fn local_attachment(
+    gate: Arc<Gate>,
+    peer: Arc<PeerIdentity>,
+    certificate: Arc<ShownCertificate>,
+    connection: &LocalConnection,
+) -> Option<Attachment> {
+    // A segment holds the blocks of all users, and root can reopen its descriptor for writing through /proc.
+    let need = if connection.for_files { Need::FullGrant } else { Need::WriteGrant };
+    let is_permitted = move |list: &AccessList| {
+        list.admit(&certificate) != Err(NotAdmitted::Revoked) && need.is_met(list, &certificate.key.name)
+    };
+    is_permitted(&gate.list())
+        .then(|| Attachment { peer, withdrawn: Box::pin(async move { gate.until(|list| !is_permitted(list)).await }) })
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_common::ids::ClusterId;
+    use cairn_common::protocol::access_list::{AccessEntry, RecordPolicy};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_waits_for_a_wider_grant_and_is_refused_before_its_timeout() {
+        let list = |entries| Arc::new(AccessList::new(1, RecordPolicy::Required, entries));
+        let peer = PeerIdentity { cluster: ClusterId(1), role: Role::Mount, name: "a".into() };
+        let (get, timeout) = (ChunkRequest::Get { ranges: Vec::new() }, Duration::from_secs(2));
+        for (delay, is_permitted) in [(timeout / 4, true), (timeout * 3 / 4, false)] {
+            let (gate, begun) = (Gate::default(), Instant::now());
+            gate.install(list(vec![AccessEntry::Grant("a".into(), None)]));
+            let widen = async {
+                tokio::time::sleep(delay).await;
+                gate.install(list(Vec::new()));
+            };
+            let checked = async { (check(&gate, &peer, &get, timeout).await, begun.elapsed()) };
+            let ((result, took), ()) = tokio::join!(checked, widen);
+            assert_eq!(result.is_ok(), is_permitted, "{result:?}");
+            assert!(took <= timeout / 2, "{took:?}");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Opens a connection to a local socket of a chunk server, and makes sure that this server is at its other end.
+//!
+//! The client sends nothing on the socket for that. It reads the listener's challenge and asks the server over QUIC whether
+//! it has accepted a connection with this challenge, from the client's socket name, in the client's network namespace. A
+//! process that relays between the two cannot meet that condition: in the same namespace the client's name is taken.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::AsyncReadExt;
+use tokio::net::{UnixSocket, UnixStream};
+use tokio::time::timeout;
+
+use super::socket::{Namespace, Socket};
+use crate::ids::RequestId;
+use crate::protocol::Service;
+use crate::protocol::chunk::{ChunkReply, ChunkRequest};
+use crate::transport::{AdmittedServer, Transport, request};
+
+/// The time for the listener's challenge. The kernel also connects to a server that is stopped or out of descriptors.
+const CHALLENGE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The time for the server's confirmation, which may include a TLS handshake.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Opens authenticated local connections.
+pub(crate) struct Connector {
+    network: Arc<dyn Transport>,
+    challenge_timeout: Duration,
+    attach_timeout: Duration,
+}
+
+/// Tells whether the server of a local connection may still be used.
+#[derive(Debug)]
+pub(crate) struct ServerCheck(Option<AdmittedServer>);
+
+impl ServerCheck {
+    /// Returns whether the server's certificate has been revoked. The caller must then close the connection.
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.0.as_ref().is_some_and(AdmittedServer::is_revoked)
+    }
+}
+
+impl Connector {
+    /// Servers confirm connections over `network`.
+    pub(crate) fn new(network: Arc<dyn Transport>) -> Self {
+        Self { network, challenge_timeout: CHALLENGE_TIMEOUT, attach_timeout: ATTACH_TIMEOUT }
+    }
+
+    /// The same, with timeouts that a busy machine does not reach.
+    #[cfg(test)]
+    pub(crate) fn unhurried(network: Arc<dyn Transport>) -> Self {
+        Self { network, challenge_timeout: Duration::from_secs(60), attach_timeout: Duration::from_secs(60) }
+    }
+
+    /// Fails if the server is elsewhere, does not serve this client locally, or does not confirm the connection.
+    pub(crate) async fn connect(&self, server: SocketAddr, socket: Socket) -> io::Result<(UnixStream, ServerCheck)> {
+        let name = format!("cairn-mount/{:032x}", rand::random::<u128>());
+        let greeted = async {
+            let own = UnixSocket::new_stream()?;
+            own.bind(format!("\0{name}"))?;
+            let mut stream = own.connect(socket.name(server)).await?;
+            let challenge = stream.read_u128().await?;
+            io::Result::Ok((stream, challenge))
+        };
+        let (stream, challenge) = timeout(self.challenge_timeout, greeted).await??;
+        let message = ChunkRequest::AttachLocal(socket.connection(challenge, &Namespace::current()?, name.as_bytes()));
+        let (id, bound) = (RequestId::random(), self.attach_timeout);
+        let asked = request(&*self.network, server, Service::Chunk, id, bound, &message, Vec::new());
+        match timeout(bound, asked).await?.map_err(io::Error::other)? {
+            (ChunkReply::Attached(true), _) => Ok((stream, ServerCheck(self.network.admitted(server)))),
+            _ => Err(io::Error::other("the server did not confirm the connection")),
+        }
+    }
+}

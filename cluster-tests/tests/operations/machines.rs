@@ -19,6 +19,8 @@ pub struct Machines {
     network: [u8; 2],
     running: Vec<Child>,
     mounts: Vec<PathBuf>,
+    /// The directory of a former release whose programs are used.
+    release: Option<PathBuf>,
 }
 
 impl Machines {
@@ -26,12 +28,31 @@ impl Machines {
         let folder = tempfile::Builder::new().prefix("cairn-joining-").tempdir().expect("temporary folder");
         // A network of its own on the loopback: other tests run beside this one.
         let network = [rand::random_range(20..250), rand::random()];
-        Self { folder, network, running: Vec::new(), mounts: Vec::new() }
+        Self { folder, network, running: Vec::new(), mounts: Vec::new(), release: None }
     }
 
     /// Creates a cluster on machine 1, and waits until it can issue tokens.
     pub fn with_cluster(replicas: u8) -> Self {
+        Self::create(Self::new(), replicas)
+    }
+
+    /// Does the same with the programs of a former release.
+    pub fn with_programs_in(release: PathBuf, replicas: u8) -> Self {
         let mut machines = Self::new();
+        machines.release = Some(release);
+        Self::create(machines, replicas)
+    }
+
+    /// Uses today's programs for everything that is started from now on.
+    pub fn use_todays_programs(&mut self) {
+        self.release = None;
+    }
+
+    pub fn program(&self, name: &str) -> PathBuf {
+        self.release.as_ref().map_or_else(|| program(name), |release| release.join(name))
+    }
+
+    fn create(mut machines: Self, replicas: u8) -> Self {
         let create = ["cluster", "create", "--replicas", &replicas.to_string()];
         let said = succeeded(&machines.command(1, &create).output().expect("cairnctl starts"));
         machines.start(&said);
@@ -49,7 +70,7 @@ impl Machines {
 
     /// `cairnctl` on a machine, with the arguments that make it one of its own.
     pub fn command(&self, machine: u8, arguments: &[&str]) -> Command {
-        let mut command = Command::new(program("cairnctl"));
+        let mut command = Command::new(self.program("cairnctl"));
         let address = Ipv4Addr::new(127, self.network[0], self.network[1], machine);
         command.args(arguments).args([
             "--no-start",
@@ -68,7 +89,7 @@ impl Machines {
         let programs = said.lines().filter_map(|line| line.trim().split_once(" --config "));
         for (name, config) in programs.filter(|(name, _)| name.starts_with("cairn-")) {
             let log = File::create(Path::new(config).with_extension("log")).expect("log");
-            let child = Command::new(program(name)).args(["--config", config]).stderr(log).spawn();
+            let child = Command::new(self.program(name)).args(["--config", config]).stderr(log).spawn();
             self.running.push(child.expect("it starts"));
         }
     }
@@ -90,7 +111,7 @@ impl Machines {
 
     pub fn administrator(&self, arguments: &[&str]) -> Output {
         let config = self.path("m1/etc/m1-admin.toml");
-        let mut command = Command::new(program("cairnctl"));
+        let mut command = Command::new(self.program("cairnctl"));
         command.args(arguments).arg("--config").arg(config).output().expect("cairnctl starts")
     }
 
@@ -124,7 +145,7 @@ impl Machines {
         fs::create_dir(&point).expect("mkdir");
         let config = self.path(&format!("m{machine}/etc/m{machine}-mount.toml"));
         let log = File::create(config.with_extension("log")).expect("log");
-        let mut command = Command::new(program("cairn-mount"));
+        let mut command = Command::new(self.program("cairn-mount"));
         self.running.push(command.arg("--config").arg(config).arg(&point).stderr(log).spawn().expect("it starts"));
         self.mounts.push(point.clone());
         let is_mounted =

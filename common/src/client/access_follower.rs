@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use crate::identity::{AccessList, Gate, Identity};
 use crate::ids::{ClusterId, RequestId};
-use crate::protocol::access_list::{AccessEntry, RecordPolicy};
+use crate::protocol::access_list::{AccessEntry, AccessVersion, RecordPolicy};
 use crate::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use crate::protocol::joining::{JoiningReply, JoiningRequest};
 use crate::protocol::{Role, Service, ServiceError};
@@ -46,6 +46,7 @@ pub fn follow_access_list(
     }
     gate.set_awaits_leader(role != Role::Metadata);
     let mut follower = Follower { gate: gate.clone(), transport, role, leader: None };
+    let stored = gate.list().version();
     tokio::spawn(async move {
         let following = async move {
             loop {
@@ -53,13 +54,12 @@ pub fn follow_access_list(
                 follower.round(servers).await;
             }
         };
-        tokio::join!(following, keep_in_file(gate, cluster, file));
+        tokio::join!(following, keep_in_file(gate, cluster, file, stored));
     })
 }
 
-async fn keep_in_file(gate: Arc<Gate>, cluster: ClusterId, file: Option<PathBuf>) {
+async fn keep_in_file(gate: Arc<Gate>, cluster: ClusterId, file: Option<PathBuf>, mut written: AccessVersion) {
     let Some(file) = file else { return };
-    let mut written = gate.list().version();
     loop {
         gate.until(|list| list.version() != written).await;
         let (list, file) = (gate.list(), file.clone());

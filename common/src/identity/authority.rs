@@ -243,3 +243,33 @@ fn distinguished_name(common_name: &str) -> DistinguishedName {
     name.push(DnType::CommonName, common_name);
     name
 }
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::UnixTime;
+    use rustls::pki_types::pem::PemObject;
+
+    use super::*;
+    use crate::identity::handshake::is_signed_by;
+
+    /// The issuer's name is what tells the certificates of the joining authority from the others.
+    #[test]
+    fn the_joining_authority_cannot_sign_under_the_name_of_the_cluster_authority() {
+        let root = Authority::generate(ClusterId::random()).unwrap();
+        let (cluster, joining) = (root.cluster, root.delegate().unwrap());
+        let certificates =
+            |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect::<Vec<_>>();
+        let is_trusted = |by: &Authority| {
+            let chain = certificates(&by.issue(Role::Admin, "a").unwrap().certificate_pem);
+            is_signed_by(&chain, &certificates(&root.certificate_pem)[0], UnixTime::now())
+        };
+        assert!(is_trusted(&joining));
+        let own_key = KeyPair::from_pem(&joining.key_pem).unwrap();
+        for key in [own_key, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()] {
+            let params = authority_params(cluster, &format!("Cairn cluster {cluster}"), 0).unwrap();
+            let chain_pem = params.signed_by(&key, &joining.issuer).unwrap().pem() + &joining.chain_pem;
+            let (certificate_pem, key_pem, issuer) = (String::new(), String::new(), Issuer::new(params, key));
+            assert!(!is_trusted(&Authority { cluster, certificate_pem, key_pem, issuer, chain_pem }));
+        }
+    }
+}

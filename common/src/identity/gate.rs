@@ -80,9 +80,13 @@ impl Gate {
         self.wait_for(|state| is_permitted(&state.list)).await
     }
 
-    /// Completes when the certificate is revoked.
+    /// Completes when a peer that was admitted must be disconnected.
+    ///
+    /// A metadata server is disconnected only if it was revoked. It is the source of newer lists, and one that is catching
+    /// up passes through lists that lack its leader.
     pub async fn revoked(&self, shown: &ShownCertificate) {
-        self.until(|list| list.admit(shown) == Err(NotAdmitted::Revoked)).await;
+        let is_final = |why| why == NotAdmitted::Revoked || shown.key.role != Role::Metadata;
+        self.until(|list| list.admit(shown).is_err_and(is_final)).await;
     }
 
     /// Completes when the list in force meets a condition.
@@ -146,6 +150,16 @@ mod tests {
         assert_eq!(gate.admit(&shown(Role::Mount, 1, false)).await, Err(Closed::NoList));
         gate.set_awaits_leader(false);
         assert_eq!(gate.admit(&shown(Role::Mount, 1, false)).await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_whose_record_disappears_is_disconnected_unless_it_is_a_metadata_server() {
+        let gate = Gate::default();
+        gate.install(list_of(&[]));
+        for (role, is_disconnected) in [(Role::Mount, true), (Role::Chunk, true), (Role::Metadata, false)] {
+            let revoked = tokio::time::timeout(Duration::from_secs(60), gate.revoked(&shown(role, 1, true))).await;
+            assert_eq!(revoked.is_ok(), is_disconnected, "{role:?}");
+        }
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! The transport, the clients and the metrics endpoint, tested through their public interfaces.
 
+mod access_list;
 mod chunk_client;
 mod metadata_client;
 mod quic_failure;

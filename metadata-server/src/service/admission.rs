@@ -54,10 +54,22 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
         return Err(ServiceError::Forbidden { reason });
     }
     let servers = leader.chunk_servers.servers();
-    if servers.iter().any(|known| known.record.incarnation == new.incarnation && known.record.address == new.address) {
+    let timings = &context.options.timings;
+    let same_data = servers.iter().find(|known| known.record.incarnation == new.incarnation);
+    if let Some(known) = same_data.filter(|known| known.record.address == new.address) {
+        // Any peer can learn a server's incarnation, so it does not prove that this is the same machine.
+        if known.record.name != new.name && known.silence(context.clock.monotonic()) <= timings.chunk_timeout {
+            let reason = format!(
+                "{} registers with the data folder and the address of {}. If that server was renamed, it is accepted \
+                 when the old name has been silent for {} s",
+                new.name,
+                known.record.name,
+                timings.chunk_timeout.as_secs()
+            );
+            return Err(ServiceError::Forbidden { reason });
+        }
         return Ok(());
     }
-    let timings = &context.options.timings;
     for known in servers.iter().filter(|known| known.record.address != new.address) {
         let record = &known.record;
         let patience = match record.incarnation == new.incarnation {

@@ -20,8 +20,8 @@ use proptest::prelude::*;
 
 use crate::namespace::records::{
     self, Backup, ChunkNode, Cluster, Disk, Entry, Garbage, Granted, Indexed, Inode, KeptBlock, Lock, Marker, Number,
-    Opaque, Open, OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, Repair, ReservedInodes, RevokedCertificates,
-    Session, Slot, StoredExtent, Token, Trim, Versioned, Weight,
+    Opaque, Open, OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, RecordedKey, Repair, ReservedInodes,
+    RevokedCertificates, Session, Slot, StoredExtent, Token, Trim, Versioned, Weight,
 };
 
 pub(super) const FROZEN: &str = "feature levels up to 5 are frozen: new keys and records belong in level 6";
@@ -193,6 +193,7 @@ fn access_records_are_what_they_were() {
     plain(&Granted { grant: None, at }, "01 0000000000000005 00000006 00");
     let grant = Some(Grant { folder: InodeId(7), read_only: true, users: (1, 9) });
     plain(&Granted { grant, at }, "01 0000000000000005 00000006 01 0000000000000007 01 00000001 00000009");
+    plain(&RecordedKey { is_revoked: true, since: at }, "01 01 0000000000000005 00000006");
     plain(&Indexed { parent: InodeId(7), cookie: 8 }, "01 0000000000000007 0000000000000008");
 }
 

@@ -12,6 +12,7 @@ mod folder_pools;
 mod garbage;
 mod golden_keys;
 mod golden_records;
+mod key_records;
 mod locks;
 pub(crate) mod machine;
 mod model;

@@ -482,6 +482,25 @@ async fn a_copy_does_not_take_the_place_of_a_server_that_is_away() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_takes_the_record_of_another_name_only_when_that_is_silent() {
+    for (chunk_timeout, is_renamed) in [(Duration::from_secs(3600), false), (Duration::from_secs(1), true)] {
+        let mut cluster = Cluster::start(1, ServiceTimings { chunk_timeout, ..patient() }).await;
+        let (_, was, node, _) = ChunkServer::start(&cluster, "c1").await.stop().await;
+        let other = cluster.client(Role::Chunk, "other");
+        let register =
+            || other.control(ChunkControlRequest::Register(Registration { name: "other".into(), ..was.clone() }));
+        if is_renamed {
+            let reply = until("the new name to be accepted", || async { register().await.ok() }).await;
+            assert!(matches!(reply, ChunkControlReply::Registered { node: same, .. } if same == node), "{reply:?}");
+        } else {
+            let refused = register().await.expect_err("c1 may be running").to_string();
+            assert!(refused.contains("the address of c1"), "{refused}");
+        }
+        cluster.stop().await;
+    }
+}
+
 /// A server that has moved is taken in when its old address has been silent for so long that it counts as lost. It may
 /// be an older copy: its partitions are taken from it first, and it is asked for every block.
 #[tokio::test(flavor = "multi_thread")]

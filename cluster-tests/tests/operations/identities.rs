@@ -1,0 +1,298 @@
+//! P8: the cluster's records decide which keys are admitted, whatever has signed their certificates.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use cairn_cluster_tests::harness::{program, release_directory, wait_for};
+use cairn_common::config;
+use cairn_common::identity::{ClusterAuthority, Identity, MemberKey, Revocation, Validity};
+use cairn_common::ids::RequestId;
+use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use cairn_common::protocol::joining::{JoiningReply, JoiningRequest};
+use cairn_common::protocol::{Role, Service, Versioned};
+use cairn_common::transport::quic::QuicTransport;
+use cairn_common::transport::request;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::machines::{BOUND, Machines, failed, succeeded};
+
+/// The configuration of a program on a machine, such as the `admin` of machine 2.
+fn config_of(machines: &Machines, machine: u8, program: &str) -> PathBuf {
+    machines.path(&format!("m{machine}/etc/m{machine}-{program}.toml"))
+}
+
+fn cairnctl(config: &Path, arguments: &[&str]) -> Output {
+    Command::new(program("cairnctl")).args(arguments).arg("--config").arg(config).output().expect("cairnctl starts")
+}
+
+fn join(machines: &Machines, machine: u8, token: &[&str]) -> Output {
+    machines.command(machine, &["join", &machines.token(token)]).output().expect("cairnctl starts")
+}
+
+fn revoke(machines: &Machines, role: &str, name: &str) {
+    succeeded(&machines.administrator(&["certificate", "revoke", "--role", role, "--name", name]));
+}
+
+fn authority(certificate: &Path) -> ClusterAuthority {
+    ClusterAuthority::load(certificate, &certificate.with_extension("key")).expect("an authority")
+}
+
+/// Issues a certificate, and returns a configuration that uses it.
+fn issue(machines: &Machines, by: &ClusterAuthority, role: Role, name: &str, validity: Validity) -> PathBuf {
+    let mut config = config::load(&config_of(machines, 1, "admin")).expect("configuration");
+    let directory = tempfile::tempdir_in(machines.path("")).expect("a directory").keep();
+    (config.identity.certificate, config.identity.key) = (directory.join("own.pem"), directory.join("own.key"));
+    let issued = by.issue_for(role, name, validity).expect("a certificate");
+    issued.write(&config.identity.certificate, &config.identity.key).expect("write");
+    fs::write(directory.join("own.toml"), config.to_toml().expect("TOML")).expect("write");
+    directory.join("own.toml")
+}
+
+/// Sends one request to the first metadata server of a configuration.
+fn ask<R: DeserializeOwned>(
+    config: &Path,
+    service: Service,
+    message: &(impl Serialize + Versioned + Sync),
+) -> Result<R, String> {
+    let config = config::load(config).expect("configuration");
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(async {
+        let transport = QuicTransport::new(&Identity::load(&config.identity).expect("identity")).expect("transport");
+        let asked = request(&transport, config.metadata[0], service, RequestId::random(), BOUND, message, Vec::new());
+        asked.await.map(|(reply, _)| reply).map_err(|error| error.to_string())
+    })
+}
+
+fn public_key(config: &Path) -> Vec<u8> {
+    let identity = Identity::load(&config::load(config).expect("configuration").identity).expect("identity");
+    identity.renewable().expect("a certificate").public_key().to_vec()
+}
+
+/// Renews the certificate of a configuration, which every admitted role may do.
+fn renew(config: &Path) -> Result<JoiningReply, String> {
+    ask(config, Service::Joining, &JoiningRequest::Renew { public_key: public_key(config) })
+}
+
+fn json(machines: &Machines, arguments: &[&str]) -> Value {
+    serde_json::from_slice(&machines.administrator(&[arguments, &["--json"]].concat()).stdout).unwrap_or_default()
+}
+
+/// Returns whether any file below a directory contains the text.
+fn contains(directory: &Path, text: &str) -> bool {
+    Command::new("grep").args(["-rqaF", text]).arg(directory).status().expect("grep starts").success()
+}
+
+#[test]
+fn the_joining_key_is_handed_out_three_times_and_makes_no_identity() {
+    let machines = Machines::with_cluster(1);
+    // These servers never start, so the group still has one member when the last machine joins.
+    let token = machines.token(&["--for", "server", "--uses", "3"]);
+    for machine in 2..=4 {
+        let mut command = machines.command(machine, &["join", &token]);
+        let mut joining = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("cairnctl starts");
+        wait_for("the chunk server's files", BOUND, || config_of(&machines, machine, "chunk").exists().then_some(()));
+        joining.kill().and_then(|()| joining.wait()).expect("it ends");
+    }
+    let has_key = [2, 3, 4].map(|machine| machines.path(&format!("m{machine}/etc/joining.key")).exists());
+    assert_eq!(has_key, [true, true, false]);
+    let listed = succeeded(&machines.administrator(&["certificate", "list"]));
+    assert!(listed.contains("m2-meta") && listed.contains("m4-chunk") && !listed.contains("m4-meta"), "{listed}");
+
+    let stolen = authority(&machines.path("m2/etc/joining.pem"));
+    let names = [(Role::Admin, "boss"), (Role::Admin, "m1-admin"), (Role::Mount, "a"), (Role::Chunk, "m1-chunk")];
+    std::thread::scope(|scope| {
+        for (role, name) in names.into_iter().chain([(Role::Metadata, "m1-meta")]) {
+            let forged = issue(&machines, &stolen, role, name, Validity::MEMBER);
+            scope.spawn(move || {
+                let refused = renew(&forged).expect_err("the cluster has no record of it");
+                assert!(refused.contains("no record"), "{name}: {refused}");
+            });
+        }
+    });
+}
+
+#[test]
+fn a_revoked_key_stays_revoked_whatever_the_clocks_say() {
+    let machines = Machines::with_cluster(1);
+    let (root, administrator) =
+        (authority(&machines.path("m1/etc/authority/ca.pem")), config_of(&machines, 1, "admin"));
+    // The issuer's clock is almost a day ahead, and that of the administrator is far behind.
+    let ahead = issue(&machines, &root, Role::Mount, "laptop", Validity { from_s: -600, ..Validity::MEMBER });
+    let other_key = JoiningRequest::Renew { public_key: MemberKey::generate().expect("a key").public() };
+    let refused = ask::<JoiningReply>(&ahead, Service::Joining, &other_key).expect_err("it is another key");
+    assert!(refused.contains("only the certificate of this connection"), "{refused}");
+    let revocation = Revocation { role: Role::Mount, name: "laptop".into(), valid_from_s: 0 };
+    assert_eq!(ask(&administrator, Service::Admin, &AdminRequest::Revoke(revocation)), Ok(AdminReply::Done));
+    assert!(renew(&ahead).expect_err("it is revoked").contains("revoked"));
+    let file = ahead.with_extension("pem");
+    assert!(
+        failed(&cairnctl(&administrator, &["certificate", "admit", file.to_str().expect("UTF-8")]))
+            .contains("for good")
+    );
+
+    // A new certificate from an issuer whose clock is behind looks revoked, until the administrator admits it.
+    let behind = issue(&machines, &root, Role::Mount, "laptop", Validity { from_s: -200_000, ..Validity::MEMBER });
+    assert!(renew(&behind).expect_err("it seems to be older").contains("revoked"));
+    succeeded(&cairnctl(
+        &administrator,
+        &["certificate", "admit", behind.with_extension("pem").to_str().expect("UTF-8")],
+    ));
+    renew(&behind).expect("it is admitted");
+}
+
+#[test]
+fn a_name_has_one_holder_and_a_restriction_needs_a_known_name() {
+    let machines = Machines::with_cluster(1);
+    succeeded(&join(&machines, 2, &["--for", "mount"]));
+    for command in [
+        &["grant", "add", "m2"][..],
+        &["grant", "remove", "m2"],
+        &["certificate", "revoke", "--role", "mount", "--name", "m2"],
+    ] {
+        let refused = failed(&machines.administrator(command));
+        assert!(refused.contains("Did you mean m2-mount?"), "{refused}");
+    }
+    assert_eq!(json(&machines, &["grant", "list"]).as_array().map(Vec::len), Some(1), "nothing was changed");
+    succeeded(&machines.administrator(&["grant", "add", "not-used-yet", "--read-only", "--unused"]));
+
+    // A mount that was issued by hand and has no session, an administrator, and a mount that has joined.
+    let root = authority(&machines.path("m1/etc/authority/ca.pem"));
+    renew(&issue(&machines, &root, Role::Mount, "m3-mount", Validity::MEMBER)).expect("it is admitted");
+    let take = |name: &str, role: &str| {
+        let mut command = Command::new(machines.program("cairnctl"));
+        command.args([
+            "join",
+            &machines.token(&["--for", role]),
+            "--no-start",
+            "--address",
+            "127.0.0.1",
+            "--name",
+            name,
+        ]);
+        let directory = tempfile::tempdir_in(machines.path("")).expect("a directory").keep();
+        command.arg("--config-dir").arg(directory.join("etc")).arg("--data-dir").arg(directory.join("var"));
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    };
+    for (name, role) in [("m3", "mount"), ("m1", "admin"), ("m2", "mount")] {
+        let refused = failed(&take(name, role).output().expect("cairnctl starts"));
+        assert!(refused.contains(&format!("{name}-{role} is taken")), "{refused}");
+    }
+    let racing = [(); 4].map(|()| take("race", "mount")).map(|mut command| command.spawn().expect("cairnctl starts"));
+    let winners = racing.map(|child| child.wait_with_output().expect("it ends").status.success());
+    assert_eq!(winners.iter().filter(|has_won| **has_won).count(), 1);
+
+    revoke(&machines, "mount", "m2-mount");
+    succeeded(&take("m2", "mount").output().expect("cairnctl starts"));
+    assert!(renew(&config_of(&machines, 2, "mount")).expect_err("the old key").contains("revoked"));
+}
+
+#[test]
+fn a_restored_backup_widens_nothing() {
+    let mut machines = Machines::with_cluster(1);
+    succeeded(&join(&machines, 2, &["--for", "admin"]));
+    let (token, backup) = (machines.token(&["--for", "mount", "--read-only"]), machines.path("backup"));
+    succeeded(&machines.administrator(&["meta", "backup", backup.to_str().expect("UTF-8")]));
+    succeeded(&machines.command(3, &["join", &token]).output().expect("cairnctl starts"));
+    revoke(&machines, "admin", "m2-admin");
+    let (kept, list) = (machines.path("m1/var/m1-chunk/access-list.json"), machines.path("list"));
+    wait_for("the chunk server's list", BOUND, || fs::read_to_string(&kept).ok()?.contains("Revocation").then_some(()));
+    fs::copy(&kept, &list).expect("copy");
+
+    let (server, guest) = (config_of(&machines, 1, "meta"), config_of(&machines, 3, "mount"));
+    let restore = |machines: &mut Machines, more: &[&Path]| {
+        machines.stop(&server);
+        fs::remove_dir_all(machines.path("m1/var/m1-meta")).expect("its disk is lost");
+        let mut command = Command::new(program("cairn-meta"));
+        let said = succeeded(
+            &command.arg("restore").arg(&backup).arg("--config").arg(&server).args(more).output().expect("it starts"),
+        );
+        machines.start(&format!("cairn-meta --config {}", server.display()));
+        let tokens = wait_for("the leader", BOUND, || json(machines, &["token", "list"]).as_array().cloned());
+        assert!(tokens.is_empty(), "{tokens:?}");
+        said
+    };
+    assert!(restore(&mut machines, &[]).contains("--access-list"));
+    assert!(renew(&guest).expect_err("it joined after the backup").contains("no record"));
+    succeeded(&machines.administrator(&["certificate", "admit", guest.with_extension("pem").to_str().expect("UTF-8")]));
+    assert_eq!(succeeded(&machines.administrator(&["grant", "list"])).trim(), "m3-mount  opens nothing");
+
+    restore(&mut machines, &[Path::new("--access-list"), &list]);
+    renew(&guest).expect("the list has its key");
+    assert_eq!(succeeded(&machines.administrator(&["grant", "list"])).trim(), "m3-mount  /  read-only");
+    assert!(renew(&config_of(&machines, 2, "admin")).expect_err("it was revoked after the backup").contains("revoked"));
+}
+
+#[test]
+fn revoked_servers_get_no_more_data() {
+    let mut machines = Machines::with_cluster(3);
+    let token = machines.token(&["--for", "server", "--uses", "2"]);
+    machines.join(2, &token);
+    machines.join(3, &token);
+    wait_for("a healthy cluster", BOUND, || {
+        machines.administrator(&["status", "--check"]).status.success().then_some(())
+    });
+    let write = |mount: &Path, marker: &str| {
+        for (name, repeats) in [("small", 1), ("large", 50_000)] {
+            let path = mount.join(name);
+            fs::write(&path, format!("{marker}-{name}").repeat(repeats)).expect("write");
+            File::open(&path).and_then(|file| file.sync_all()).expect("fsync");
+        }
+    };
+    let (data, token) = (machines.path("m3/var"), machines.token(&["--for", "mount", "--uses", "2"]));
+    let earlier = machines.mount(4, &token);
+    write(&earlier, "BEFORE");
+    wait_for("the copies", BOUND, || {
+        (contains(&data, "BEFORE-small") && contains(&data, "BEFORE-large")).then_some(())
+    });
+
+    revoke(&machines, "chunk", "m3-chunk");
+    revoke(&machines, "metadata", "m3-meta");
+    let findings = wait_for("both servers to be down", BOUND, || {
+        let findings = json(&machines, &["status", "--check"])["findings"].to_string();
+        (findings.contains("chunk-server-down") && findings.contains("metadata-server-down")).then_some(findings)
+    });
+    assert!(findings.contains("server-revoked") && !findings.contains("systemctl start"), "{findings}");
+    write(&earlier, "AFTER");
+    write(&machines.mount(5, &token), "AFTER");
+    // A write does not wait for its last copy. A slower machine could only miss a copy that should not exist.
+    std::thread::sleep(Duration::from_secs(1));
+    assert!(contains(&machines.path("m2/var"), "AFTER-large") && !contains(&data, "AFTER-"));
+}
+
+#[test]
+fn machines_that_joined_with_release_0_2_0_keep_their_access() {
+    let mut machines = Machines::with_programs_in(release_directory().join("released-0.2.0"), 1);
+    for (machine, role) in [(2, "admin"), (3, "mount"), (4, "admin")] {
+        succeeded(&join(&machines, machine, &["--for", role]));
+    }
+    let unused_token = machines.token(&["--for", "admin"]);
+    let [administrator, mount, absent] =
+        [(2, "admin"), (3, "mount"), (4, "admin")].map(|(machine, role)| config_of(&machines, machine, role));
+    machines.use_todays_programs();
+    let server = config_of(&machines, 1, "meta");
+    machines.stop(&server);
+    machines.start(&format!("cairn-meta --config {}", server.display()));
+    // A cluster without files raises its level unasked.
+    wait_for("feature level 6", BOUND, || {
+        (json(&machines, &["status"])["access"]["admits_first_use"] == true).then_some(())
+    });
+    succeeded(&cairnctl(&administrator, &["token", "list"]));
+    renew(&mount).expect("it joined with the release");
+    succeeded(&machines.command(5, &["join", &unused_token]).output().expect("cairnctl starts"));
+
+    succeeded(&machines.administrator(&["certificate", "require-records"]));
+    for recorded in [&administrator, &mount, &config_of(&machines, 5, "admin")] {
+        renew(recorded).expect("its key is recorded");
+    }
+    assert!(renew(&absent).expect_err("it has not connected since the upgrade").contains("no record"));
+    succeeded(&machines.administrator(&[
+        "certificate",
+        "admit",
+        absent.with_extension("pem").to_str().expect("UTF-8"),
+    ]));
+    renew(&absent).expect("it is admitted");
+}

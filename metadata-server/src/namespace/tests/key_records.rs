@@ -1,0 +1,124 @@
+//! The records of keys: how they are made, revoked and restored.
+
+use cairn_common::clock::Timestamp;
+use cairn_common::identity::{AccessList, NotAdmitted, Revocation, ShownCertificate};
+use cairn_common::ids::{ClusterId, KeyId, TokenId};
+use cairn_common::protocol::Role;
+use cairn_common::protocol::access::Grant;
+use cairn_common::protocol::access_list::{NamedKey, RecordPolicy};
+use cairn_common::protocol::joining::TokenTerms;
+
+use super::machine::Machine;
+use crate::namespace::command::{Action, Outcome};
+use crate::namespace::feature_level::{KEY_RECORDS_LEVEL, TOKENS_LEVEL};
+use crate::namespace::{access_list, restored, tokens};
+use crate::storage::Transaction;
+
+const READ_ONLY: Grant = Grant { read_only: true, ..Grant::ALL };
+
+fn at_levels(levels: &[u32]) -> Machine {
+    let mut machine = Machine::new();
+    for level in levels {
+        machine.act(Action::RaiseFeatureLevel { level: *level });
+    }
+    machine
+}
+
+fn key(role: Role, name: &str, key: u128) -> NamedKey {
+    NamedKey { role, name: name.to_owned(), key: KeyId(key) }
+}
+
+fn list(machine: &Machine) -> AccessList {
+    access_list::list(&machine.base).unwrap()
+}
+
+fn admit(machine: &Machine, key: &NamedKey) -> Result<(), NotAdmitted> {
+    list(machine).admit(&ShownCertificate {
+        cluster: ClusterId(1),
+        key: key.clone(),
+        valid_from_s: 0,
+        is_delegated: true,
+    })
+}
+
+fn record(machine: &mut Machine, key: &NamedKey, token: Option<TokenId>) -> Outcome {
+    let base = list(machine).version().changes;
+    machine.act(Action::RecordKeys { base, keys: vec![key.clone()], token })
+}
+
+/// Revokes a name with a date that covers no certificate.
+fn revoke(machine: &mut Machine, role: Role, name: &str) {
+    machine.act(Action::Revoke(Revocation { role, name: name.to_owned(), valid_from_s: i64::MIN }));
+}
+
+fn token(machine: &mut Machine, uses: u32) -> Option<TokenId> {
+    let until = Timestamp { seconds: machine.clock + 1_000, nanos: 0 };
+    let terms = Some(TokenTerms { roles: vec![Role::Mount], uses, until, grant: READ_ONLY });
+    machine.act(Action::PutToken { token: TokenId(1), terms });
+    Some(TokenId(1))
+}
+
+#[test]
+fn only_a_cluster_that_had_tokens_admits_keys_at_their_first_use() {
+    assert_eq!(list(&at_levels(&[TOKENS_LEVEL])).policy(), RecordPolicy::NotRecorded);
+    assert_eq!(list(&at_levels(&[KEY_RECORDS_LEVEL])).policy(), RecordPolicy::Required);
+    let mut upgraded = at_levels(&[TOKENS_LEVEL, KEY_RECORDS_LEVEL]);
+    revoke(&mut upgraded, Role::Chunk, "c");
+    assert_eq!(list(&upgraded).policy(), RecordPolicy::FirstUse);
+    revoke(&mut upgraded, Role::Metadata, "m");
+    assert_eq!(list(&upgraded).policy(), RecordPolicy::Required, "that server has the joining key");
+}
+
+#[test]
+fn a_revocation_covers_the_keys_of_one_name_for_good() {
+    let mut machine = at_levels(&[KEY_RECORDS_LEVEL]);
+    let revoked = [key(Role::Mount, "a", 1), key(Role::Mount, "a", 2)];
+    let others = [key(Role::Mount, "ab", 1), key(Role::Admin, "a", 1)];
+    for key in revoked.iter().chain(&others) {
+        assert_eq!(record(&mut machine, key, None), Outcome::Done);
+    }
+    let (base, late) = (list(&machine).version().changes, key(Role::Mount, "a", 3));
+    revoke(&mut machine, Role::Mount, "a");
+    assert_eq!(machine.act(Action::RecordKeys { base, keys: vec![late.clone()], token: None }), Outcome::BadSequence);
+    assert_eq!(admit(&machine, &late), Err(NotAdmitted::Unrecorded), "it was checked before the revocation");
+    record(&mut machine, &revoked[0], None);
+    assert_eq!(revoked.map(|key| admit(&machine, &key)), [Err(NotAdmitted::Revoked); 2]);
+    assert_eq!(others.map(|key| admit(&machine, &key)), [Ok(()); 2]);
+    machine.check();
+}
+
+#[test]
+fn joining_uses_the_token_and_replaces_earlier_keys() {
+    let mut machine = at_levels(&[KEY_RECORDS_LEVEL]);
+    let (keys, token) = ([1, 2, 3].map(|number| key(Role::Mount, "a", number)), token(&mut machine, 2));
+    let outcomes = keys.each_ref().map(|key| record(&mut machine, key, token));
+    assert_eq!(outcomes, [Outcome::Done, Outcome::Done, Outcome::Fenced]);
+    assert_eq!(
+        keys.map(|key| admit(&machine, &key)),
+        [Err(NotAdmitted::Revoked), Ok(()), Err(NotAdmitted::Unrecorded)]
+    );
+    assert_eq!(list(&machine).grant_of("a"), Some(READ_ONLY));
+}
+
+#[test]
+fn a_later_list_brings_a_backup_up_to_date() {
+    let (stolen, late) = (key(Role::Admin, "stolen", 1), key(Role::Mount, "late", 2));
+    let [mut backup, mut later] = [(); 2].map(|()| {
+        let mut machine = at_levels(&[KEY_RECORDS_LEVEL]);
+        record(&mut machine, &stolen, None);
+        token(&mut machine, 1);
+        machine
+    });
+    revoke(&mut later, Role::Admin, "stolen");
+    record(&mut later, &late, Some(TokenId(1)));
+    later.act(Action::Grant { certificate: "narrowed".into(), grant: None });
+
+    let mut tx = Transaction::new(&backup.base);
+    restored::update_access(&mut tx, Timestamp::default(), &list(&later)).unwrap();
+    restored::begin_anew(&mut tx, Timestamp::default()).unwrap();
+    let changes = tx.into_changes();
+    backup.base.take_in(changes);
+    assert_eq!(list(&backup).entries(), list(&later).entries());
+    assert!(tokens::all(&backup.base).unwrap().is_empty());
+    backup.check();
+}

@@ -7,15 +7,19 @@
 //! A program that was killed may have left a file that is new in memory and old on the disk. Who acts on
 //! what such a program wrote (an identity, a vote) reads it with [`read_settled`].
 
-use std::fs::{File, OpenOptions, Permissions};
+use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::page_cache;
+use crate::printable::ShellPath;
 
 /// Largest file that [`read`] takes, in bytes.
 pub const MAX_FILE_BYTES: u64 = 64 << 20;
+
+/// The mode of a new directory that is not private.
+const DIRECTORY_MODE: u32 = 0o755;
 
 /// A file operation that failed, with what was tried.
 #[derive(Debug, thiserror::Error)]
@@ -36,10 +40,10 @@ impl DurableFileError {
     }
 }
 
-/// Who may read a written file.
+/// Who may read a written file. The umask has no effect on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Mode 0644 (less the umask).
+    /// Mode 0644.
     Everybody,
     /// Mode 0600: keys.
     Owner,
@@ -72,10 +76,25 @@ pub fn write_with(path: &Path, content: &[u8], access: Access) -> Result<(), Dur
         .mode(mode)
         .open(&temporary)
         .map_err(failed("create", &temporary))?;
+    undo_umask(&file, mode).map_err(failed("set the mode of", &temporary))?;
     file.write_all(content).map_err(failed("write", &temporary))?;
     file.sync_all().map_err(failed("fsync", &temporary))?;
     drop(file);
     rename(&temporary, path)
+}
+
+/// Adds the bits of `mode` that the umask has removed from a new file or directory. Servers run as another user than the
+/// administrator who writes their files, and must be able to read them.
+fn undo_umask(created: &File, mode: u32) -> io::Result<()> {
+    let present = created.metadata()?.permissions().mode() & 0o7777;
+    if present & mode == mode {
+        return Ok(());
+    }
+    match created.set_permissions(Permissions::from_mode(present | mode)) {
+        // Only a file system without modes, such as FAT, refuses this to the owner.
+        Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => Ok(()),
+        changed => changed,
+    }
 }
 
 /// Renames within one file system, replacing what is there; durable in both folders.
@@ -136,7 +155,7 @@ fn text(path: &Path, bytes: Vec<u8>) -> Result<String, DurableFileError> {
 }
 
 /// Creates a folder and the folders above it that are missing, each durable in its parent. Ok if it
-/// is there already.
+/// is there already. New ones have mode 0755, whatever the umask is.
 pub fn create_folder(path: &Path) -> Result<(), DurableFileError> {
     let above = parent(path);
     let existed = path.is_dir();
@@ -144,10 +163,12 @@ pub fn create_folder(path: &Path) -> Result<(), DurableFileError> {
         if above != path {
             create_folder(above)?;
         }
-        match std::fs::create_dir(path) {
+        match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
             Err(e) => return Err(failed("create the folder", path)(e)),
-            Ok(()) => {}
+            Ok(()) => File::open(path)
+                .and_then(|created| undo_umask(&created, DIRECTORY_MODE))
+                .map_err(failed("set the mode of", path))?,
         }
     }
     match sync_folder(above) {
@@ -169,7 +190,7 @@ pub fn create_private_folder(path: &Path) -> Result<(), DurableFileError> {
     }
     match std::fs::set_permissions(path, Permissions::from_mode(0o700)) {
         Err(error) if existed => {
-            tracing::warn!("everybody may look into {}: {error}; run: chmod 700 {0}", path.display());
+            tracing::warn!("everybody may look into {}: {error}; run: chmod 700 {}", path.display(), ShellPath(path));
             Ok(())
         }
         changed => changed.map_err(failed("set the mode of", path)),

@@ -1,6 +1,7 @@
 //! Text of users where people read it: a terminal or a log. What it could do there besides being read is spelled out.
 
 use std::fmt::{self, Display, Formatter, Write};
+use std::path::Path;
 
 /// Shows text on one line: line breaks, escape codes and what turns the direction of writing are spelled out.
 #[derive(Clone, Copy, Debug)]
@@ -9,20 +10,88 @@ pub struct Printable<'a>(pub &'a str);
 impl Display for Printable<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         self.0.chars().try_for_each(|c| match c {
-            _ if c.is_control() || is_invisible(c) => write!(f, "{}", c.escape_default()),
+            _ if needs_escape(c) => write!(f, "{}", c.escape_default()),
             _ => f.write_char(c),
         })
     }
 }
 
-/// Separators of lines, marks of direction, and the mark of byte order.
-fn is_invisible(c: char) -> bool {
-    matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+/// Like [`Printable`], but keeps line breaks. All output for a terminal passes through it. Text from another machine
+/// must also pass through [`Printable`], or it could add lines.
+#[derive(Clone, Copy, Debug)]
+pub struct PrintableLines<T>(pub T);
+
+impl<T: Display> Display for PrintableLines<T> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        for (number, line) in self.0.to_string().split('\n').enumerate() {
+            write!(f, "{}{}", if number == 0 { "" } else { "\n" }, Printable(line))?;
+        }
+        Ok(())
+    }
+}
+
+/// Shows encoded JSON with the same value, and escapes the characters that JSON allows in a string but that a terminal
+/// acts on.
+#[derive(Clone, Copy, Debug)]
+pub struct PrintableJson<'a>(pub &'a str);
+
+impl Display for PrintableJson<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        self.0.chars().try_for_each(|c| match c {
+            // The encoder has escaped everything below a space, except for the white space between values.
+            _ if c > ' ' && needs_escape(c) => write!(f, "\\u{:04x}", u32::from(c)),
+            _ => f.write_char(c),
+        })
+    }
+}
+
+/// Shows a path as one word of a shell command that the user may copy and run.
+#[derive(Clone, Copy, Debug)]
+pub struct ShellPath<'a>(pub &'a Path);
+
+impl Display for ShellPath<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let bytes = self.0.as_os_str().as_encoded_bytes();
+        if bytes.starts_with(b"-") {
+            // Otherwise the command would read it as an option.
+            f.write_str("./")?;
+        }
+        let printable = self.0.to_str().filter(|text| !text.contains(needs_escape));
+        match printable.and_then(|text| shlex::try_quote(text).ok()) {
+            Some(quoted) => f.write_str(&quoted),
+            // Only this form of quoting spells out bytes that a terminal would interpret or replace.
+            None => write!(f, "$'{}'", bytes.escape_ascii()),
+        }
+    }
+}
+
+/// Control characters, line separators, direction marks, and the byte order mark.
+fn needs_escape(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }
 
 #[cfg(test)]
 mod tests {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
+    use std::process::Command;
+
     use super::*;
+
+    #[test]
+    fn a_shell_reads_a_printed_path_as_it_was() {
+        assert_eq!(ShellPath(Path::new("/etc/cairn/a-admin.toml")).to_string(), "/etc/cairn/a-admin.toml");
+        assert_eq!(ShellPath(Path::new("-a")).to_string(), "./-a");
+        let single = (1..=u8::MAX).map(|byte| vec![b'/', byte, b'1']);
+        let mixed = ["", "~", "/a b/it's \"$HOME\" `x` \\ !", "/Größe", "/a'\n\\b\u{202e}"].map(Vec::from);
+        let paths: Vec<Vec<u8>> = single.chain(mixed).collect();
+        let words = paths.iter().map(|path| format!(" {}", ShellPath(Path::new(OsStr::from_bytes(path)))));
+        let script = format!("printf '%s\\0'{}", words.collect::<String>());
+        assert!(!script.chars().any(char::is_control));
+        let printed = Command::new("bash").args(["-c", &script]).output().expect("this test needs bash").stdout;
+        assert_eq!(printed, [paths.join(&0), vec![0]].concat());
+    }
 
     #[test]
     fn only_what_is_no_text_is_spelled_out() {
@@ -31,5 +100,14 @@ mod tests {
         let forged = "/mnt\nsession 9\t\u{1b}[31mred\u{9b}0m\r\u{202e}txt.exe\u{2028}";
         let shown = Printable(forged).to_string();
         assert_eq!(shown, "/mnt\\nsession 9\\t\\u{1b}[31mred\\u{9b}0m\\r\\u{202e}txt.exe\\u{2028}");
+    }
+
+    #[test]
+    fn output_keeps_its_line_breaks_and_json_keeps_its_value() {
+        let text = "a\u{1b}[2J\r\nb\u{7f}\u{9b}\u{202e}é\n";
+        assert_eq!(PrintableLines(text).to_string(), "a\\u{1b}[2J\\r\nb\\u{7f}\\u{9b}\\u{202e}é\n");
+        let json = PrintableJson(&serde_json::to_string_pretty(&[text]).unwrap()).to_string();
+        assert_eq!(serde_json::from_str::<[String; 1]>(&json).unwrap(), [text]);
+        assert_eq!(PrintableLines(&json).to_string(), json);
     }
 }

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use data_encoding::BASE64URL_NOPAD;
 use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
@@ -16,6 +17,8 @@ use crate::ids::{ClusterId, TokenId};
 const PREFIX: &str = "cairn1-";
 /// Bytes behind the content that find typing errors.
 const CHECK_BYTES: usize = 4;
+/// The longest text in which a token is searched, in bytes.
+const MAX_TEXT_BYTES: usize = 4096;
 
 /// Half of the BLAKE3 hash of an authority's certificate: who has no certificate yet knows the cluster by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +28,11 @@ impl AuthorityPin {
     /// Of a certificate.
     pub fn of(authority: &CertificateDer<'_>) -> Self {
         Self(half(authority))
+    }
+
+    /// Returns the pins of all readable certificates in a PEM text.
+    pub fn all_in(pem: &[u8]) -> Vec<Self> {
+        CertificateDer::pem_slice_iter(pem).map_while(Result::ok).map(|authority| Self::of(&authority)).collect()
     }
 }
 
@@ -55,7 +63,7 @@ fn half(bytes: &[u8]) -> [u8; 16] {
     std::array::from_fn(|place| hash.as_bytes()[place])
 }
 
-/// A token, as administrators pass it on.
+/// A token, as administrators pass it on. `Display` shows the secret, and `Debug` does not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinToken {
     /// The cluster.
@@ -77,46 +85,180 @@ impl fmt::Display for JoinToken {
     }
 }
 
-impl FromStr for JoinToken {
-    type Err = String;
+/// Why a text is not a token. No variant contains any part of the text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    /// The text is blank.
+    #[error("it is empty: give the line that `cairnctl token create` prints")]
+    Empty,
+    /// The text does not contain the prefix.
+    #[error("a token begins with {PREFIX}: copy the whole line again, or create one with `cairnctl token create`")]
+    NoPrefix,
+    /// The checksum does not match.
+    #[error("it is cut off, or has a typing error or letters in the wrong case: copy the whole line again")]
+    Damaged,
+    /// The text contains different tokens.
+    #[error("the text contains several tokens: give only the one for this machine")]
+    Several,
+    /// The text is too long to be searched.
+    #[error("the text is longer than {MAX_TEXT_BYTES} bytes: give only the line with the token")]
+    TooLong,
+    /// The checksum matches, but the content is unknown.
+    #[error("it is of a newer version: update this program")]
+    Newer,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let torn = || "it is cut off, or has a typing error: copy the whole line again".to_owned();
-        let text = text.trim();
-        let Some(rest) = text.strip_prefix(PREFIX) else {
-            return Err(format!("a token begins with {PREFIX}: make one with `cairnctl token create`"));
-        };
-        let bytes = BASE64URL_NOPAD.decode(rest.as_bytes()).map_err(|_| torn())?;
-        let (content, check) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or_else(torn)?;
-        if half(content)[..CHECK_BYTES] != check[..] {
-            return Err(torn());
+impl JoinToken {
+    /// Returns whether tokens can contain this character.
+    pub fn has_character(character: char) -> bool {
+        character.is_ascii_alphanumeric() || matches!(character, '-' | '_')
+    }
+
+    /// Returns whether a text contains the prefix of tokens, in any case.
+    pub fn has_prefix(text: &str) -> bool {
+        text.to_ascii_lowercase().contains(PREFIX)
+    }
+
+    /// Decodes what follows the prefix. Returns `None` if the checksum does not match.
+    fn decode(text: &str) -> Option<Result<Self, TokenError>> {
+        let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;
+        let (content, check) = bytes.split_last_chunk::<CHECK_BYTES>()?;
+        (half(content)[..CHECK_BYTES] == check[..]).then(|| codec::decode(content).map_err(|_| TokenError::Newer))
+    }
+}
+
+/// Finds the token in a text as people paste it: with quotes, line breaks, invisible characters or words around it. All
+/// characters that no token contains are skipped, and the checksum shows where the token ends.
+impl FromStr for JoinToken {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<Self, TokenError> {
+        if text.len() > MAX_TEXT_BYTES {
+            return Err(TokenError::TooLong);
         }
-        codec::decode(content).map_err(|_| "it is of a newer version: update this program".to_owned())
+        // Word processors substitute typographic hyphens.
+        let text = text.replace(['\u{2010}', '\u{2011}', '\u{2212}'], "-");
+        let (mut joined, mut ends) = (String::new(), Vec::new());
+        for piece in text.split(|c| !Self::has_character(c)).filter(|piece| !piece.is_empty()) {
+            joined.push_str(piece);
+            ends.push(joined.len());
+        }
+        let starts: Vec<usize> =
+            joined.to_ascii_lowercase().match_indices(PREFIX).map(|(at, _)| at + PREFIX.len()).collect();
+        let token_at = |start: &usize| ends.iter().find_map(|end| Self::decode(joined.get(*start..*end)?));
+        let mut tokens = starts.iter().filter_map(token_at).collect::<Result<Vec<_>, _>>()?;
+        tokens.dedup();
+        match tokens.pop() {
+            Some(token) if tokens.is_empty() => Ok(token),
+            Some(_) => Err(TokenError::Several),
+            None if joined.is_empty() => Err(TokenError::Empty),
+            None if starts.is_empty() => Err(TokenError::NoPrefix),
+            None => Err(TokenError::Damaged),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom;
+    use rand::{Rng, SeedableRng};
+
     use super::*;
+
+    fn token(rng: &mut StdRng) -> JoinToken {
+        let metadata = ["192.0.2.1:7001", "[2001:db8::1]:7001"].map(|address| address.parse().unwrap());
+        JoinToken {
+            cluster: ClusterId(rng.random()),
+            authority: AuthorityPin(rng.random()),
+            secret: TokenSecret(rng.random()),
+            metadata: metadata.into(),
+        }
+    }
 
     #[test]
     fn a_token_is_one_word_that_is_read_back_whole_or_not_at_all() {
-        let metadata = ["192.0.2.1:7001", "[2001:db8::1]:7001"].map(|address| address.parse().unwrap());
-        let token = JoinToken {
-            cluster: ClusterId::random(),
-            authority: AuthorityPin([7; 16]),
-            secret: TokenSecret::random(),
-            metadata: metadata.into(),
-        };
+        let token = token(&mut StdRng::seed_from_u64(1));
         let text = token.to_string();
-        assert!(text.len() < 160 && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)));
+        assert!(text.len() < 160 && text.chars().all(JoinToken::has_character));
         assert_eq!(format!(" {text}\n").parse(), Ok(token.clone()));
         for place in 0..text.len() {
             let mut bytes = text.clone().into_bytes();
-            bytes[place] = if bytes[place] == b'A' { b'B' } else { b'A' };
+            bytes[place] = if bytes[place].eq_ignore_ascii_case(&b'A') { b'B' } else { b'A' };
             assert!(String::from_utf8(bytes).unwrap().parse::<JoinToken>().is_err());
             assert!(text[..place].parse::<JoinToken>().is_err());
         }
-        assert!(!format!("{token:?}").contains(&format!("{:?}", token.secret.0)), "logs do not show it");
+        let debug = format!("{token:?}");
+        assert!(!debug.contains(&format!("{:?}", token.secret.0)) && !debug.contains(PREFIX), "logs do not show it");
+    }
+
+    #[test]
+    fn a_token_is_found_as_people_paste_it() {
+        let rng = &mut StdRng::seed_from_u64(2);
+        let (own, other) = (token(rng), token(rng));
+        let text = own.to_string();
+        let (head, tail) = text.split_at(72);
+        for pasted in [
+            format!("\u{feff}{text}\r\n"),
+            format!("\t{text}\u{a0}\u{200b}"),
+            format!("\"{text}\""),
+            format!("“{text}”"),
+            format!("```\n{text}\n```"),
+            format!("Use {text}. Thanks"),
+            format!("C{}", &text[1..]),
+            format!("> {head}\r\n> {tail}"),
+            format!("{head} \\\n  {tail}"),
+            format!("CAIRN_TOKEN='{text}'"),
+            format!("root@cairn1-a:~# cairnctl join {text} --name b"),
+            format!("{text}\n{text}"),
+            text.replace('-', "\u{2011}"),
+            text.chars().flat_map(|c| [c, '\0']).collect(),
+            format!("{text:MAX_TEXT_BYTES$}"),
+        ] {
+            assert_eq!(pasted.parse().as_ref(), Ok(&own), "{pasted:?}");
+        }
+        let newer = [&b"x"[..], &half(b"x")[..CHECK_BYTES]].concat();
+        for (pasted, error) in [
+            (" \n".to_owned(), TokenError::Empty),
+            (text[1..].to_owned(), TokenError::NoPrefix),
+            (text.to_uppercase(), TokenError::Damaged),
+            (format!("{text}x"), TokenError::Damaged),
+            (format!("{text}\n{other}"), TokenError::Several),
+            (format!("{text:MAX_TEXT_BYTES$} "), TokenError::TooLong),
+            (format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&newer)), TokenError::Newer),
+        ] {
+            assert_eq!(pasted.parse::<JoinToken>(), Err(error), "{pasted:?}");
+        }
+    }
+
+    #[test]
+    fn random_edits_yield_the_same_token_or_an_error() {
+        const NOISE: [char; 10] = [' ', '\n', '\r', '\0', '"', '\\', '>', '\u{ad}', '\u{200b}', '文'];
+        let rng = &mut StdRng::seed_from_u64(3);
+        for _ in 0..2000 {
+            let token = token(rng);
+            let mut text: Vec<char> = token.to_string().chars().collect();
+            for _ in 0..rng.random_range(0..6) {
+                text.insert(rng.random_range(0..=text.len()), *NOISE.choose(rng).unwrap());
+            }
+            assert_eq!(String::from_iter(&text).parse().as_ref(), Ok(&token), "{text:?}");
+            for _ in 0..rng.random_range(1..4) {
+                let [from, to] = [(); 2].map(|()| rng.random_range(0..text.len()));
+                match rng.random_range(0..4) {
+                    0 => text[from] = rng.random(),
+                    1 => text.insert(from, char::from(rng.random::<u8>())),
+                    2 => text.swap(from, to),
+                    _ => text.extend_from_within(from.min(to)..to),
+                }
+            }
+            assert!(String::from_iter(&text).parse::<JoinToken>().ok().is_none_or(|read| read == token), "{text:?}");
+            // A matching checksum lets arbitrary content reach the decoder.
+            let mut bytes = codec::encode(&token).unwrap();
+            let place = rng.random_range(0..bytes.len());
+            bytes[place] ^= rng.random_range(1..=u8::MAX);
+            let check = half(&bytes);
+            bytes.extend_from_slice(&check[..CHECK_BYTES]);
+            assert_ne!(format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes)).parse(), Ok(token));
+        }
     }
 }

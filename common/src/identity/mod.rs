@@ -27,7 +27,7 @@ pub use authority::{Authority as ClusterAuthority, IssuedCertificate, Validity};
 pub use certificate_name::{peer_of_certificate, server_name};
 pub use ends::{CertificateEnds, CertificateWarning};
 pub use gate::{Closed, Gate};
-pub use join_token::{AuthorityPin, JoinToken, TokenSecret};
+pub use join_token::{AuthorityPin, JoinToken, TokenError, TokenSecret};
 pub use known::KnownCertificates;
 pub use member_key::MemberKey;
 pub use peer_certificates::PeerCertificates;
@@ -41,6 +41,7 @@ pub use tls::{client_config, client_config_without_certificate, guest_config, se
 use std::path::PathBuf;
 
 use crate::durable_file::DurableFileError;
+use crate::printable::ShellPath;
 
 /// Identity files that cannot be made or used. Every text says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +74,7 @@ pub enum IdentityError {
         reason: String,
     },
     /// Whoever reads the key can do what its owner can.
-    #[error("everybody on this machine can read the key {path}; run: chmod 600 {path}")]
+    #[error("everybody on this machine can read the key {path}; run: chmod 600 {}", ShellPath(path))]
     Exposed {
         /// The key's file.
         path: PathBuf,

@@ -9,6 +9,7 @@ use cairn_common::config::NodeConfig;
 use cairn_common::durable_file;
 use cairn_common::identity::ClusterAuthority;
 use cairn_common::ids::{ClusterId, Incarnation};
+use cairn_common::printable::ShellPath;
 use cairn_common::protocol::Role;
 use clap::{Subcommand, ValueEnum};
 
@@ -144,7 +145,7 @@ fn write_group(dir: &Path, admin: &str, metadata: &[(String, SocketAddr)]) -> Re
         write_config(dir, &NodeConfig { data, listen: Some(*address), ..identity_config(name, &addresses) })?;
     }
     output::line(format!("members    {}", file.display()));
-    output::line(format!("status     cairnctl status --config {}", config_file.display()));
+    output::line(format!("status     cairnctl status --config {}", ShellPath(&config_file)));
     output::line(
         "Copy members.toml, ca.pem and its own NAME.toml, NAME.pem, NAME.key to each metadata server, then run there:",
     );
@@ -183,7 +184,7 @@ fn next_authority(dir: &Path) -> Result<(), ControlError> {
     // The one that signs stays the first: machines that join know the cluster by it.
     let both = [current.certificate_pem(), next.certificate_pem()].concat();
     durable_file::write(&certificates, both.as_bytes())?;
-    let (certificates, key, next_key) = (certificates.display(), key.display(), next_key.display());
+    let (certificates, key, next_key) = (certificates.display(), ShellPath(&key), ShellPath(&next_key));
     output::line(format!(
         "1. {certificates} has both authorities now: copy it over `ca.pem` on every machine. Programs"
     ));

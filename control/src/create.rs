@@ -4,6 +4,7 @@ use cairn_common::durable_file;
 use cairn_common::identity::ClusterAuthority;
 use cairn_common::ids::{ClusterId, Incarnation};
 use cairn_common::limits::DEFAULT_REPLICAS;
+use cairn_common::printable::ShellPath;
 use cairn_common::protocol::Role;
 use clap::Args;
 
@@ -11,10 +12,10 @@ use crate::error::ControlError;
 use crate::identity_files::{joining_files, write_joining};
 use crate::machine::Machine;
 use crate::members::Member;
-use crate::output;
 use crate::progress::Progress;
 use crate::target::configured;
 use crate::tokens::{self, Programs};
+use crate::{dev, installation, output};
 
 /// Where the key of the cluster's authority is, in the folder of configurations.
 const AUTHORITY: &str = "authority";
@@ -37,35 +38,36 @@ pub(crate) async fn run(arguments: &CreateArguments) -> Result<(), ControlError>
         return Err(ControlError::AuthorityExists { path: folder.to_owned() });
     }
     let address = machine.own_address(None)?;
-    let [server, chunk, admin] = [Role::Metadata, Role::Chunk, Role::Admin].map(|role| machine.program(role));
-    let (server, chunk, admin) = (server?, chunk?, admin?);
-
+    let metadata = [Machine::metadata_address(address)];
+    let configure = |role| machine.configure(role, address, &metadata);
+    let mut server = configure(Role::Metadata)?;
+    (server.config.replicas, server.config.joining) = (arguments.replicas, Some(joining_files("")));
+    let programs = [server, configure(Role::Chunk)?, configure(Role::Admin)?];
+    let [server, chunk, admin] = &programs;
     let cluster = ClusterId::random();
+    dev::program("cairn-meta")?;
+    installation::prepare(machine, &programs, cluster)?;
+
     let authority = ClusterAuthority::generate(cluster)?;
     durable_file::create_private_folder(&authority_folder)?;
     authority.write(&authority_folder.join("ca.pem"), &authority_folder.join("ca.key"))?;
     durable_file::write(&folder.join("ca.pem"), authority.certificate_pem().as_bytes())?;
     write_joining(&authority, folder)?;
 
-    let metadata = [Machine::metadata_address(address)];
-    for program in [&server, &chunk, &admin] {
-        let issued = authority.issue(program.role, &program.name)?;
-        issued.write(&machine.file(&program.name, "pem"), &machine.file(&program.name, "key"))?;
-        let mut config = machine.configure(program, address, &metadata);
-        if program.role == Role::Metadata {
-            (config.replicas, config.joining) = (arguments.replicas, Some(joining_files()));
-        }
-        machine.write(&config)?;
+    for program in &programs {
+        let name = &program.config.name;
+        authority.issue(program.role, name)?.write(&machine.file(name, "pem"), &machine.file(name, "key"))?;
+        installation::write(machine, program)?;
     }
-    let member = Member::new(1, Incarnation::random(), &server.name, metadata[0]);
-    machine.format(&server, cluster, member, true)?;
-    let config = machine.file(&admin.name, "toml");
+    let member = Member::new(1, Incarnation::random(), &server.config.name, metadata[0]);
+    installation::format(machine, server, cluster, member, true)?;
+    let config = machine.file(&admin.config.name, "toml");
     output::line(format!("The key of the cluster's authority is in {}: keep it elsewhere", authority_folder.display()));
-    output::line(format!("Status:                cairnctl status --config {}", config.display()));
-    if !machine.start(&[server, chunk])? {
+    output::line(format!("Status:                cairnctl status --config {}", ShellPath(&config)));
+    if !installation::start(machine, &[server, chunk], "")? {
         output::line(format!(
             "Then others can join:  cairnctl token create --config {} --for server",
-            config.display()
+            ShellPath(&config)
         ));
         return Ok(());
     }
@@ -78,5 +80,6 @@ pub(crate) async fn run(arguments: &CreateArguments) -> Result<(), ControlError>
     progress.finish();
     output::line(format!("On each other server:  cairnctl join {for_servers}"));
     output::line(format!("On each client:        cairnctl join --mount /mnt/cairn {for_mounts}"));
+    output::line("To keep a token out of the shell's history, leave it out of the command and paste it when asked.");
     Ok(())
 }

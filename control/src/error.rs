@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use cairn_common::config::ConfigError;
 use cairn_common::durable_file::DurableFileError;
-use cairn_common::identity::IdentityError;
+use cairn_common::identity::{IdentityError, TokenError};
+use cairn_common::locked_storage;
+use cairn_common::printable::ShellPath;
 use cairn_common::protocol::ServiceError;
 use cairn_common::transport::quic::QuicError;
 
@@ -43,7 +45,7 @@ pub(crate) enum ControlError {
     #[error(
         "there is no local cluster in {}. Start one with: cairnctl dev up --data {} --mount DIR",
         path.display(),
-        path.display()
+        ShellPath(path)
     )]
     NoCluster {
         /// The folder.
@@ -285,7 +287,7 @@ pub(crate) enum ControlError {
         path: PathBuf,
     },
     /// An identity is there already.
-    #[error("{} is there already. Move it away to issue {name} anew.", path.display())]
+    #[error("{} exists already. To replace the identity of {name}, move its certificate and key away first.", path.display())]
     IdentityExists {
         /// The name of the identity.
         name: String,
@@ -322,6 +324,39 @@ pub(crate) enum ControlError {
         /// What is expected.
         rule: &'static str,
     },
+    /// A text that should be a token is not one.
+    #[error("the token from {origin} cannot be used: {error}")]
+    BadToken {
+        /// Where the text came from.
+        origin: String,
+        /// What is wrong with it.
+        error: TokenError,
+    },
+    /// A token was given where something else is expected.
+    #[error(
+        "a token was given in place of a name or a path. Check that each option has its value, as in `cairnctl join \
+         --mount DIR TOKEN`"
+    )]
+    MisplacedToken,
+    /// An option would be ignored.
+    #[error("{option} would have no effect, because {reason}. Nothing was changed, and the token was not used.")]
+    NoEffect {
+        /// The option.
+        option: &'static str,
+        /// The cause and the remedy.
+        reason: String,
+    },
+    /// A file or directory cannot serve its purpose.
+    #[error("{} cannot be used: {reason}", ShellPath(path))]
+    Unusable {
+        /// The file or directory.
+        path: PathBuf,
+        /// The cause and the remedy.
+        reason: String,
+    },
+    /// A directory is on encrypted storage that is not available.
+    #[error(transparent)]
+    LockedStorage(#[from] locked_storage::Locked),
     /// A file could not be made durable.
     #[error(transparent)]
     Durable(#[from] DurableFileError),
@@ -334,6 +369,13 @@ pub(crate) enum ControlError {
     /// The transport could not be set up.
     #[error("cannot open the administrator's connection: {0}")]
     Transport(#[from] QuicError),
+}
+
+impl ControlError {
+    /// Returns the error for a file or directory that cannot serve its purpose.
+    pub(crate) fn unusable(path: impl Into<PathBuf>, reason: impl Into<String>) -> Self {
+        Self::Unusable { path: path.into(), reason: reason.into() }
+    }
 }
 
 /// A server that did not become ready, with the end of its log.

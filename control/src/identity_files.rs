@@ -33,6 +33,7 @@ pub(crate) fn identity_config(name: &str, metadata: &[SocketAddr]) -> NodeConfig
         partitions: DEFAULT_PARTITIONS,
         replicas: DEFAULT_REPLICAS,
         audit_log: None,
+        status_page_hosts: Vec::new(),
         failure_domain: None,
         disks: Vec::new(),
         capacity_bytes: 0,
@@ -51,7 +52,8 @@ pub(crate) fn write_joining(authority: &ClusterAuthority, folder: &Path) -> Resu
     Ok(authority.delegate()?.write(&certificate, &key)?)
 }
 
-pub(crate) fn joining_files() -> JoiningFiles {
-    let [certificate, key] = JOINING.map(Into::into);
+/// Returns the files of the joining authority. `suffix` distinguishes those of several clusters in one directory.
+pub(crate) fn joining_files(suffix: &str) -> JoiningFiles {
+    let [certificate, key] = JOINING.map(|name| name.replace('.', &format!("{suffix}.")).into());
     JoiningFiles { certificate, key }
 }

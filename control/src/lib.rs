@@ -4,19 +4,26 @@
 //! A library, so that its manual pages can be made from its command line.
 
 mod admin_client;
+mod backup_output;
 mod certificates;
 mod cluster;
+mod command_line;
 mod connect;
 mod create;
 mod dev;
+mod directories;
 mod disk_removal;
 mod drain;
 mod error;
 mod feature_level;
 mod fsck;
 mod grants;
+mod guest;
 mod identity_files;
+mod installation;
 mod join;
+mod join_mount;
+mod join_plan;
 mod known_names;
 mod leases;
 mod local_disks;
@@ -31,13 +38,20 @@ mod output;
 mod progress;
 mod replicas;
 mod status;
+mod system;
 mod target;
+mod token_source;
 mod tokens;
+mod units;
 
 use std::process::ExitCode;
 
+use cairn_common::printable::PrintableLines;
 use clap::{CommandFactory, Parser, Subcommand};
+use rustix::fs::Mode;
+use rustix::process::umask;
 
+use crate::command_line::CommandLine;
 use crate::error::ControlError;
 
 /// Control of Cairn, a distributed file system.
@@ -102,17 +116,41 @@ pub fn command() -> clap::Command {
 
 /// The program: does what its command line says.
 pub fn run() -> anyhow::Result<ExitCode> {
-    let arguments = Arguments::parse();
+    let line = CommandLine::new(std::env::args_os().collect());
+    let arguments: Arguments = match line.parse() {
+        Ok(arguments) => arguments,
+        Err(code) => return Ok(code),
+    };
+    restrict_umask();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let outcome = runtime.block_on(carry_out(arguments.command));
+    let outcome = check_token(&line, &arguments.command).and_then(|()| runtime.block_on(carry_out(arguments.command)));
     // A probe of a silent mount may still hang in a thread: it is not waited for.
     runtime.shutdown_background();
     match outcome {
         Ok(code) => Ok(code),
         Err(error) => {
-            eprintln!("cairnctl: {error}");
+            eprintln!("cairnctl: {}", PrintableLines(line.redact(&error.to_string())));
             Ok(ExitCode::FAILURE)
         }
+    }
+}
+
+/// Ensures that only the owner can write to what this program and its children create.
+fn restrict_umask() {
+    let others_write = Mode::WGRP | Mode::WOTH;
+    umask(umask(others_write).difference(Mode::RWXU) | others_write);
+}
+
+/// Refuses a token in the place of a name or a path, where it would be stored or printed. The token of `join` is removed
+/// from the process list.
+fn check_token(line: &CommandLine, command: &Command) -> Result<(), ControlError> {
+    match (line.token(), command) {
+        (None, _) | (_, Command::Token(tokens::TokenCommand::Remove { .. })) => Ok(()),
+        (Some(token), Command::Join(arguments)) if arguments.token.is_argument(token) => {
+            line.restart_without_token(token_source::VARIABLE);
+            Ok(())
+        }
+        _ => Err(ControlError::MisplacedToken),
     }
 }
 

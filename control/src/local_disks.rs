@@ -7,22 +7,22 @@ use std::path::{Path, PathBuf};
 
 use cairn_common::config::{self, NodeConfig};
 use cairn_common::durable_file;
+use cairn_common::locked_storage;
 use cairn_common::protocol::Role;
 use clap::Args;
 use toml_edit::{Array, DocumentMut, value};
 
 use crate::error::{ControlError, FileContext};
-use crate::machine::{UNITS_READ, give_like, is_run_by_systemd, only_config, open_disks, run};
-use crate::{disk_removal, output};
-
-/// New file systems have it.
-const LOST_FOUND: &str = "lost+found";
+use crate::machine::only_config;
+use crate::system::give_like;
+use crate::units::{self, UNITS_READ};
+use crate::{directories, disk_removal, output};
 
 /// `cairnctl disk add`
 #[derive(Args)]
 pub(crate) struct AddArguments {
     /// A folder on each new disk. It must be empty.
-    #[arg(required = true, value_name = "DIR")]
+    #[arg(required = true, value_name = "DIR", value_parser = directories::parser())]
     folders: Vec<PathBuf>,
     /// Configuration of the chunk server, if this machine has several.
     #[arg(long, value_name = "FILE")]
@@ -39,7 +39,7 @@ pub(crate) struct AddArguments {
 #[derive(Args)]
 pub(crate) struct RemoveArguments {
     /// The folder of the disk. What is in it is left as it is.
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = directories::absolute_parser())]
     folder: PathBuf,
     /// Configuration of the chunk server, if this machine has several.
     #[arg(long, value_name = "FILE")]
@@ -54,12 +54,19 @@ pub(crate) fn run_add(arguments: &AddArguments) -> Result<(), ControlError> {
     let file = server_file(arguments.server.as_deref())?;
     let config = config::load(&file)?;
     let mut disks = config.disks()?;
+    let known = disks.len();
     for folder in &arguments.folders {
+        if restarts(&file, arguments.no_start) {
+            units::check_visible(folder)?;
+        }
+        locked_storage::check(folder)?;
         durable_file::create_folder(folder)?;
-        let folder = folder.canonicalize().doing("find", folder.clone())?;
+        let folder = directories::configurable(&folder.canonicalize().doing("find", folder.clone())?)?;
         check(&folder, &disks, &config, arguments.same_disk)?;
-        give_like(&folder, config.data()?, false)?;
         disks.push(folder);
+    }
+    for folder in &disks[known..] {
+        give_like(folder, config.data()?, false)?;
     }
     output::line(match change(&file, &config.name, &disks, arguments.no_start)? {
         true => "It was restarted, and gets more data by itself: `cairnctl status` shows how far it is.",
@@ -93,18 +100,24 @@ pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), Contro
 
 /// Gives a server these disks. Answers whether it was restarted.
 fn change(file: &Path, name: &str, disks: &[PathBuf], no_start: bool) -> Result<bool, ControlError> {
+    let drop_in = restarts(file, no_start).then(|| units::writable_paths(disks)).transpose()?;
     write(file, disks)?;
     output::line(format!("{name} has {} disk{} now", disks.len(), if disks.len() == 1 { "" } else { "s" }));
-    if no_start || !file.starts_with(UNITS_READ) || !is_run_by_systemd() {
-        return Ok(false);
-    }
-    open_disks(name, disks)?;
-    run("systemctl", std::process::Command::new("systemctl").arg("restart").arg(format!("cairn-chunk@{name}")))?;
+    let Some(drop_in) = drop_in else { return Ok(false) };
+    let unit = format!("cairn-chunk@{name}");
+    units::install_drop_in(&unit, units::DISKS, &drop_in)?;
+    units::systemctl("restart", &[unit])?;
     Ok(true)
 }
 
+/// Returns whether the command restarts the unit of the server with this configuration.
+fn restarts(file: &Path, no_start: bool) -> bool {
+    !no_start && file.parent().is_some_and(units::are_used_for)
+}
+
+/// The path is absolute, so that the paths that are read from the file and written back are absolute, too.
 fn server_file(named: Option<&Path>) -> Result<PathBuf, ControlError> {
-    named.map_or_else(|| only_config(Path::new(UNITS_READ), Role::Chunk, "--server"), |file| Ok(file.to_owned()))
+    named.map_or_else(|| only_config(Path::new(UNITS_READ), Role::Chunk, "--server"), directories::absolute)
 }
 
 /// Refuses what is no new disk.
@@ -114,10 +127,7 @@ fn check(folder: &Path, disks: &[PathBuf], config: &NodeConfig, same_disk: bool)
     if disks.iter().any(|disk| disk == folder) {
         return refused("the server has this disk already");
     }
-    let entries = fs::read_dir(folder).doing("read", folder.to_owned())?;
-    if entries.flatten().any(|entry| entry.file_name() != LOST_FOUND) {
-        return refused("it is not empty: name a new folder, or move away what is in it");
-    }
+    directories::check_unused(folder)?;
     let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
     let others = disks.iter().map(PathBuf::as_path).chain([Path::new("/"), config.data()?]);
     if !same_disk && others.map(device).any(|other| other == device(folder)) {

@@ -1,22 +1,18 @@
-//! This machine, on which a cluster is made or which joins one: what its programs are called, where their files go, by what
-//! address others reach them, and how they are started.
+//! This machine, on which a cluster is made or which joins one: what its programs are called, where their files go, and by
+//! what address others reach them.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use cairn_common::address;
 use cairn_common::config::{NodeConfig, check_name};
-use cairn_common::durable_file;
-use cairn_common::ids::ClusterId;
 use cairn_common::protocol::Role;
 use clap::Args;
 
-use crate::dev::program;
-use crate::error::{ControlError, FileContext};
-use crate::identity_files::{identity_config, write_config};
-use crate::members::{Member, Members};
-use crate::output;
+use crate::directories;
+use crate::error::ControlError;
+use crate::identity_files::identity_config;
+use crate::units::{self, UNITS_READ, UNITS_WRITE};
 
 /// Where metadata servers listen.
 const METADATA_PORT: u16 = 7001;
@@ -26,12 +22,6 @@ const CHUNK_PORT: u16 = 7101;
 const METRICS_PORTS: [(Role, u16); 3] = [(Role::Metadata, 9001), (Role::Chunk, 9101), (Role::Mount, 9201)];
 /// Reserved for documentation: the way there is the way to other networks. Nothing is sent.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
-/// Is there if systemd runs this machine.
-const SYSTEMD: &str = "/run/systemd/system";
-/// Where the units look for configurations.
-pub(crate) const UNITS_READ: &str = "/etc/cairn";
-/// What an administrator adds to units.
-const DROP_INS: &str = "/etc/systemd/system";
 
 /// What can be said of this machine.
 #[derive(Args)]
@@ -45,18 +35,18 @@ pub(crate) struct Machine {
     /// What fails together with its chunk server, such as the rack. Without this: the machine.
     #[arg(long, value_name = "WORD")]
     failure_domain: Option<String>,
-    /// A folder on each disk of its chunk server, instead of one in the data folder.
-    #[arg(long = "disk", value_name = "DIR")]
+    /// An empty directory on each disk of its chunk server, instead of one in the data directory.
+    #[arg(long = "disk", value_name = "DIR", value_parser = directories::parser())]
     disks: Vec<PathBuf>,
     /// Serve metrics and the status page at this machine's address, without a password: on the ports 9001 (metadata
     /// server), 9101 (chunk server) and 9201 (the mount of --mount).
     #[arg(long)]
     metrics: bool,
     /// Folder for configurations and keys.
-    #[arg(long, value_name = "DIR", default_value = UNITS_READ)]
+    #[arg(long, value_name = "DIR", default_value = UNITS_READ, value_parser = directories::absolute_parser())]
     config_dir: PathBuf,
     /// Folder for the data of servers.
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/cairn")]
+    #[arg(long, value_name = "DIR", default_value = UNITS_WRITE, value_parser = directories::parser())]
     data_dir: PathBuf,
     /// Start nothing, and say how to.
     #[arg(long)]
@@ -64,22 +54,12 @@ pub(crate) struct Machine {
 }
 
 /// A program of this machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OwnProgram {
     pub(crate) role: Role,
-    pub(crate) name: String,
-}
-
-impl OwnProgram {
-    /// Name of the program's file, and of its unit; an administrator has none.
-    fn file(&self) -> Option<&'static str> {
-        match self.role {
-            Role::Metadata => Some("cairn-meta"),
-            Role::Chunk => Some("cairn-chunk"),
-            Role::Mount => Some("cairn-mount"),
-            Role::Admin | Role::Guest => None,
-        }
-    }
+    /// Relative paths in it start at the directory of configurations.
+    pub(crate) config: NodeConfig,
+    /// The configuration was there before this command, and is not changed.
+    pub(crate) is_kept: bool,
 }
 
 impl Machine {
@@ -88,8 +68,13 @@ impl Machine {
         &self.config_dir
     }
 
-    /// What a program of this machine is called. Refused if its files are there.
-    pub(crate) fn program(&self, role: Role) -> Result<OwnProgram, ControlError> {
+    /// Returns whether this command starts programs, as units of systemd.
+    pub(crate) fn uses_units(&self) -> bool {
+        !self.no_start && units::are_used_for(&self.config_dir)
+    }
+
+    /// Returns the name of this machine's program with a role.
+    pub(crate) fn name(&self, role: Role) -> Result<String, ControlError> {
         let host = match &self.name {
             Some(name) => name.clone(),
             None => {
@@ -102,13 +87,53 @@ impl Machine {
             let rule = "it must have letters, digits, `-`, `_` or `.` only, and not many: give --name";
             return Err(ControlError::BadArgument { what: "the name of this machine", given: host, rule });
         }
-        for ending in ["pem", "key", "toml"] {
-            let path = self.file(&name, ending);
-            if path.exists() {
-                return Err(ControlError::IdentityExists { name, path });
-            }
+        Ok(name)
+    }
+
+    /// Refuses a program whose certificate or key exists, or whose new configuration would replace one.
+    pub(crate) fn check_new(&self, program: &OwnProgram) -> Result<(), ControlError> {
+        let NodeConfig { name, identity, .. } = &program.config;
+        let files = [&identity.certificate, &identity.key].map(|file| self.config_dir.join(file));
+        let config = (!program.is_kept).then(|| self.file(name, "toml"));
+        match files.into_iter().chain(config).find(|path| path.exists()) {
+            Some(path) => Err(ControlError::IdentityExists { name: name.clone(), path }),
+            None => Ok(()),
         }
-        Ok(OwnProgram { role, name })
+    }
+
+    /// Refuses options that none of these programs would use. `has_mount_point` says whether a mount is started.
+    pub(crate) fn check_options(&self, programs: &[OwnProgram], has_mount_point: bool) -> Result<(), ControlError> {
+        let has = |role| programs.iter().any(|program| program.role == role);
+        let no_chunk_server = "no chunk server joins here: leave it out, or use a token `--for chunk`";
+        let no_metrics = "only servers and the mount of --mount serve metrics: leave it out";
+        let serves_metrics = has(Role::Metadata) || has(Role::Chunk) || has_mount_point;
+        let options = [
+            ("--disk", !self.disks.is_empty() && !has(Role::Chunk), no_chunk_server),
+            ("--failure-domain", self.failure_domain.is_some() && !has(Role::Chunk), no_chunk_server),
+            ("--metrics", self.metrics && !serves_metrics, no_metrics),
+        ];
+        if let Some((option, _, reason)) = options.into_iter().find(|(_, is_ignored, _)| *is_ignored) {
+            return Err(ControlError::NoEffect { option, reason: reason.to_owned() });
+        }
+        programs.iter().filter(|program| program.is_kept).try_for_each(|program| self.check_kept(program))
+    }
+
+    /// Refuses options that contradict the configuration that a server keeps.
+    fn check_kept(&self, program: &OwnProgram) -> Result<(), ControlError> {
+        let kept = &program.config;
+        let Some(listen) = kept.listen else { return Ok(()) };
+        let wanted = self.configure(program.role, self.address.unwrap_or(listen.ip()), &[])?.config;
+        let options = [
+            ("--address", wanted.listen.is_some_and(|wanted| wanted.ip() != listen.ip())),
+            ("--data-dir", self.data_dir != Path::new(UNITS_WRITE) && wanted.data != kept.data),
+            ("--disk", wanted.disks.iter().any(|disk| !kept.disks.contains(disk))),
+            ("--failure-domain", wanted.failure_domain.is_some() && wanted.failure_domain != kept.failure_domain),
+            ("--metrics", wanted.metrics.is_some() && kept.metrics.is_none()),
+        ];
+        let Some((option, _)) = options.into_iter().find(|(_, differs)| *differs) else { return Ok(()) };
+        let file = self.file(&kept.name, "toml");
+        let reason = format!("{} is kept and says otherwise: leave the option out, or edit the file", file.display());
+        Err(ControlError::NoEffect { option, reason })
     }
 
     pub(crate) fn file(&self, name: &str, ending: &str) -> PathBuf {
@@ -134,22 +159,27 @@ impl Machine {
         })
     }
 
-    /// The configuration of a program.
-    pub(crate) fn configure(&self, program: &OwnProgram, address: IpAddr, metadata: &[SocketAddr]) -> NodeConfig {
-        let port = match program.role {
+    /// Returns a program with a new configuration.
+    pub(crate) fn configure(
+        &self,
+        role: Role,
+        address: IpAddr,
+        metadata: &[SocketAddr],
+    ) -> Result<OwnProgram, ControlError> {
+        let port = match role {
             Role::Metadata => Some(METADATA_PORT),
             Role::Chunk => Some(CHUNK_PORT),
             Role::Mount | Role::Admin | Role::Guest => None,
         };
-        let mut config = identity_config(&program.name, metadata);
+        let mut config = identity_config(&self.name(role)?, metadata);
         config.listen = port.map(|port| SocketAddr::new(address, port));
-        config.data = port.map(|_| self.data_dir.join(&program.name));
+        config.data = port.map(|_| self.data_dir.join(&config.name));
         // Many mounts may share a configuration, and only one can have the port.
-        config.metrics = self.metrics_address(program.role, address).filter(|_| program.role != Role::Mount);
-        if program.role == Role::Chunk {
+        config.metrics = self.metrics_address(role, address).filter(|_| role != Role::Mount);
+        if role == Role::Chunk {
             (config.disks, config.failure_domain) = (self.disks.clone(), self.failure_domain.clone());
         }
-        config
+        Ok(OwnProgram { role, config, is_kept: false })
     }
 
     /// Where a program serves its metrics, if it is to.
@@ -158,65 +188,9 @@ impl Machine {
         Some(SocketAddr::new(address, port))
     }
 
-    /// Writes a configuration. Keys that its server must read belong to whom the data folder belongs to.
-    pub(crate) fn write(&self, config: &NodeConfig) -> Result<(), ControlError> {
-        write_config(&self.config_dir, config)?;
-        for key in config.joining.iter().map(|files| self.config_dir.join(&files.key)) {
-            self.give_to_servers(&key, false)?;
-        }
-        for disk in &config.disks {
-            durable_file::create_folder(disk)?;
-            self.give_to_servers(disk, false)?;
-        }
-        Ok(())
-    }
-
     /// Where the metadata servers listen whose machine has this address.
     pub(crate) fn metadata_address(address: IpAddr) -> SocketAddr {
         SocketAddr::new(address, METADATA_PORT)
-    }
-
-    /// Formats the folder of a metadata server: a group of its own, or one that waits to be taken into a group.
-    pub(crate) fn format(
-        &self,
-        server: &OwnProgram,
-        cluster: ClusterId,
-        member: Member,
-        is_first: bool,
-    ) -> Result<(), ControlError> {
-        durable_file::create_folder(&self.data_dir)?;
-        let list = self.file(&server.name, "members");
-        let (node, incarnation) = (member.node.to_string(), member.incarnation.clone());
-        Members { member: if is_first { vec![member] } else { Vec::new() } }.write(&list)?;
-        let mut command = Command::new(program("cairn-meta")?);
-        command.arg("format").arg("--config").arg(self.file(&server.name, "toml")).arg("--members").arg(&list);
-        command.args(["--node-id", &node, "--incarnation", &incarnation, "--cluster", &cluster.to_string()]);
-        run(&server.name, &mut command)?;
-        durable_file::remove(&list)?;
-        self.give_to_servers(&self.data_dir.join(&server.name), true)
-    }
-
-    /// Servers do not run as root.
-    fn give_to_servers(&self, path: &Path, with_all: bool) -> Result<(), ControlError> {
-        give_like(path, &self.data_dir, with_all)
-    }
-
-    /// Has systemd start programs, now and with the machine. Without it, or if nothing is to be started: says how.
-    pub(crate) fn start(&self, programs: &[OwnProgram]) -> Result<bool, ControlError> {
-        let files = || programs.iter().filter_map(|program| Some((program.file()?, &program.name)));
-        if self.no_start || self.config_dir != Path::new(UNITS_READ) || !is_run_by_systemd() {
-            output::line("Start, and have the machine start:");
-            for (file, name) in files() {
-                output::line(format!("  {file} --config {}", self.file(name, "toml").display()));
-            }
-            return Ok(false);
-        }
-        for server in programs.iter().filter(|program| program.role == Role::Chunk && !self.disks.is_empty()) {
-            open_disks(&server.name, &self.disks)?;
-        }
-        let units = files().map(|(file, name)| format!("{file}@{name}"));
-        run("systemctl", Command::new("systemctl").args(["enable", "--now"]).args(units))?;
-        Ok(true)
     }
 }
 
@@ -241,42 +215,8 @@ pub(crate) fn only_config(folder: &Path, role: Role, flag: &str) -> Result<PathB
     }
 }
 
-/// Whether systemd runs this machine.
-pub(crate) fn is_run_by_systemd() -> bool {
-    Path::new(SYSTEMD).exists()
-}
-
-/// Gives a path to whom a folder belongs, if that is there: servers do not run as root.
-pub(crate) fn give_like(path: &Path, folder: &Path, with_all: bool) -> Result<(), ControlError> {
-    if !folder.exists() {
-        return Ok(());
-    }
-    let mut command = Command::new("chown");
-    command.args(with_all.then_some("-R")).arg("--reference").arg(folder).arg(path);
-    run("chown", &mut command)
-}
-
-/// Lets the unit of a chunk server write to its disks, and not only to its data folder.
-pub(crate) fn open_disks(server: &str, disks: &[PathBuf]) -> Result<(), ControlError> {
-    let folder = Path::new(DROP_INS).join(format!("cairn-chunk@{server}.service.d"));
-    durable_file::create_folder(&folder)?;
-    let paths = disks.iter().map(|disk| format!("ReadWritePaths={}\n", disk.display())).collect::<String>();
-    durable_file::write(&folder.join("disks.conf"), format!("[Service]\n{paths}").as_bytes())?;
-    run("systemctl", Command::new("systemctl").arg("daemon-reload"))
-}
-
-/// Runs a program of the system; what it says is the error, if it fails.
-pub(crate) fn run(name: &str, command: &mut Command) -> Result<(), ControlError> {
-    let output = command.output().doing("run", command.get_program().to_owned())?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(ControlError::Failed { name: name.to_owned(), reason: format!("{}: {said}", output.status) })
-}
-
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     #[derive(clap::Parser)]
@@ -285,7 +225,7 @@ mod tests {
         machine: Machine,
     }
 
-    fn machine(arguments: &[&str]) -> Machine {
+    pub(crate) fn machine(arguments: &[&str]) -> Machine {
         let all = ["x"].iter().chain(arguments);
         <Line as clap::Parser>::parse_from(all).machine
     }
@@ -295,11 +235,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().to_str().unwrap();
         let own = machine(&["--name", "a", "--config-dir", dir]);
-        assert_eq!(own.program(Role::Metadata).unwrap().name, "a-meta");
-        assert_eq!(own.program(Role::Chunk).unwrap().name, "a-chunk");
+        assert_eq!(own.name(Role::Metadata).unwrap(), "a-meta");
+        let chunk = own.configure(Role::Chunk, Ipv4Addr::LOCALHOST.into(), &[]).unwrap();
+        assert_eq!(chunk.config.name, "a-chunk");
+        own.check_new(&chunk).unwrap();
         std::fs::write(folder.path().join("a-chunk.key"), "secret").unwrap();
-        assert!(matches!(own.program(Role::Chunk), Err(ControlError::IdentityExists { .. })));
-        let wrong = machine(&["--name", "a b", "--config-dir", dir]).program(Role::Mount).unwrap_err().to_string();
+        assert!(matches!(own.check_new(&chunk), Err(ControlError::IdentityExists { .. })));
+        let wrong = machine(&["--name", "a b", "--config-dir", dir]).name(Role::Mount).unwrap_err().to_string();
         assert!(wrong.contains("--name"), "{wrong}");
     }
 
@@ -319,13 +261,24 @@ mod tests {
     fn servers_have_metrics_only_when_that_is_asked_for() {
         let address = IpAddr::from([192, 0, 2, 7]);
         let ports = |own: Machine| {
-            [Role::Metadata, Role::Chunk, Role::Mount, Role::Admin].map(|role| {
-                let program = OwnProgram { role, name: "a".to_owned() };
-                own.configure(&program, address, &[]).metrics.map(|metrics| metrics.port())
-            })
+            [Role::Metadata, Role::Chunk, Role::Mount, Role::Admin]
+                .map(|role| own.configure(role, address, &[]).unwrap().config.metrics.map(|metrics| metrics.port()))
         };
-        assert_eq!(ports(machine(&[])), [None; 4]);
-        assert_eq!(ports(machine(&["--metrics"])), [Some(9001), Some(9101), None, None]);
+        assert_eq!(ports(machine(&["--name=a"])), [None; 4]);
+        assert_eq!(ports(machine(&["--name=a", "--metrics"])), [Some(9001), Some(9101), None, None]);
+    }
+
+    #[test]
+    fn options_must_agree_with_a_kept_configuration() {
+        let first = ["--name=a", "--address=192.0.2.7", "--data-dir=/srv/a", "--disk=/srv/b", "--failure-domain=c"];
+        let server = machine(&first).configure(Role::Chunk, [192, 0, 2, 7].into(), &[]).unwrap();
+        let kept = [OwnProgram { is_kept: true, ..server }];
+        machine(&first).check_options(&kept, false).unwrap();
+        machine(&["--name=a"]).check_options(&kept, false).unwrap();
+        for other in ["--address=192.0.2.8", "--data-dir=/srv/x", "--disk=/srv/x", "--failure-domain=x", "--metrics"] {
+            let error = machine(&["--name=a", other]).check_options(&kept, false).unwrap_err();
+            assert!(matches!(error, ControlError::NoEffect { option, .. } if other.starts_with(option)), "{error}");
+        }
     }
 
     #[test]

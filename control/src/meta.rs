@@ -1,14 +1,11 @@
 //! `cairnctl meta …`: backups of the metadata.
 
-use std::fs::File;
 use std::io::BufWriter;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cairn_common::backup_file::BackupWriter;
 use cairn_common::clock::Timestamp;
-use cairn_common::durable_file;
 use cairn_common::ids::BackupId;
 use cairn_common::protocol::admin::{AdminReply, AdminRequest};
 use cairn_common::protocol::backups::BackupStatus;
@@ -16,6 +13,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::backup_output::BackupOutput;
 use crate::dev::program;
 use crate::error::{ControlError, FileContext};
 use crate::output;
@@ -48,11 +46,15 @@ pub(crate) enum MetaCommand {
     },
     /// When all metadata servers are lost: begin anew with a backup, on the machine of a new one.
     Restore {
-        /// The file of the backup.
+        /// The file of the backup, or `-` for standard input.
         file: PathBuf,
         /// Configuration file of the new metadata server, whose data folder is empty.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
+        /// The file `access-list.json` from the data directory of a chunk server. It has the revocations, grants and
+        /// machines that are newer than the backup.
+        #[arg(long, value_name = "FILE")]
+        access_list: Option<PathBuf>,
     },
 }
 
@@ -61,7 +63,7 @@ pub(crate) enum MetaCommand {
 pub(crate) struct BackupArguments {
     #[command(flatten)]
     target: Target,
-    /// A new file.
+    /// A new file, or `-` for standard output.
     file: PathBuf,
     /// Data that the backup names is kept for so many days.
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=36_500))]
@@ -115,31 +117,29 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
             output::line("nothing is kept for it any more");
             Ok(())
         }
-        MetaCommand::Restore { file, config } => restore(file, config),
+        MetaCommand::Restore { file, config, access_list } => restore(file, config, access_list.as_deref()),
     }
 }
 
 async fn backup(arguments: &BackupArguments) -> Result<(), ControlError> {
-    let (client, path) = (arguments.target.client()?, &arguments.file);
-    // Whatever is there stays: it may be the only good one. All names are in it, and small files.
-    let file = File::options().write(true).create_new(true).mode(0o600).open(path).doing("create", path)?;
-    let written = write(&client, file, arguments).await;
-    if written.is_err() {
-        std::fs::remove_file(path).doing("remove", path)?;
+    let client = arguments.target.client()?;
+    let destination = BackupOutput::open(&arguments.file)?;
+    match write(&client, &destination, arguments.keep_days).await {
+        Ok(made) if destination.is_standard_output() => eprintln!("wrote the metadata of {made} to standard output"),
+        Ok(made) => output::line(format!("{} has the metadata of {made}", arguments.file.display())),
+        Err(error) => return destination.discard().and(Err(error)),
     }
-    let made = written?;
-    output::line(format!("{} has the metadata of {made}", path.display()));
     Ok(())
 }
 
-/// Writes the file, durably, before the cluster hears that it is complete.
-async fn write(client: &AdminClient, file: File, arguments: &BackupArguments) -> Result<Timestamp, ControlError> {
-    let (path, unexpected) = (&arguments.file, ControlError::UnexpectedAnswer { what: BACKUP });
+/// Writes the backup. The cluster learns that it is complete only after all of it has arrived.
+async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32) -> Result<Timestamp, ControlError> {
+    let (path, unexpected) = (destination.name(), ControlError::UnexpectedAnswer { what: BACKUP });
     let mut progress = Progress::new();
     progress.step("reading the metadata");
-    let begin = AdminRequest::BeginBackup { keep_s: u64::from(arguments.keep_days) * SECONDS_PER_DAY };
+    let begin = AdminRequest::BeginBackup { keep_s: u64::from(keep_days) * SECONDS_PER_DAY };
     let AdminReply::BackupBegun(head) = client.ask_leader(BACKUP, &begin).await? else { return Err(unexpected) };
-    let mut writer = BackupWriter::new(BufWriter::new(file), &head).doing("write", path)?;
+    let mut writer = BackupWriter::new(BufWriter::new(destination.file()), &head).doing("write", path)?;
     let (backup, mut from) = (head.backup, Some(Default::default()));
     while let Some(next) = from {
         let message = AdminRequest::ReadBackup { backup, from: next };
@@ -149,19 +149,22 @@ async fn write(client: &AdminClient, file: File, arguments: &BackupArguments) ->
         writer.page(&page.records).doing("write", path)?;
         from = page.next;
     }
-    let output = writer.finish().doing("write", path)?;
-    output.get_ref().sync_all().doing("write", path)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    durable_file::sync_folder(folder)?;
+    writer.finish().doing("write", path)?;
+    destination.finish().await?;
     client.tell(BACKUP, &AdminRequest::EndBackup { backup }).await?;
     progress.finish();
     Ok(head.made)
 }
 
 /// Has the metadata server's program do it.
-fn restore(file: &Path, config: &Path) -> Result<(), ControlError> {
+fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(), ControlError> {
     let program = program("cairn-meta")?;
-    let status = Command::new(&program).arg("restore").arg(file).arg("--config").arg(config).status();
+    let mut command = Command::new(&program);
+    command.arg("restore").arg("--config").arg(config);
+    if let Some(list) = access_list {
+        command.arg("--access-list").arg(list);
+    }
+    let status = command.arg("--").arg(file).status();
     let status = status.map_err(|source| ControlError::Spawn { name: "cairn-meta".to_owned(), program, source })?;
     match status.success() {
         true => Ok(()),

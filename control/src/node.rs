@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use cairn_common::cluster_report::{Report, json_text};
 use cairn_common::ids::{Incarnation, MetadataNodeId};
+use cairn_common::printable::ShellPath;
 use cairn_common::protocol::admin::MetadataMember;
 use clap::{Args, Subcommand};
 
@@ -143,7 +144,7 @@ async fn replace(arguments: &ReplaceArguments) -> Result<(), ControlError> {
     output::line("Then here:");
     output::line(format!(
         "  cairnctl node replace --config {} --lost {} --new {name}={address} --node-id {node} --incarnation {incarnation}",
-        config.display(),
+        ShellPath(&config),
         arguments.lost
     ));
     Ok(())

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use cairn_common::config;
+use cairn_common::printable::ShellPath;
 use cairn_common::protocol::Role;
 use clap::Args;
 
@@ -11,7 +12,8 @@ use crate::admin_client::AdminClient;
 use crate::connect::connect;
 use crate::dev;
 use crate::error::ControlError;
-use crate::machine::{UNITS_READ, only_config};
+use crate::machine::only_config;
+use crate::units::UNITS_READ;
 
 /// Which cluster is meant.
 #[derive(Args)]
@@ -25,12 +27,12 @@ pub(crate) struct Target {
     data: Option<PathBuf>,
 }
 
-/// As it was given.
+/// Shows the option as it was given, quoted for a shell.
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.config, &self.data) {
-            (Some(file), _) => write!(f, "--config {}", file.display()),
-            (None, Some(data)) => write!(f, "--data {}", data.display()),
+            (Some(file), _) => write!(f, "--config {}", ShellPath(file)),
+            (None, Some(data)) => write!(f, "--data {}", ShellPath(data)),
             (None, None) => Ok(()),
         }
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use cairn_common::clock::Timestamp;
+use cairn_common::identity::{JoinToken, TokenError};
 use cairn_common::ids::TokenId;
 use cairn_common::printable::Printable;
 use cairn_common::protocol::Role;
@@ -41,7 +42,8 @@ pub(crate) enum TokenCommand {
     Remove {
         #[command(flatten)]
         target: Target,
-        /// The token, as `list` shows it.
+        /// The token's identifier, as `list` shows it, or the token itself.
+        #[arg(value_parser = parse_identifier)]
         token: TokenId,
     },
 }
@@ -164,6 +166,16 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
             Ok(())
         }
     }
+}
+
+fn parse_identifier(text: &str) -> Result<TokenId, String> {
+    text.parse().or_else(|_| match text.parse::<JoinToken>() {
+        Ok(token) => Ok(token.secret.id()),
+        Err(TokenError::NoPrefix | TokenError::Empty) => {
+            Err("give an identifier from `cairnctl token list`".to_owned())
+        }
+        Err(error) => Err(error.to_string()),
+    })
 }
 
 async fn create(client: &AdminClient, message: &AdminRequest) -> Result<String, ControlError> {

@@ -33,7 +33,7 @@ pub enum Command {
 /// `cairn-meta restore`
 #[derive(Args)]
 pub struct RestoreArguments {
-    /// The file of the backup.
+    /// The file of the backup, or `-` for standard input.
     pub backup: PathBuf,
     /// Configuration file (TOML) of the new server, whose data folder is empty.
     #[arg(long, value_name = "FILE")]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, program, said, wait_for};
 use cairn_cluster_tests::oracle::tree;
 
 /// Blocks that no owner has are looked for on all disks, one after another.
@@ -73,6 +73,47 @@ fn a_backup_brings_back_what_was_deleted_and_moved() {
     // The inventory finds the rest minutes later: what was written after the backup, and the copies that the drain made on
     // disks that own nothing of them by the backup's table. These are at most one for each three that were stored.
     wait_for("the space", DELETED_WITHIN, || (blocks(&cluster) < stored / 2).then_some(()));
+}
+
+#[test]
+fn a_backup_passes_through_pipes() {
+    /// Stands for an encryption tool: it is its own inverse.
+    const SCRAMBLE: &str = "tr a-z n-za-m";
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let file = cluster.mount(1).join("payroll");
+    fs::write(&file, "content").expect("write");
+    File::open(&file).and_then(|file| file.sync_all()).expect("fsync");
+    let shell = |script: &str| {
+        let mut command = Command::new("bash");
+        command.args(["-o", "pipefail", "-c", script]).current_dir(cluster.outside()).env("LC_ALL", "C");
+        said(command.env("CTL", program("cairnctl")).env("DATA", cluster.data()).env("CONFIG", cluster.config("meta1")))
+    };
+    let backup = r#""$CTL" meta backup --data "$DATA" -"#;
+    let restore = r#""$CTL" meta restore --config "$CONFIG" -"#;
+    for (script, cause) in [
+        (format!("{backup} >/dev/full"), "No space left"),
+        (format!("{backup} | true"), "Broken pipe"),
+        (format!("{backup} | dd bs=1 count=1 of=/dev/null"), "Broken pipe"),
+        (format!("script -qec '{backup}' /dev/null"), "it is a terminal"),
+        (format!("script -qec '{restore}' /dev/null"), "standard input is a terminal"),
+    ] {
+        let (code, text) = shell(&script);
+        assert!(code == 1 && text.contains(cause), "{script}: {text}");
+    }
+    let complete = || cairnctl(&["meta", "backups", "--json", "--data"], &[cluster.data()]).matches("true").count();
+    assert_eq!(complete(), 0);
+    let (code, text) = shell(&format!("{backup} | {SCRAMBLE} >scrambled && ! grep payroll scrambled"));
+    assert!(code == 0 && text.contains("to standard output"), "{text}");
+    assert_eq!(complete(), 1);
+
+    cluster.kill9("meta1");
+    fs::remove_dir_all(cluster.data().join("meta1")).expect("its disk is lost");
+    let (code, text) = shell(&format!("head -c -1 scrambled | {SCRAMBLE} | {restore}"));
+    assert!(code != 0 && text.contains("its end is missing"), "{text}");
+    let (code, text) = shell(&format!("{SCRAMBLE} <scrambled | {restore}"));
+    assert_eq!(code, 0, "{text}");
+    cluster.prepare_start("meta1").go();
+    wait_for("the file", FOUND_WITHIN, || (fs::read(&file).ok()? == b"content").then_some(()));
 }
 
 #[test]

@@ -6,6 +6,8 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cairn_common::printable::ShellPath;
+
 use super::layout::{Layout, is_empty};
 use super::mount_point::{self, is_mounted};
 use super::process::{self, program, raise_file_limit, running};
@@ -116,7 +118,7 @@ fn start_servers(layout: &Layout, settings: &mut Settings) -> Result<Vec<Failure
                 "its folder {} was emptied, and a metadata server that forgot its votes must not come back. Replace \
                  it: cairnctl dev replace --data {} {}",
                 layout.data(&server.name).display(),
-                layout.dir().display(),
+                ShellPath(layout.dir()),
                 server.name
             );
             lost.push(Failure { name: server.name.clone(), reason, log: None, last_lines: Vec::new() });
@@ -180,7 +182,7 @@ async fn mount_one(layout: &Layout, entry: &MountEntry) -> Result<(), Failure> {
 /// What to do with it now.
 fn summary(layout: &Layout, settings: &Settings) -> String {
     let own = std::env::current_exe().unwrap_or_else(|_| "cairnctl".into());
-    let (own, data) = (own.display(), layout.dir().display());
+    let (own, data) = (ShellPath(&own), ShellPath(layout.dir()));
     let mut text: Vec<String> = settings
         .mount
         .iter()

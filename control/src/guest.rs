@@ -1,0 +1,75 @@
+//! The connection of a machine that has a token and no certificate yet.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use cairn_common::identity::{JoinToken, guest_config};
+use cairn_common::ids::RequestId;
+use cairn_common::protocol::joining::{JoiningReply, JoiningRequest};
+use cairn_common::protocol::{Service, ServiceError};
+use cairn_common::transport::quic::{QuicTransport, Tuning};
+use cairn_common::transport::{TransportError, request};
+
+use crate::admin_client::reason;
+use crate::error::ControlError;
+
+/// What error messages call a guest's requests.
+pub(crate) const WHAT: &str = "join the cluster";
+/// The longest wait for a response.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest wait for a group to elect a leader.
+const LEADER_WAIT: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A connection without a certificate.
+pub(crate) struct Guest {
+    transport: QuicTransport,
+    metadata: Vec<SocketAddr>,
+}
+
+impl Guest {
+    pub(crate) fn new(token: &JoinToken) -> Result<Self, ControlError> {
+        let transport = QuicTransport::with_tls(token.cluster, guest_config(token.authority)?, Tuning::default())?;
+        Ok(Self { transport, metadata: token.metadata.clone() })
+    }
+
+    /// Sends a request to the leader. A request that may have been carried out is not repeated.
+    pub(crate) async fn ask(&self, message: &JoiningRequest) -> Result<JoiningReply, ControlError> {
+        let begun = Instant::now();
+        loop {
+            match self.try_all(message).await {
+                Ok(reply) => return Ok(reply),
+                Err((error, may_repeat)) if !may_repeat || begun.elapsed() > LEADER_WAIT => return Err(error),
+                Err(_) => tokio::time::sleep(PAUSE).await,
+            }
+        }
+    }
+
+    async fn try_all(&self, message: &JoiningRequest) -> Result<JoiningReply, (ControlError, bool)> {
+        let (mut waiting, mut tried) = (VecDeque::from(self.metadata.clone()), Vec::new());
+        while let Some(address) = waiting.pop_front() {
+            let (id, service) = (RequestId::random(), Service::Joining);
+            let error = match request(&self.transport, address, service, id, TIMEOUT, message, Vec::new()).await {
+                Ok((reply, _)) => return Ok(reply),
+                Err(error) => error,
+            };
+            let told = reason(&error);
+            match error {
+                TransportError::Refused { error: ServiceError::NotLeader { leader }, .. } => {
+                    tried.push((address, told));
+                    let known = |leader: &SocketAddr| tried.iter().any(|(address, _)| address == leader);
+                    if let Some(leader) = leader.filter(|leader| !known(leader)) {
+                        waiting.push_front(leader);
+                    }
+                }
+                TransportError::Refused { error, .. } => {
+                    return Err((ControlError::Refused { address, what: WHAT, error }, false));
+                }
+                TransportError::Unreachable { .. } | TransportError::TooOld { .. } => tried.push((address, told)),
+                _ => return Err((ControlError::NoAnswer { what: WHAT, tried: vec![(address, told)] }, false)),
+            }
+        }
+        Err((ControlError::NoAnswer { what: WHAT, tried }, true))
+    }
+}

@@ -1,0 +1,26 @@
+//! Runs the operating system's programs.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::error::{ControlError, FileContext};
+
+/// Gives a path to the owner of a directory, if that exists. Servers do not run as root.
+pub(crate) fn give_like(path: &Path, directory: &Path, is_recursive: bool) -> Result<(), ControlError> {
+    if !directory.exists() {
+        return Ok(());
+    }
+    let mut command = Command::new("chown");
+    command.args(is_recursive.then_some("-R")).arg("--reference").arg(directory).arg(path);
+    run("chown", &mut command)
+}
+
+/// Runs a program. If it fails, the error contains its standard error.
+pub(crate) fn run(name: &str, command: &mut Command) -> Result<(), ControlError> {
+    let output = command.output().doing("run", command.get_program().to_owned())?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(ControlError::Failed { name: name.to_owned(), reason: format!("{}: {said}", output.status) })
+}

@@ -12,6 +12,8 @@ use futures::future::{BoxFuture, join_all};
 use sd_notify::NotifyState;
 use tokio::task::JoinHandle;
 
+use crate::printable::Printable;
+
 /// Units allow ten starts in a minute; this and `RestartSec=1` make fewer.
 const SHORTEST_LIFE: Duration = Duration::from_secs(6);
 /// Probes in the time after which a silent program is ended.
@@ -31,7 +33,7 @@ pub fn stopping() {
 /// call (or [`ready`]) comes within `within`.
 pub fn starting(status: &str, within: Duration) {
     let micros = u32::try_from(within.as_micros()).unwrap_or(u32::MAX);
-    notify(&[NotifyState::Status(status), NotifyState::ExtendTimeoutUsec(micros)]);
+    notify(&[NotifyState::Status(&Printable(status).to_string()), NotifyState::ExtendTimeoutUsec(micros)]);
 }
 
 /// A program that has failed, and may do better when it is tried again (a full disk, a port in use), ends no

@@ -5,11 +5,12 @@ use std::fmt::Display;
 use std::io::Write;
 
 use cairn_common::cluster_report::json_text;
+use cairn_common::printable::PrintableLines;
 use serde::Serialize;
 
-/// Writes a line, or several.
+/// Writes a line, or several. Other control characters are escaped.
 pub(crate) fn line(text: impl Display) {
-    let _ = writeln!(std::io::stdout(), "{text}");
+    let _ = writeln!(std::io::stdout(), "{}", PrintableLines(text));
 }
 
 /// Writes something for programs, or for people.

@@ -4,6 +4,7 @@
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
+use cairn_common::printable::Printable;
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// Cells of a bar.
@@ -36,7 +37,7 @@ impl Progress {
     /// Ends the step before, and begins one.
     pub(crate) fn step(&mut self, what: impl Into<String>) {
         self.end();
-        let what = what.into();
+        let what = Printable(&what.into()).to_string();
         match &self.bar {
             Some(bar) => {
                 bar.reset_elapsed();
@@ -55,7 +56,7 @@ impl Progress {
     /// The same in words, where it is not known how much there is.
     pub(crate) fn detail(&self, text: &str) {
         if let (Some((what, _)), Some(bar)) = (&self.step, &self.bar) {
-            bar.set_message(format!("{what}: {text}"));
+            bar.set_message(format!("{what}: {}", Printable(text)));
         }
     }
 
@@ -82,6 +83,7 @@ impl Progress {
 
     /// Something worth keeping that is not a step.
     pub(crate) fn note(&self, text: &str) {
+        let text = Printable(text).to_string();
         match &self.bar {
             Some(bar) => bar.println(text),
             None => eprintln!("{text}"),

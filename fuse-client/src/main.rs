@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
+use cairn_common::printable::PrintableLines;
 use cairn_common::service_notify::{self, Probe};
 use cairn_common::{config, listen_address, program_version, telemetry, workers};
 use cairn_mount::arguments::Arguments;
@@ -90,7 +91,9 @@ fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments, waiting: &mut Waiting, lifetime: &mut Option<Lifetime>) -> anyhow::Result<u64> {
-    let mut config = config::load(&arguments.config)?;
+    // There is no log before the configuration is read.
+    let mut config =
+        config::load(&arguments.config).inspect_err(|error| eprintln!("cairn-mount: {}", PrintableLines(error)))?;
     telemetry::init("cairn-mount", &config.name);
     if !arguments.metadata.is_empty() {
         config.metadata = arguments.metadata;

@@ -285,7 +285,7 @@ impl Report {
             }
             writeln!(f)?;
             for (disk, failure) in node.disks.iter().filter_map(|d| Some((d.disk, d.failure.as_ref()?))) {
-                writeln!(f, "  {:width$}  disk {disk} failed: {failure}", "")?;
+                writeln!(f, "  {:width$}  disk {disk} failed: {}", "", Printable(failure))?;
             }
             for (disk, drain) in node.disks.iter().filter_map(|d| Some((d.disk, d.drain.as_ref()?))) {
                 writeln!(f, "  {:width$}  disk {disk}: {drain}", "")?;
@@ -332,7 +332,7 @@ impl fmt::Display for Report {
             writeln!(f, "mounts{}", if mounts.is_empty() { "    none" } else { "" })?;
             for mount in mounts {
                 let pid = mount.pid.map_or_else(String::new, |pid| format!("  pid {pid}"));
-                writeln!(f, "  {}  {:8}  {}{pid}", mount.name, mount.state, mount.path.display())?;
+                writeln!(f, "  {}  {:8}  {}{pid}", mount.name, mount.state, Printable(&mount.path.to_string_lossy()))?;
             }
         }
         writeln!(f, "sessions{}", if self.sessions.is_empty() { "  none" } else { "" })?;
@@ -344,7 +344,7 @@ impl fmt::Display for Report {
             }
         }
         match &self.problem {
-            Some(problem) => writeln!(f, "problem   {problem}"),
+            Some(problem) => writeln!(f, "problem   {}", Printable(problem)),
             None => Ok(()),
         }
     }

@@ -2,6 +2,8 @@
 
 use serde::Serialize;
 
+use crate::printable::PrintableJson;
+
 /// Servers, disks or mounts that a sentence names.
 const NAMED: usize = 5;
 
@@ -28,7 +30,8 @@ pub fn some_of(names: &[String]) -> String {
 
 /// Pretty JSON. Every key is a string and every value a plain one, so encoding does not fail.
 pub fn json_text(value: &impl Serialize) -> String {
-    serde_json::to_string_pretty(value).unwrap_or_else(|error| format!("{{\"problem\": \"{error}\"}}"))
+    let json = serde_json::to_string_pretty(value).unwrap_or_else(|error| format!("{{\"problem\": \"{error}\"}}"));
+    PrintableJson(&json).to_string()
 }
 
 #[cfg(test)]

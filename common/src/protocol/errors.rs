@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Generation, SessionId, TableEpoch};
+use crate::printable::Printable;
 
 /// The answer of a file operation that was carried out and failed. Each has one errno
 /// (`fuse-client/src/errno.rs`).
@@ -105,7 +106,7 @@ pub enum ServiceError {
     },
     /// No quorum answered in time. The change may or may not happen later: ask again with the same
     /// slot and sequence.
-    #[error("no quorum: {reason}")]
+    #[error("no quorum: {}", Printable(.reason))]
     Unavailable {
         /// What was tried.
         reason: String,
@@ -126,25 +127,25 @@ pub enum ServiceError {
         have: TableEpoch,
     },
     /// The peer's role may not do this.
-    #[error("refused: {reason}")]
+    #[error("refused: {}", Printable(.reason))]
     Forbidden {
         /// Which role asked for what.
         reason: String,
     },
     /// The request is no valid message.
-    #[error("invalid request: {reason}")]
+    #[error("invalid request: {}", Printable(.reason))]
     Invalid {
         /// What is wrong with it.
         reason: String,
     },
     /// The disk is full.
-    #[error("no space: {reason}")]
+    #[error("no space: {}", Printable(.reason))]
     NoSpace {
         /// Which disk.
         reason: String,
     },
     /// The server failed; its log says more.
-    #[error("server error: {reason}")]
+    #[error("server error: {}", Printable(.reason))]
     Internal {
         /// What failed.
         reason: String,

@@ -4,11 +4,14 @@
 //! Levels: error, somebody must act; warn, the system coped but an operator wants to know; info,
 //! changes of state (start, leader, members); debug, single requests; trace, packets and entries.
 
+use std::io::{self, Write};
+
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::time::SystemTime;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::{panics, prometheus};
+use crate::printable::{Printable, PrintableJson};
 
 /// openraft warns twice for every entry that it cannot bring to a dead member: 60,000 lines a minute
 /// that say what the status says.
@@ -25,14 +28,36 @@ pub fn init(program: &'static str, name: &str) {
     };
     let json = std::env::var("CAIRN_LOG_FORMAT").is_ok_and(|format| format == "json");
     // The default timer writes RFC 3339 in UTC.
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_timer(SystemTime);
+    let lines = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(move || EscapedEvent { json })
+        .with_timer(SystemTime);
     let started = if json { lines.json().finish().try_init() } else { lines.with_ansi(false).finish().try_init() };
     prometheus::install(program, name);
     if started.is_ok() {
-        panics::log_and_count();
+        panics::log_and_count(json);
         tracing::info!(program, name, version = crate::program_version::text(), pid = std::process::id(), "starting");
         if let Some(error) = invalid {
             tracing::warn!(%error, "CAIRN_LOG={wish:?} is no valid filter; logging at info");
         }
+    }
+}
+
+/// Writes an event to stderr as one line without control characters, whatever its fields contain. The subscriber passes
+/// each event in a single call.
+struct EscapedEvent {
+    json: bool,
+}
+
+impl Write for EscapedEvent {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
+        let line = if self.json { format!("{}\n", PrintableJson(&text)) } else { format!("{}\n", Printable(&text)) };
+        io::stderr().write_all(line.as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -2,17 +2,24 @@
 //! it must be seen here: a log line with its place, and a counter.
 
 use std::backtrace::Backtrace;
+use std::io::Write;
 use std::panic::PanicHookInfo;
 
 use super::metric_names::PANICS;
 
 /// From now on panics of this process are logged and counted, also those that are caught.
-pub(super) fn log_and_count() {
-    std::panic::set_hook(Box::new(|info| {
+pub(super) fn log_and_count(json: bool) {
+    std::panic::set_hook(Box::new(move |info| {
         let thread = std::thread::current();
         let (thread, place) = (thread.name().unwrap_or("?"), info.location().map(ToString::to_string));
         let (message, backtrace) = (message_of(info), Backtrace::force_capture());
-        tracing::error!(thread, place, message, "a defect: what was under way here has ended\n{backtrace}");
+        if json {
+            tracing::error!(thread, place, message, "a defect: what was under way here has ended\n{backtrace}");
+        } else {
+            tracing::error!(thread, place, message, "a defect: what was under way here has ended");
+            // The log would escape the line breaks. A backtrace contains no text from outside the program.
+            let _ = std::io::stderr().write_all(backtrace.to_string().as_bytes());
+        }
         metrics::counter!(PANICS).increment(1);
     }));
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cairn_common::config::{self, ConfigError};
+use cairn_common::printable::PrintableLines;
 use clap::Parser;
 
 use super::log_target::LogTarget;
@@ -83,7 +84,7 @@ pub(super) fn mount(call: MountCall) -> Result<(), Failure> {
         let (source, point) = (&call.source, point.display());
         let text = format!("mount.cairn: {source} mounted on {point} by process {process}; its log: {}\n", log.shown);
         // It is mounted, whoever hears of it.
-        let _ = io::stdout().write_all(text.as_bytes());
+        let _ = io::stdout().write_all(PrintableLines(text).to_string().as_bytes());
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use crate::cluster_report::text::some_of;
+use crate::printable::Printable;
 
 /// Exit code of a check: something is missing, and all works.
 const DEGRADED: u8 = 3;
@@ -100,8 +101,8 @@ impl fmt::Display for Health {
                 Severity::Notice => "note: ",
                 Severity::Degraded | Severity::Affected => "",
             };
-            writeln!(f, "{:3}. {word}{}", index + 1, finding.text)?;
-            writeln!(f, "     → {}", finding.action)?;
+            writeln!(f, "{:3}. {word}{}", index + 1, Printable(&finding.text))?;
+            writeln!(f, "     → {}", Printable(&finding.action))?;
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use crate::protocol::Role;
 use crate::protocol::programs::{Member, Program};
 
 use super::*;
-use crate::cluster_report::certificates::CertificateView;
+use crate::cluster_report::certificates::{AccessView, CertificateView};
 use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::programs::{ProgramView, Programs};
@@ -31,6 +31,18 @@ fn node(name: &str, role: &'static str, number: u64) -> NodeReport {
     };
     let disks = if role == "chunk" { vec![disk] } else { Vec::new() };
     NodeReport { state: "up", disks, ..NodeReport::unknown(name.to_owned(), role, Some(number), address) }
+}
+
+#[test]
+fn text_from_a_server_adds_no_lines_and_no_escape_codes() {
+    let shown = |text: &str| {
+        let mut report = well();
+        (report.nodes[5].disks[0].failure, report.problem) = (Some(text.into()), Some(text.into()));
+        format!("{}{}", Assessed::of(&report), json_text(&Assessed::of(&report)))
+    };
+    let forged = shown("EIO\nOK\u{1b}[2J\u{9b}");
+    assert_eq!(forged.lines().count(), shown("EIO").lines().count(), "{forged}");
+    assert!(forged.contains("EIO\\nOK\\u{1b}[2J") && !forged.contains(['\u{1b}', '\u{9b}']), "{forged}");
 }
 
 /// Three of everything, and all is well.
@@ -96,6 +108,11 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
     case("degraded", "metadata-server-down", &|r| r.nodes[1].state = "down");
     case("degraded", "metadata-server-behind", &|r| r.nodes[1].state = "learner");
     case("degraded", "metadata-server-behind", &|r| r.nodes[1].lag_entries = Some(100_000));
+    let revoked = AccessView { revoked_chunk_servers: vec!["chunk1".into()], ..AccessView::default() };
+    case("degraded", "server-revoked", &|r| r.access = Some(revoked.clone()));
+    case("ok", "key-records-optional", &|r| {
+        r.access = Some(AccessView { admits_first_use: true, ..AccessView::default() })
+    });
     case("degraded", "chunk-server-down", &|r| r.nodes[4].state = "down");
     case("ok", "empty-server-down", &|r| {
         r.nodes[4].state = "down";

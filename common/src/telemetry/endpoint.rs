@@ -1,7 +1,8 @@
 //! The HTTP endpoint of a program: metrics for Prometheus at any path, and pages for people, if the program has some.
 //! It answers one small request a connection, changes nothing, and trusts nobody: no input is kept.
 
-use std::net::SocketAddr;
+use std::cmp::Reverse;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,10 +11,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
+use super::host_names::HostNames;
 use super::prometheus;
 
 /// One request, from accept to close.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most connections that are kept open. The rest of the program needs its file descriptors.
+const MAX_CONNECTIONS: usize = 64;
+/// The response to a request for a page under a host name that is not this machine's.
+const UNKNOWN_HOST: &str = "The status page is not served under this host name. Use the server's IP address, or add the \
+                            name to `status_page_hosts` in its configuration.\n";
 /// Largest request that is read, in bytes.
 const REQUEST_BYTES: usize = 8 << 10;
 /// What scripts of a page may do: talk to this endpoint.
@@ -52,7 +59,7 @@ pub trait Pages: Send + Sync + 'static {
 }
 
 /// Set once, when the program has begun to serve.
-type Shown = Arc<OnceLock<Arc<dyn Pages>>>;
+type Shown = Arc<OnceLock<(Arc<dyn Pages>, HostNames)>>;
 
 /// The running endpoint; ends when dropped.
 pub struct MetricsServer {
@@ -67,10 +74,10 @@ impl MetricsServer {
         self.local_address
     }
 
-    /// From here on it shows these pages, too.
-    pub fn show(&self, pages: Arc<dyn Pages>) {
+    /// From here on it shows these pages, too, under the names of this machine and under `hosts`.
+    pub fn show(&self, pages: Arc<dyn Pages>, hosts: &[String]) {
         // A program has one set of them.
-        let _ = self.shown.set(pages);
+        let _ = self.shown.set((pages, HostNames::of_this_machine(hosts)));
     }
 }
 
@@ -95,11 +102,21 @@ pub async fn serve_metrics(address: SocketAddr) -> Result<MetricsServer, Telemet
 }
 
 async fn serve(listener: TcpListener, shown: Shown) {
+    // The oldest comes first.
+    let mut open: Vec<(IpAddr, JoinHandle<()>)> = Vec::new();
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, peer)) => {
                 let shown = shown.clone();
-                tokio::spawn(async move { tokio::time::timeout(REQUEST_TIMEOUT, answer(stream, &shown)).await });
+                let task = async move { drop(tokio::time::timeout(REQUEST_TIMEOUT, answer(stream, &shown)).await) };
+                open.retain(|(_, task)| !task.is_finished());
+                open.push((peer.ip(), tokio::spawn(task)));
+                if open.len() > MAX_CONNECTIONS {
+                    let (_, task) = open.remove(to_close(&open));
+                    task.abort();
+                    // The descriptor is closed when the task has ended.
+                    let _ = task.await;
+                }
             }
             Err(error) => {
                 tracing::warn!(%error, "metrics endpoint cannot accept");
@@ -107,6 +124,13 @@ async fn serve(listener: TcpListener, shown: Shown) {
             }
         }
     }
+}
+
+/// Selects the oldest connection of the address that has the most. Refusing new connections instead would let idle ones
+/// lock out a scraper.
+fn to_close<T>(open: &[(IpAddr, T)]) -> usize {
+    let count = |address: IpAddr| open.iter().filter(|(other, _)| *other == address).count();
+    (0..open.len()).min_by_key(|index| Reverse(count(open[*index].0))).unwrap_or_default()
 }
 
 async fn answer(mut stream: TcpStream, shown: &Shown) -> std::io::Result<()> {
@@ -117,7 +141,7 @@ async fn answer(mut stream: TcpStream, shown: &Shown) -> std::io::Result<()> {
         }
     }
     let (status, page) = match request.strip_prefix(b"GET ") {
-        Some(rest) => ("200 OK", found(&String::from_utf8_lossy(rest), shown).await),
+        Some(rest) => found(&String::from_utf8_lossy(rest), shown).await,
         None => ("405 Method Not Allowed", Page { content_type: "text/plain", body: "only GET\n".to_owned() }),
     };
     let Page { content_type, body } = page;
@@ -132,14 +156,98 @@ async fn answer(mut stream: TcpStream, shown: &Shown) -> std::io::Result<()> {
 }
 
 /// What is at the path that a request begins with. Metrics are everywhere, also at the root, unless a browser asks.
-async fn found(request: &str, shown: &Shown) -> Page {
+async fn found(request: &str, shown: &Shown) -> (&'static str, Page) {
     let path = request.split([' ', '?']).next().unwrap_or_default();
-    let is_browser = request.to_ascii_lowercase().contains("text/html");
+    let request = request.to_ascii_lowercase();
+    let is_browser = request.contains("text/html");
     if (path != "/" || is_browser)
-        && let Some(pages) = shown.get()
+        && let Some((pages, names)) = shown.get()
         && let Some(page) = pages.page(path).await
     {
-        return page;
+        // Browsers always send the header.
+        let mut hosts = request.lines().filter_map(|line| line.strip_prefix("host:"));
+        return match hosts.all(|host| names.accept(host.trim())) {
+            true => ("200 OK", page),
+            false => ("403 Forbidden", Page { content_type: "text/plain", body: UNKNOWN_HOST.to_owned() }),
+        };
     }
-    Page { content_type: "text/plain; version=0.0.4; charset=utf-8", body: prometheus::render() }
+    ("200 OK", Page { content_type: "text/plain; version=0.0.4; charset=utf-8", body: prometheus::render() })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    const SCRAPE: &str = "GET /metrics HTTP/1.1\r\n\r\n";
+
+    struct Secret;
+
+    #[async_trait]
+    impl Pages for Secret {
+        async fn page(&self, path: &str) -> Option<Page> {
+            matches!(path, "/" | "/status.json").then(|| Page { content_type: "text/plain", body: "secret".to_owned() })
+        }
+    }
+
+    async fn start() -> MetricsServer {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (local_address, shown) = (listener.local_addr().unwrap(), Shown::default());
+        MetricsServer { local_address, shown: shown.clone(), task: tokio::spawn(serve(listener, shown)) }
+    }
+
+    /// Connects from 127.0.0.`host`.
+    async fn connect(server: &MetricsServer, host: u8) -> TcpStream {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+        socket.connect(server.local_address()).await.unwrap()
+    }
+
+    /// Returns the response, which is empty if the server has closed the connection.
+    async fn send(mut stream: TcpStream, request: &str) -> String {
+        let mut response = String::new();
+        let _ = stream.write_all(request.as_bytes()).await;
+        let _ = stream.read_to_string(&mut response).await;
+        response
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connections_are_limited_and_lock_nobody_out() {
+        // A running blocking task keeps the paused clock from advancing, so no connection times out.
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || ended.recv());
+        for (count, closed) in [(MAX_CONNECTIONS - 2, 0), (MAX_CONNECTIONS - 1, 1), (MAX_CONNECTIONS + 40, 42)] {
+            let server = start().await;
+            let slow_scraper = connect(&server, 2).await;
+            let mut idle = Vec::new();
+            for _ in 0..count {
+                idle.push(connect(&server, 1).await);
+            }
+            assert!(send(connect(&server, 1).await, SCRAPE).await.starts_with("HTTP/1.1 200 "));
+            assert!(send(slow_scraper, SCRAPE).await.starts_with("HTTP/1.1 200 "));
+            for (number, stream) in idle.into_iter().enumerate() {
+                assert_eq!(send(stream, SCRAPE).await.is_empty(), number < closed, "{number} of {count}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn pages_are_refused_under_foreign_host_names_and_metrics_are_not() {
+        let server = start().await;
+        server.show(Arc::new(Secret), &["status.example.org".to_owned()]);
+        let get = async |path: &str, host: &str| {
+            let request = format!("GET {path} HTTP/1.1\r\nAccept: text/html\r\nHost: {host}\r\n\r\n");
+            send(connect(&server, 1).await, &request).await
+        };
+        let system = rustix::system::uname();
+        for path in ["/", "/status.json", "/status.json?a"] {
+            for host in ["127.0.0.1:9001", "status.example.org", &system.nodename().to_string_lossy()] {
+                assert!(get(path, host).await.ends_with("secret"), "{path} at {host}");
+            }
+            let refused = get(path, "example.net:9001").await;
+            assert!(refused.starts_with("HTTP/1.1 403 ") && refused.ends_with(UNKNOWN_HOST), "{refused}");
+        }
+        assert!(get("/metrics", "example.net:9001").await.starts_with("HTTP/1.1 200 "));
+    }
 }

@@ -341,6 +341,10 @@ impl Mutation {
             Self::SetAttributes { changes: AttributeChanges { mode, uid, gid, .. }, .. } => {
                 mode.is_some() || uid.is_some() || gid.is_some()
             }
+            // These hold file capabilities and security labels.
+            Self::SetXattr { name, .. } | Self::RemoveXattr { name, .. } => {
+                name.starts_with(b"security.") || name.starts_with(b"trusted.")
+            }
             _ => false,
         }
     }

@@ -1,4 +1,5 @@
-//! A log of who did what, in files of its own: bounded, and never in the way of what it tells of.
+//! A log of who did what, in files of its own: bounded, and never in the way of what it tells of. Lines beyond
+//! their author's quota go to `FILE.overflow`, which is rotated separately.
 
 use std::fmt::{self, Display, Formatter};
 use std::fs::{File, OpenOptions};
@@ -6,18 +7,24 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
+use parking_lot::Mutex;
 use time::OffsetDateTime;
 
+use super::audit_quota::Quotas;
 use super::metric_names::AUDIT_LOST;
 use crate::durable_file;
 
 /// A file is put aside at this size, and so many old ones are kept: `FILE.1` is the newest.
 const FILE_BYTES: u64 = 64 << 20;
 const OLD_FILES: u32 = 8;
-/// Lines that may wait for the disk; what comes when it is this far behind is counted, and lost.
-const WAITING: usize = 65_536;
+/// The bytes that may wait for the disk. Further lines are counted and lost.
+const QUEUE_BYTES: usize = 64 << 20;
+/// Lines beyond a quota are queued only up to this size, which leaves room for the lines of others.
+const OVERFLOW_QUEUE_BYTES: usize = QUEUE_BYTES / 2;
 
 /// Something that was done.
 #[derive(Clone, Debug)]
@@ -34,12 +41,23 @@ pub struct Deed {
     pub from: Option<SocketAddr>,
     /// The user, as the mount's machine says.
     pub user: Option<u32>,
+    /// False if the server cannot tell whether the change was made.
+    pub is_confirmed: bool,
+}
+
+/// Quotes text as Rust does, so that it stays on one line and within its quotes. Bytes that are not UTF-8 become `\xNN`.
+fn quoted(text: &[u8]) -> String {
+    let mut quoted = String::from('"');
+    for chunk in text.utf8_chunks() {
+        let valid = format!("{:?}", chunk.valid());
+        quoted += &valid[1..valid.len() - 1];
+        quoted += &chunk.invalid().escape_ascii().to_string();
+    }
+    quoted + "\""
 }
 
 impl Display for Deed {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        // Quoted as in Rust: whatever a name holds stays on one line, and within its quotes.
-        let quoted = |text: &[u8]| format!("{:?}", String::from_utf8_lossy(text));
         write!(f, "{} {}", self.did, quoted(&self.what))?;
         if let Some(to) = &self.to {
             write!(f, " to {}", quoted(to))?;
@@ -48,46 +66,92 @@ impl Display for Deed {
         if let Some(user) = self.user {
             write!(f, " user={user}")?;
         }
-        match self.from {
-            Some(from) => write!(f, " from={from}"),
-            None => Ok(()),
+        if let Some(from) = self.from {
+            write!(f, " from={from}")?;
         }
+        if self.is_confirmed { Ok(()) } else { write!(f, " outcome=unknown") }
     }
+}
+
+/// A line that waits for the disk.
+struct Line {
+    text: String,
+    is_overflow: bool,
 }
 
 /// Writes on a thread of its own, which ends with it.
 #[derive(Debug)]
-pub struct AuditLog(SyncSender<String>);
+pub struct AuditLog {
+    /// The queue is bounded by `queued_bytes`.
+    queue: Sender<Line>,
+    queued_bytes: Arc<AtomicUsize>,
+    quotas: Mutex<Quotas>,
+}
 
 impl AuditLog {
     /// Goes on with a file, or begins it: only its owner may read it.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let mut files = Files::open(path.to_owned(), FILE_BYTES)?;
-        let (sender, lines) = sync_channel::<String>(WAITING);
+        let mut writer = Writer { main: Files::open(path.to_owned(), FILE_BYTES)?, overflow: None, fails: false };
+        let (log, lines) = Self::without_writer();
+        let queued_bytes = log.queued_bytes.clone();
         std::thread::Builder::new().name("audit log".to_owned()).spawn(move || {
-            let mut fails = false;
             for line in lines {
-                let written = files.write(&line);
-                if let Err(error) = &written {
-                    metrics::counter!(AUDIT_LOST).increment(1);
-                    if !fails {
-                        tracing::error!(%error, "the audit log cannot be written: lines are lost until it can");
-                    }
-                }
-                fails = written.is_err();
+                writer.write(&line);
+                queued_bytes.fetch_sub(line.text.len(), Relaxed);
             }
         })?;
-        Ok(Self(sender))
+        Ok(log)
+    }
+
+    fn without_writer() -> (Self, Receiver<Line>) {
+        let (queue, lines) = channel();
+        (Self { queue, queued_bytes: Arc::default(), quotas: Mutex::default() }, lines)
     }
 
     /// Notes a deed; does not wait for the disk.
     pub fn note(&self, deed: &Deed) {
-        let now = OffsetDateTime::now_utc();
+        self.note_at(OffsetDateTime::now_utc(), deed);
+    }
+
+    fn note_at(&self, now: OffsetDateTime, deed: &Deed) {
         let (date, time) = (now.date(), now.time());
-        let line = format!("{date}T{:02}:{:02}:{:02}Z {deed}\n", time.hour(), time.minute(), time.second());
-        if let Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) = self.0.try_send(line) {
+        let text = format!("{date}T{:02}:{:02}:{:02}Z {deed}\n", time.hour(), time.minute(), time.second());
+        let is_overflow = !self.quotas.lock().charge(date, &deed.certificate, deed.user, text.len());
+        let limit = if is_overflow { OVERFLOW_QUEUE_BYTES } else { QUEUE_BYTES };
+        let reserve = |queued: usize| Some(queued + text.len()).filter(|sum| *sum <= limit);
+        let has_room = self.queued_bytes.fetch_update(Relaxed, Relaxed, reserve).is_ok();
+        if !has_room || self.queue.send(Line { text, is_overflow }).is_err() {
             metrics::counter!(AUDIT_LOST).increment(1);
         }
+    }
+}
+
+/// The state of the writing thread.
+struct Writer {
+    main: Files,
+    /// Created with its first line.
+    overflow: Option<Files>,
+    fails: bool,
+}
+
+impl Writer {
+    fn write(&mut self, line: &Line) {
+        let written = self.files(line.is_overflow).and_then(|files| files.write(&line.text));
+        if let Err(error) = &written {
+            metrics::counter!(AUDIT_LOST).increment(1);
+            if !self.fails {
+                tracing::error!(%error, "the audit log cannot be written: lines are lost until it can");
+            }
+        }
+        self.fails = written.is_err();
+    }
+
+    fn files(&mut self, is_overflow: bool) -> io::Result<&mut Files> {
+        Ok(match &mut self.overflow {
+            _ if !is_overflow => &mut self.main,
+            Some(files) => files,
+            none => none.insert(Files::open(self.main.with_suffix("overflow"), self.main.most_bytes)?),
+        })
     }
 }
 
@@ -110,9 +174,9 @@ impl Files {
         if self.bytes + line.len() as u64 > self.most_bytes {
             for number in (1..OLD_FILES).rev() {
                 // The newer ones may not be there yet.
-                let _ = durable_file::rename(&self.old(number), &self.old(number + 1));
+                let _ = durable_file::rename(&self.with_suffix(number), &self.with_suffix(number + 1));
             }
-            durable_file::rename(&self.path, &self.old(1)).map_err(io::Error::other)?;
+            durable_file::rename(&self.path, &self.with_suffix(1)).map_err(io::Error::other)?;
             *self = Self::open(self.path.clone(), self.most_bytes)?;
         }
         self.file.write_all(line.as_bytes())?;
@@ -120,9 +184,9 @@ impl Files {
         Ok(())
     }
 
-    fn old(&self, number: u32) -> PathBuf {
+    fn with_suffix(&self, suffix: impl Display) -> PathBuf {
         let mut name = self.path.as_os_str().to_owned();
-        name.push(format!(".{number}"));
+        name.push(format!(".{suffix}"));
         name.into()
     }
 }
@@ -136,13 +200,48 @@ mod tests {
         let deed = Deed {
             did: "renamed",
             what: b"/a \"b\"\nremoved \"/c\"".to_vec(),
-            to: Some(vec![b'/', 0xff]),
+            to: Some(b"/\xe4\\xe4\xc3\xa4".to_vec()),
             certificate: "laptop".into(),
             from: None,
             user: Some(1000),
+            is_confirmed: true,
         };
-        let text = "renamed \"/a \\\"b\\\"\\nremoved \\\"/c\\\"\" to \"/\u{fffd}\" certificate=laptop user=1000";
+        let text = r#"renamed "/a \"b\"\nremoved \"/c\"" to "/\xe4\\xe4ä" certificate=laptop user=1000"#;
         assert_eq!(deed.to_string(), text);
+    }
+
+    #[test]
+    fn a_flood_displaces_no_other_lines_from_the_queue_or_the_files() {
+        const LINE_BYTES: usize = 1 << 20;
+        let (log, lines) = AuditLog::without_writer();
+        let note = |certificate: &str, count: usize| {
+            // A long certificate name makes a long line cheaply.
+            let certificate = certificate.repeat(LINE_BYTES - "1970-01-01T00:00:00Z removed \"\" certificate=\n".len());
+            let deed = Deed {
+                did: "removed",
+                what: vec![],
+                to: None,
+                certificate,
+                from: None,
+                user: None,
+                is_confirmed: true,
+            };
+            (0..count).for_each(|_| log.note_at(OffsetDateTime::UNIX_EPOCH, &deed));
+            lines.try_iter().collect::<Vec<Line>>()
+        };
+        let quota = super::super::audit_quota::USER_BYTES / LINE_BYTES;
+        let flood = note("a", QUEUE_BYTES / LINE_BYTES);
+        assert_eq!(flood.len(), OVERFLOW_QUEUE_BYTES / LINE_BYTES);
+        assert_eq!(flood.iter().position(|line| line.is_overflow), Some(quota));
+        assert_eq!([note("b", quota).len(), note("c", quota).len(), note("d", 1).len()], [quota, quota, 0]);
+
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.log");
+        let mut writer = Writer { main: Files::open(path.clone(), 10).unwrap(), overflow: None, fails: false };
+        writer.write(&Line { text: "history\n".to_owned(), is_overflow: false });
+        (0..2 * OLD_FILES).for_each(|_| writer.write(&Line { text: "flooding\n".to_owned(), is_overflow: true }));
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "history\n");
+        assert_eq!(std::fs::read_to_string(directory.path().join("audit.log.overflow.8")).unwrap(), "flooding\n");
     }
 
     #[test]

@@ -7,10 +7,10 @@ use cairn_common::identity::KnownCertificates;
 use cairn_common::ids::RequestId;
 use cairn_common::partition_table::PartitionTable;
 use cairn_common::protocol::ServiceError;
-use cairn_common::telemetry::AuditLog;
 use cairn_common::transport::Transport;
 
 use super::access_lists::AccessLists;
+use super::audit_trail::AuditTrail;
 use super::data_folder::DataFolder;
 use super::joining_authority::JoiningAuthority;
 use super::options::ServiceOptions;
@@ -30,7 +30,7 @@ pub(crate) struct Context {
     /// For the report to administrators; a simulated server has none.
     pub(crate) certificates: OnceLock<KnownCertificates>,
     /// If the configuration wants one.
-    pub(crate) audit: OnceLock<AuditLog>,
+    pub(crate) audit: OnceLock<AuditTrail>,
     /// For the report to administrators; a simulated server has none.
     pub(crate) data: OnceLock<DataFolder>,
     /// If the configuration names one.

@@ -4,6 +4,7 @@
 
 pub(crate) mod access;
 pub(crate) mod access_lists;
+pub(crate) mod audit_trail;
 pub(crate) mod availability;
 pub(crate) mod backfill;
 pub(crate) mod background;

@@ -1,114 +1,121 @@
-//! Tells the audit log who removed, renamed, or changed the rights of what.
+//! Tells the audit log who removed, renamed, or changed the rights of what. Lines follow the outcome of the proposal
+//! instead of the response, so a change is also logged if its request fails afterwards.
 
-use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
-use cairn_common::protocol::metadata::{AttributeChanges, MetadataReply, Mutation, MutationResult};
+use cairn_common::protocol::ServiceError;
+use cairn_common::protocol::metadata::{AttributeChanges, Mutation, MutationResult, RenameMode, Stamp};
 use cairn_common::telemetry::{AuditLog, Deed};
-use cairn_common::transport::{Incoming, PeerIdentity};
 
 use crate::leader::context::Context;
-use crate::namespace::access;
+use crate::namespace::batch_paths::BatchPaths;
+use crate::namespace::command::Outcome;
 use crate::storage::ReadView;
 
-/// A change that is to be noted when it is made.
-pub(super) struct Audited<'c> {
-    log: &'c AuditLog,
-    /// Each with its number in a batch.
-    deeds: Vec<(u32, Deed)>,
+/// The sender of a mutation.
+#[derive(Clone)]
+pub(super) struct Author {
+    pub(super) certificate: String,
+    pub(super) from: Option<SocketAddr>,
+    /// The operations of a batch have their own users.
+    pub(super) user: Option<u32>,
 }
 
-/// What the change will do, if that is noted at all. Paths are those of before.
-pub(super) fn begin<'c>(
-    context: &'c Context,
-    peer: &PeerIdentity,
-    incoming: &Incoming,
-    user: Option<u32>,
-    mutation: &Mutation,
-) -> Option<Audited<'c>> {
-    let log = context.audit.get().filter(|_| mutation.is_audited())?;
-    let view = context.group.view();
-    let deed = |(did, what, to): Described, user| {
-        let certificate = peer.name.clone();
-        Deed { did, what, to, certificate, from: incoming.from, user }
-    };
-    let deeds = match mutation {
-        Mutation::Batch { operations } => {
-            let made = operations.iter().filter_map(|operation| match (&operation.mutation, operation.inode) {
-                (Mutation::Create { parent, name, .. }, Some(inode)) => Some((inode, (*parent, name))),
-                _ => None,
-            });
-            let paths = Paths { view: &*view, made: made.collect() };
-            let described = (0..).zip(operations).filter_map(|(number, operation)| {
-                Some((number, deed(paths.describe(&operation.mutation)?, operation.user)))
-            });
-            described.collect()
+/// A mutation that is being proposed on a server with an audit log.
+pub(super) struct Audited {
+    stamp: Stamp,
+    /// None if the log does not record this kind of mutation.
+    change: Option<Change>,
+}
+
+struct Change {
+    author: Author,
+    mutation: Mutation,
+    /// The state just before the proposal.
+    before: Box<dyn ReadView + Send + Sync>,
+}
+
+/// Must be called right before the mutation is proposed.
+pub(super) fn begin(context: &Context, author: &Author, stamp: Stamp, mutation: &Mutation) -> Option<Audited> {
+    context.audit.get()?;
+    let change = || Change { author: author.clone(), mutation: mutation.clone(), before: context.group.view() };
+    Some(Audited { stamp, change: mutation.is_audited().then(change) })
+}
+
+impl Audited {
+    /// Logs what the proposal has done or may have done.
+    pub(super) fn end(self, context: &Context, outcome: &Result<Outcome, ServiceError>) {
+        let Some(trail) = context.audit.get() else { return };
+        let (result, is_confirmed) = match outcome {
+            Ok(Outcome::Mutated { result, remembered, .. }) => {
+                let is_new = trail.seen.insert(&self.stamp);
+                // A remembered outcome belongs to the first request with this stamp, which may have been another
+                // mutation. If an earlier leader handled that one, it may have died before it wrote its line.
+                if result.is_err() || (*remembered && !is_new) {
+                    return;
+                }
+                (result.as_ref().ok(), !remembered)
+            }
+            Ok(_) | Err(ServiceError::Invalid { .. }) => return,
+            // The entry may still be committed, also by another leader.
+            Err(_) => (None, false),
+        };
+        if let Some(change) = self.change {
+            change.log(&trail.log, result, is_confirmed);
         }
-        single => vec![(0, deed(Paths { view: &*view, made: BTreeMap::new() }.describe(single)?, user))],
-    };
-    Some(Audited { log, deeds })
+    }
 }
 
-impl Audited<'_> {
-    /// The change was answered.
-    pub(super) fn end(self, reply: &MetadataReply) {
-        let MetadataReply::Mutated { result: Ok(result), .. } = reply else { return };
+impl Change {
+    fn log(&self, log: &AuditLog, result: Option<&MutationResult>, is_confirmed: bool) {
+        let note = |paths: &mut BatchPaths<'_>, mutation, user| {
+            if let Some((did, what, to)) = describe(paths, mutation) {
+                let (certificate, from) = (self.author.certificate.clone(), self.author.from);
+                log.note(&Deed { did, what, to, certificate, from, user, is_confirmed });
+            }
+        };
+        let Mutation::Batch { operations } = &self.mutation else {
+            return note(&mut BatchPaths::new(&*self.before, 1), &self.mutation, self.author.user);
+        };
         let refused = match result {
-            MutationResult::Batch { refused, .. } => &refused[..],
+            Some(MutationResult::Batch { refused, .. }) => &refused[..],
             _ => &[],
         };
-        for (_, deed) in self.deeds.iter().filter(|(number, _)| refused.iter().all(|(other, _)| other != number)) {
-            self.log.note(deed);
+        let mut paths = BatchPaths::new(&*self.before, operations.len());
+        for (number, operation) in (0..).zip(operations) {
+            if refused.iter().all(|(other, _)| *other != number) {
+                note(&mut paths, &operation.mutation, operation.user);
+                paths.apply(&operation.mutation, operation.inode);
+            }
         }
     }
 }
 
-type Described = (&'static str, Vec<u8>, Option<Vec<u8>>);
-
-/// Paths as they are before the change.
-struct Paths<'v> {
-    view: &'v dyn ReadView,
-    /// Where a batch makes things.
-    made: BTreeMap<InodeId, (InodeId, &'v Name)>,
-}
-
-impl Paths<'_> {
-    fn describe(&self, mutation: &Mutation) -> Option<Described> {
-        Some(match mutation {
-            Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => {
-                ("removed", self.named(*parent, name), None)
-            }
-            Mutation::Rename { parent, name, new_parent, new_name, .. } => {
-                ("renamed", self.named(*parent, name), Some(self.named(*new_parent, new_name)))
-            }
-            Mutation::SetAttributes { inode, changes: AttributeChanges { mode, uid, gid, .. } } => {
-                let mode = mode.map(|mode| format!("mode {mode:04o}"));
-                let owner = uid.map(|uid| format!("user {uid}"));
-                let group = gid.map(|gid| format!("group {gid}"));
-                let rights: Vec<String> = [mode, owner, group].into_iter().flatten().collect();
-                if rights.is_empty() {
-                    return None;
-                }
-                ("gave", self.path(*inode), Some(rights.join(", ").into_bytes()))
-            }
-            Mutation::SetAcl { inode, acl, .. } => {
-                let list = if acl.is_some() { "an access control list" } else { "no access control list" };
-                ("gave", self.path(*inode), Some(list.into()))
-            }
-            _ => return None,
-        })
+/// Returns the verb, the path, and the new path or rights.
+fn describe(paths: &mut BatchPaths<'_>, mutation: &Mutation) -> Option<(&'static str, Vec<u8>, Option<Vec<u8>>)> {
+    if !mutation.is_audited() {
+        return None;
     }
-
-    fn named(&self, parent: InodeId, name: &Name) -> Vec<u8> {
-        [&self.path(parent)[..], b"/", name.as_bytes()].concat()
-    }
-
-    /// A path, or what can be said where it is not known: names are not recorded yet, or it has none.
-    fn path(&self, inode: InodeId) -> Vec<u8> {
-        if let Some((parent, name)) = self.made.get(&inode) {
-            return self.named(*parent, name);
+    let (inode, rights) = match mutation {
+        Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => {
+            return Some(("removed", paths.of_name(*parent, name), None));
         }
-        access::path_of(self.view, inode).ok().flatten().unwrap_or_else(|| format!("inode {inode}").into_bytes())
-    }
+        Mutation::Rename { parent, name, new_parent, new_name, mode } => {
+            let did = if *mode == RenameMode::Exchange { "exchanged" } else { "renamed" };
+            return Some((did, paths.of_name(*parent, name), Some(paths.of_name(*new_parent, new_name))));
+        }
+        Mutation::SetAttributes { inode, changes: AttributeChanges { mode, uid, gid, .. } } => {
+            let mode = mode.map(|mode| format!("mode {mode:04o}"));
+            let owner = uid.map(|uid| format!("user {uid}"));
+            let group = gid.map(|gid| format!("group {gid}"));
+            let rights: Vec<String> = [mode, owner, group].into_iter().flatten().collect();
+            (inode, rights.join(", ").into_bytes())
+        }
+        Mutation::SetAcl { inode, acl: Some(_), .. } => (inode, b"an access control list".to_vec()),
+        Mutation::SetAcl { inode, acl: None, .. } => (inode, b"no access control list".to_vec()),
+        Mutation::SetXattr { inode, name, .. } => (inode, [b"the attribute ", &name[..]].concat()),
+        Mutation::RemoveXattr { inode, name } => (inode, [b"no attribute ", &name[..]].concat()),
+        _ => return None,
+    };
+    Some(("gave", paths.of_inode(*inode), Some(rights)))
 }

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 
 use super::status_page::StatusPage;
 use super::{JoiningAuthority, admin, chunk_control, joining, metadata};
+use crate::leader::audit_trail::{AuditTrail, SeenRequests};
 use crate::leader::context::Context;
 use crate::leader::data_folder::DataFolder;
 use crate::leader::leadership::CurrentLeader;
@@ -60,7 +61,7 @@ impl MetadataService {
     /// Tells who removed, renamed, or changed the rights of what, while this server leads.
     pub fn audit_to(&self, log: AuditLog) {
         // A server has one.
-        let _ = self.context.audit.set(log);
+        let _ = self.context.audit.set(AuditTrail { log, seen: SeenRequests::default() });
     }
 
     /// Administrators learn from this server how much room its data folder has.

@@ -1,0 +1,62 @@
+//! Daily quotas for the main audit log, which keep one user or one client from rotating the history of the others away.
+//! They are counted in memory and start again with the server.
+
+use std::collections::BTreeMap;
+
+use time::Date;
+
+/// The bytes that one user of a certificate may write in a day.
+pub(super) const USER_BYTES: usize = 16 << 20;
+/// The bytes that all users of a certificate may write in a day. The holder of its key can claim any user.
+const CERTIFICATE_BYTES: usize = 64 << 20;
+
+#[derive(Debug, Default)]
+struct Used {
+    total: usize,
+    users: BTreeMap<Option<u32>, usize>,
+    has_overflowed: bool,
+}
+
+/// What each certificate has written today.
+#[derive(Debug, Default)]
+pub(super) struct Quotas {
+    day: Option<Date>,
+    certificates: BTreeMap<String, Used>,
+}
+
+impl Quotas {
+    /// Charges a line to its author. Returns false, and charges nothing, if it exceeds a quota.
+    pub(super) fn charge(&mut self, today: Date, certificate: &str, user: Option<u32>, bytes: usize) -> bool {
+        if self.day.replace(today) != Some(today) {
+            self.certificates.clear();
+        }
+        let used = self.certificates.entry(certificate.to_owned()).or_default();
+        let by_user = used.users.get(&user).copied().unwrap_or(0) + bytes;
+        if by_user > USER_BYTES || used.total + bytes > CERTIFICATE_BYTES {
+            if !std::mem::replace(&mut used.has_overflowed, true) {
+                tracing::warn!(certificate, user, "audit lines beyond the daily quota go to the .overflow file");
+            }
+            return false;
+        }
+        used.total += bytes;
+        used.users.insert(user, by_user);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_and_certificates_have_their_own_quota_each_day() {
+        let (mut quotas, today) = (Quotas::default(), Date::MIN);
+        for user in 0..(CERTIFICATE_BYTES / USER_BYTES) as u32 {
+            assert!(quotas.charge(today, "a", Some(user), USER_BYTES));
+            assert!(!quotas.charge(today, "a", Some(user), 1));
+        }
+        assert!(!quotas.charge(today, "a", None, 1));
+        assert!(quotas.charge(today, "b", Some(0), 1));
+        assert!(quotas.charge(today.next_day().unwrap(), "a", Some(0), USER_BYTES));
+    }
+}

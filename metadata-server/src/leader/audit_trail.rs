@@ -1,0 +1,57 @@
+//! The audit log of a server, and the requests that it already accounts for.
+
+use std::collections::BTreeMap;
+
+use cairn_common::ids::{SessionId, SlotId};
+use cairn_common::protocol::metadata::Stamp;
+use cairn_common::telemetry::AuditLog;
+use parking_lot::Mutex;
+
+/// The most slots that are remembered. Forgetting one can only add a line that is marked as unconfirmed.
+const MAX_SLOTS: usize = 65_536;
+
+/// Exists if the configuration names an audit log.
+pub(crate) struct AuditTrail {
+    pub(crate) log: AuditLog,
+    pub(crate) seen: SeenRequests,
+}
+
+/// The last sequence number of each slot that this server has proposed.
+#[derive(Default)]
+pub(crate) struct SeenRequests(Mutex<BTreeMap<(SessionId, SlotId), u64>>);
+
+impl SeenRequests {
+    /// Records a request, and returns whether it is new.
+    pub(crate) fn insert(&self, stamp: &Stamp) -> bool {
+        let mut slots = self.0.lock();
+        let last = slots.insert((stamp.session, stamp.slot), stamp.sequence);
+        if slots.len() > MAX_SLOTS {
+            slots.pop_first();
+        }
+        last != Some(stamp.sequence)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_common::ids::SessionEpoch;
+
+    use super::*;
+
+    #[test]
+    fn the_oldest_session_is_forgotten_when_the_table_is_full() {
+        let seen = SeenRequests::default();
+        let insert = |session: usize, sequence| {
+            seen.insert(&Stamp {
+                session: SessionId(session as u64),
+                epoch: SessionEpoch(1),
+                slot: SlotId(0),
+                sequence,
+            })
+        };
+        assert!((0..MAX_SLOTS).all(|session| insert(session, 1)));
+        assert!(!insert(0, 1) && insert(0, 2));
+        assert!(insert(MAX_SLOTS, 1));
+        assert!(!insert(1, 1) && insert(0, 2));
+    }
+}

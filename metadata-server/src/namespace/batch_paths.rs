@@ -1,0 +1,122 @@
+//! Paths of inodes as they are between two operations of a batch: the stored names, with the changes of the earlier
+//! operations on top.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use cairn_common::ids::InodeId;
+use cairn_common::name::Name;
+use cairn_common::protocol::metadata::{Mutation, RenameMode};
+
+use super::records::OrderedEntry;
+use super::{access, keys, read};
+use crate::storage::ReadView;
+
+/// The most bytes of names and slashes in a path. It also ends the search if a client's operations form a cycle.
+const MAX_PATH_BYTES: usize = 4096;
+
+/// A directory and a name in it.
+type Place = (InodeId, Bytes);
+
+/// A name that cannot be read counts as unknown, because a path is only a description.
+pub struct BatchPaths<'v> {
+    view: &'v dyn ReadView,
+    operations: usize,
+    /// The entries that operations have changed. None means that the name was removed.
+    changed: BTreeMap<Place, Option<InodeId>>,
+    /// The names that an inode has or had.
+    places: BTreeMap<InodeId, Vec<Place>>,
+}
+
+impl<'v> BatchPaths<'v> {
+    /// Starts with the state before a batch of that many operations.
+    pub fn new(view: &'v dyn ReadView, operations: usize) -> Self {
+        Self { view, operations, changed: BTreeMap::new(), places: BTreeMap::new() }
+    }
+
+    /// Applies a successful operation. `number` is the inode that it creates.
+    pub fn apply(&mut self, mutation: &Mutation, number: Option<InodeId>) {
+        match mutation {
+            Mutation::Create { parent, name, .. } if self.entry(&place(*parent, name)).is_none() => {
+                self.set(place(*parent, name), number);
+            }
+            Mutation::Link { inode, parent, name } => self.set(place(*parent, name), Some(*inode)),
+            Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => {
+                self.set(place(*parent, name), None);
+            }
+            Mutation::Rename { parent, name, new_parent, new_name, mode } => {
+                let (from, to) = (place(*parent, name), place(*new_parent, new_name));
+                let (source, target) = (self.entry(&from), self.entry(&to));
+                // A rename between two names of one file changes nothing.
+                if source != target {
+                    self.set(from, target.filter(|_| *mode == RenameMode::Exchange));
+                    self.set(to, source);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the path of a name in a directory.
+    pub fn of_name(&mut self, parent: InodeId, name: &Name) -> Vec<u8> {
+        self.path(parent, vec![place(parent, name).1])
+    }
+
+    /// Returns a path of an inode. It is empty for the root.
+    pub fn of_inode(&mut self, inode: InodeId) -> Vec<u8> {
+        self.path(inode, Vec::new())
+    }
+
+    /// Climbs towards the root. If the path gets too long, or an inode has no known name, it starts with `inode N`.
+    fn path(&mut self, mut at: InodeId, mut names: Vec<Bytes>) -> Vec<u8> {
+        let mut length: usize = names.iter().map(|name| 1 + name.len()).sum();
+        while at != InodeId::ROOT
+            && let Some((parent, name)) = self.place_of(at)
+            && length + 1 + name.len() <= MAX_PATH_BYTES
+        {
+            length += 1 + name.len();
+            names.push(name);
+            at = parent;
+        }
+        let mut path = if at == InodeId::ROOT { Vec::new() } else { format!("inode {at}").into_bytes() };
+        for name in names.iter().rev() {
+            path.push(b'/');
+            path.extend_from_slice(name);
+        }
+        path
+    }
+
+    fn entry(&self, place: &Place) -> Option<InodeId> {
+        match self.changed.get(place) {
+            Some(inode) => *inode,
+            None => Some(read::entry(self.view, place.0, &place.1).ok()??.inode),
+        }
+    }
+
+    fn set(&mut self, place: Place, inode: Option<InodeId>) {
+        if let Some(inode) = inode {
+            self.load(inode).push(place.clone());
+        }
+        self.changed.insert(place, inode);
+    }
+
+    fn place_of(&mut self, inode: InodeId) -> Option<Place> {
+        self.load(inode);
+        let is_current = |place: &&Place| self.changed.get(*place).is_none_or(|now| *now == Some(inode));
+        self.places[&inode].iter().find(is_current).cloned()
+    }
+
+    fn load(&mut self, inode: InodeId) -> &mut Vec<Place> {
+        let stored = |(parent, cookie)| {
+            let (_, entry) = read::latest::<OrderedEntry>(self.view, &keys::entry_order(parent, cookie)).ok()??;
+            Some((parent, Bytes::copy_from_slice(&entry.name)))
+        };
+        // Each earlier operation removes at most one name of an inode, so one of these is left if any is.
+        let names = || access::names_of(self.view, inode, self.operations).unwrap_or_default();
+        self.places.entry(inode).or_insert_with(|| names().into_iter().filter_map(stored).collect())
+    }
+}
+
+fn place(parent: InodeId, name: &Name) -> Place {
+    (parent, Bytes::copy_from_slice(name.as_bytes()))
+}

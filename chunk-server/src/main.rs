@@ -1,6 +1,7 @@
 //! `cairn-chunk`: reads the configuration, opens the disks, serves until SIGTERM. All else is in the
 //! library.
 
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,6 +17,8 @@ use cairn_common::client::{KnownServers, RENEWED, follow_access_list, keep_renew
 use cairn_common::config::{self, NodeConfig};
 use cairn_common::identity::{ACCESS_FILE, Identity};
 use cairn_common::listen_address;
+use cairn_common::locked_storage;
+use cairn_common::printable::PrintableLines;
 use cairn_common::program_version;
 use cairn_common::protocol::Role;
 use cairn_common::service_notify::{self, Probe};
@@ -29,7 +32,13 @@ use tokio::signal::unix::{SignalKind, signal};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-fn main() -> anyhow::Result<()> {
+fn main() -> ExitCode {
+    let Err(error) = start() else { return ExitCode::SUCCESS };
+    eprintln!("Error: {}", PrintableLines(format!("{error:?}")));
+    ExitCode::FAILURE
+}
+
+fn start() -> anyhow::Result<()> {
     program_version::set_commit(program_version::commit_id!());
     let arguments = Arguments::parse();
     let mut config = config::load(&arguments.config)?;
@@ -65,6 +74,12 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
         }
     };
     tokio::pin!(stop);
+    let data = config.data()?.to_path_buf();
+    let disk_folders = config.disks()?;
+    tokio::select! {
+        () = locked_storage::wait(|| DataFolder::check_unlocked(&data, &disk_folders)) => {}
+        () = &mut stop => return Ok(()),
+    }
     let renewed = config.data()?.join(RENEWED);
     let identity = Identity::load_renewed(&config.identity, &renewed)?;
     identity.watch(Arc::new(cairn_common::clock::SystemClock));
@@ -83,8 +98,6 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
             () = &mut stop => return Ok(()),
         }
     }
-    let data = config.data()?.to_path_buf();
-    let disk_folders = config.disks()?;
     let mut folder = DataFolder::open(&data, &disk_folders, peer.cluster, &config.name)?;
     let known = folder.take_disks();
     let mut opening = Opening::begin(known, options).await.context("cannot open the disks")?;

@@ -4,11 +4,14 @@ use std::path::{Path, PathBuf};
 
 use cairn_common::durable_file;
 use cairn_common::ids::{ClusterId, DiskUuid, Incarnation};
+use cairn_common::locked_storage::{self, Locked};
 
 use super::FolderError;
 use super::disk_folder::{DiskFolder, DiskIdentity, holds_segments, identity_of};
 use super::identity_file::{DiskLine, IdentityFile};
 use super::lock::FolderLock;
+
+const IDENTITY_FILE: &str = "identity.toml";
 
 /// A data folder that this process has locked.
 #[derive(Debug)]
@@ -39,12 +42,25 @@ pub enum DiskState {
 }
 
 impl DataFolder {
+    /// Fails while [`Self::open`] would mistake encrypted storage for an empty directory. A formatted disk that is not
+    /// mounted is accepted: it may have died, it is never formatted again, and the other disks must serve.
+    pub fn check_unlocked(data: &Path, disks: &[PathBuf]) -> Result<(), Locked> {
+        locked_storage::check(data)?;
+        // `open` reports a file that cannot be read.
+        let Ok(identity) = IdentityFile::read(&data.join(IDENTITY_FILE)) else { return Ok(()) };
+        let formatted = identity.map(|identity| identity.disks).unwrap_or_default();
+        disks.iter().try_for_each(|disk| match formatted.iter().any(|line| line.path == *disk) {
+            true => locked_storage::check_key(disk),
+            false => locked_storage::check(disk),
+        })
+    }
+
     /// Opens `data` with the disk folders `disks` for the server `name` of `cluster`. An empty data
     /// folder is formatted; so is a disk folder that was added to the configuration.
     pub fn open(data: &Path, disks: &[PathBuf], cluster: ClusterId, name: &str) -> Result<Self, FolderError> {
         durable_file::create_private_folder(data)?;
         let lock = FolderLock::take(data)?;
-        let file = data.join("identity.toml");
+        let file = data.join(IDENTITY_FILE);
         let (mut identity, is_new) = match IdentityFile::read(&file)? {
             Some(identity) => (identity, false),
             None => (Self::fresh(data, disks, cluster, name)?, true),

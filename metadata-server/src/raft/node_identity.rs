@@ -29,9 +29,10 @@ pub struct NodeIdentity {
 pub enum IdentityError {
     /// The folder holds no identity: it is new, or was wiped.
     #[error(
-        "{folder} is not formatted as a metadata server. A new cluster is made by `cairnctl cluster init` (or \
-         `cairnctl dev up`). If this server lost its data, its old id must not be used again: run `cairnctl node \
-         replace`, which gives it a new id and lets the group copy the state to it"
+        "{folder} is not formatted as a metadata server. If its volume is not unlocked or not mounted, mount it and \
+         start the server again. A new cluster is made by `cairnctl cluster init` (or `cairnctl dev up`). If this \
+         server lost its data, its old id must not be used again: run `cairnctl node replace`, which \
+         gives it a new id and lets the group copy the state to it"
     )]
     NotFormatted {
         /// The folder.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_common::limits;
+use cairn_common::protocol::access::{Grant, KnownGrant};
 use cairn_common::tunables::tunables;
 
 use crate::lease::CacheLimits;
@@ -55,6 +56,8 @@ pub struct MountSettings {
     pub reads_local_files: bool,
     /// Programs can change nothing: the kernel tells them so.
     pub read_only: bool,
+    /// What the certificate opens. A change of the grant ends the session.
+    pub grant: KnownGrant,
     /// The kernel is told that reads change no access times.
     pub noatime: bool,
     /// Programs run without the rights of suid, sgid and capabilities.
@@ -89,6 +92,18 @@ pub struct MountSettings {
     pub shutdown_timeout: Duration,
 }
 
+impl MountSettings {
+    /// Returns these settings for a session with this grant.
+    pub fn under(mut self, known: KnownGrant) -> Self {
+        if known.grant.read_only {
+            (self.read_only, self.relatime) = (true, Relatime::NEVER);
+        }
+        // Only the server can decide whether a limited range of users may change a name.
+        self.delays_names &= known.grant.users == Grant::ALL.users;
+        Self { grant: known, ..self }
+    }
+}
+
 impl Default for MountSettings {
     fn default() -> Self {
         Self {
@@ -100,6 +115,7 @@ impl Default for MountSettings {
             holds_eagerly: false,
             reads_local_files: true,
             read_only: false,
+            grant: KnownGrant::ALL,
             noatime: false,
             no_suid: false,
             no_devices: false,

@@ -25,7 +25,7 @@ use crate::chosen_root::{self, FolderError};
 use crate::filesystem::Filesystem;
 use crate::filesystem::succession::KernelLeftovers;
 use crate::serving::Serving;
-use crate::settings::{MountSettings, Relatime};
+use crate::settings::MountSettings;
 
 /// Pause between looks whether the session is over.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
@@ -96,7 +96,7 @@ impl Connector {
 
     /// Opens a session and starts a core on it.
     pub async fn connect(&self) -> Result<Arc<Filesystem>, StartError> {
-        let (transport, mut settings) = (self.transport.clone(), self.settings.clone());
+        let transport = self.transport.clone();
         let (events, received) = mpsc::unbounded_channel();
         let opened =
             MetadataClient::open(transport.clone(), self.metadata.clone(), Arc::new(SystemClock), events).await;
@@ -117,9 +117,7 @@ impl Connector {
             },
         };
         metadata.choose_root(*self.root.get_or_init(|| root));
-        if metadata.is_read_only().await? {
-            (settings.read_only, settings.relatime) = (true, Relatime::NEVER);
-        }
+        let settings = self.settings.clone().under(metadata.grant().await?);
         let chunk_settings = ChunkClientSettings {
             call_timeout: settings.call_timeout,
             reads_local_files: settings.reads_local_files,

@@ -11,9 +11,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_common::clock::Clock;
 use cairn_common::codec;
-use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId, SessionEpoch, SessionId};
+use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId};
 use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::protocol::metadata::MetadataRequest;
 use cairn_common::protocol::{Role, Service, ServiceError};
 use cairn_common::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
 use cairn_common::tunables::tunables;
@@ -24,6 +23,8 @@ use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup};
 use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
 use cairn_meta::storage::{MemoryEngine, ReadView, StorageEngine, StorageError};
 use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
@@ -118,14 +119,16 @@ impl MetadataServer {
 
     /// Carries a mount's message out, also when nobody waits for the answer any more. None: the server does not run,
     /// or has ended meanwhile.
-    pub(super) async fn handle(&self, incoming: Incoming) -> Option<Result<Answer, ServiceError>> {
+    pub(super) async fn handle(&self, certificate: &str, incoming: Incoming) -> Option<Result<Answer, ServiceError>> {
+        let role = if incoming.service == Service::Admin { Role::Admin } else { Role::Mount };
+        let peer = Arc::new(PeerIdentity { cluster: CLUSTER, role, name: certificate.into() });
         let handling = {
             let running = self.running.lock();
             let running = running.as_ref()?;
             let (service, mut alive) = (running.service.clone(), running.alive.subscribe());
             running.handle.spawn(async move {
                 tokio::select! {
-                    answer = service.handle(peer(), incoming) => Some(answer),
+                    answer = service.handle(peer, incoming) => Some(answer),
                     _ = alive.changed() => None,
                 }
             })
@@ -137,12 +140,18 @@ impl MetadataServer {
         }
     }
 
-    /// Ends a session as its mount does.
-    pub(super) async fn close_session(&self, session: SessionId, epoch: SessionEpoch) {
-        let header = codec::encode(&MetadataRequest::CloseSession { session, epoch }).expect("a message").into();
-        let (service, request, payload) = (Service::Metadata, RequestId::random(), Bytes::new());
+    /// Sends a request under the name of a certificate, and returns the response.
+    pub(super) async fn ask<R: DeserializeOwned>(
+        &self,
+        certificate: &str,
+        service: Service,
+        message: &impl Serialize,
+    ) -> Result<R, ServiceError> {
+        let header = codec::encode(message).expect("a message").into();
+        let (request, payload) = (RequestId::random(), Bytes::new());
         let incoming = Incoming { service, request, timeout: BOUND, from: None, certificate: None, header, payload };
-        self.handle(incoming).await.expect("it runs").expect("the session ends");
+        let answer = self.handle(certificate, incoming).await.expect("the server runs")?;
+        Ok(codec::decode(&answer.header).expect("a response"))
     }
 
     /// All that was applied.
@@ -157,10 +166,6 @@ impl Drop for MetadataServer {
             runtime.shutdown_background();
         }
     }
-}
-
-fn peer() -> Arc<PeerIdentity> {
-    Arc::new(PeerIdentity { cluster: CLUSTER, role: Role::Mount, name: "test".into() })
 }
 
 /// Starts one life on the runtime of the caller.

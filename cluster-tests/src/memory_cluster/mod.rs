@@ -15,22 +15,24 @@ mod time;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_common::block::BlockId;
 use cairn_common::extent::{Extent, ExtentContent};
 use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{Attributes, Query, QueryResult};
-use cairn_meta::namespace::{self, cluster, locks};
+use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use cairn_common::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, Query, QueryResult};
+use cairn_common::protocol::{FsError, Service, ServiceError};
+use cairn_meta::namespace::{self, access, cluster, locks};
 use cairn_meta::storage::ReadView;
 use parking_lot::Mutex;
 
 pub use kernel::{Answer, Kernel};
 use metadata_server::MetadataServer;
 pub use mount::{
-    Mount, append, caller, create, impatient, mount, mount_as, mount_with, name, read, read_only, read_write, sync,
-    sync_too_slow, until, write,
+    Mount, append, caller, create, impatient, mount, mount_as, mount_under, mount_with, name, read, read_only,
+    read_write, sync, sync_too_slow, until, write,
 };
 use network::Traffic;
 
@@ -115,7 +117,22 @@ impl MemoryCluster {
     /// Ends a session as if its mount had asked for it. The mount does not know.
     pub async fn end(&self, session: SessionId) {
         let epoch = cluster::session(&*self.view(), session).expect("state").expect("a session").epoch;
-        self.server.close_session(session, epoch).await;
+        let owner = access::session_owner(&*self.view(), session).expect("state").unwrap_or_default();
+        self.ask(&owner, &MetadataRequest::CloseSession { session, epoch }).await.expect("the session ends");
+    }
+
+    /// Sends any request under the name of a certificate, as a modified client could.
+    pub async fn ask(&self, certificate: &str, message: &MetadataRequest) -> Result<MetadataReply, ServiceError> {
+        self.server.ask(certificate, Service::Metadata, message).await
+    }
+
+    /// Gives a certificate a grant, as `cairnctl grant add` does.
+    pub async fn grant(&self, certificate: &str, folder: &str, read_only: bool, users: (u32, u32)) {
+        let (certificate, folder) = (certificate.to_owned(), Some(folder.as_bytes().to_vec()));
+        let message = AdminRequest::Grant { certificate, folder, read_only, users };
+        self.server.ask::<AdminReply>("admin", Service::Admin, &message).await.expect("the grant is recorded");
+        // The leader ends the sessions that are not newer than the grant.
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
     /// Queries that have arrived so far.

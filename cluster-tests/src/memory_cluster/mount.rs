@@ -57,6 +57,11 @@ pub fn impatient(delays_names: bool) -> MountSettings {
 
 /// A mount with these settings.
 pub async fn mount_as(cluster: &Arc<MemoryCluster>, settings: MountSettings) -> Mount {
+    mount_under(cluster, "test", settings).await
+}
+
+/// The same under the name of a certificate, with its grant.
+pub async fn mount_under(cluster: &Arc<MemoryCluster>, certificate: &'static str, settings: MountSettings) -> Mount {
     // A session ends when another client of its name opens one.
     let client = format!("mount {:x}", rand::random::<u64>());
     let client_settings = MetadataClientSettings {
@@ -65,10 +70,11 @@ pub async fn mount_as(cluster: &Arc<MemoryCluster>, settings: MountSettings) -> 
         ..MetadataClientSettings::new(vec![ADDRESS], client)
     };
     let (events, received) = mpsc::unbounded_channel();
-    let network = Arc::new(Network(cluster.clone()));
+    let network = Arc::new(Network { cluster: cluster.clone(), certificate });
     let metadata =
         MetadataClient::open(network, client_settings, cluster.server.clock(), events).await.expect("a session");
     let (session, leases) = (metadata.session(), metadata.leases().clone());
+    let settings = settings.under(metadata.grant().await.expect("its grant"));
     let backend = Arc::new(MemoryBackend { cluster: cluster.clone(), metadata });
     let filesystem = Filesystem::start(backend, settings, received);
     until("leases count", || leases.read().shared_valid()).await;

@@ -66,14 +66,18 @@ impl Traffic {
     }
 }
 
-/// The network of the mounts.
-pub(super) struct Network(pub(super) Arc<MemoryCluster>);
+/// The network of one mount.
+pub(super) struct Network {
+    pub(super) cluster: Arc<MemoryCluster>,
+    /// The name in the certificate of the mount.
+    pub(super) certificate: &'static str,
+}
 
 #[async_trait]
 impl Transport for Network {
     async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
         let message: MetadataRequest = codec::decode(&call.header).expect("a message");
-        let cluster = self.0.clone();
+        let (cluster, certificate) = (self.cluster.clone(), self.certificate);
         let session = message.session();
         cluster.delay().await;
         if cluster.traffic.loses(session) {
@@ -82,7 +86,7 @@ impl Transport for Network {
         }
         // A server goes on when the client does not wait any more.
         let served = tokio::spawn(async move {
-            let reply = cluster.serve(address, &call, message).await;
+            let reply = cluster.serve(certificate, address, &call, message).await;
             cluster.delay().await;
             reply
         });
@@ -103,6 +107,7 @@ impl MemoryCluster {
     /// Has the server answer one message, early or late.
     async fn serve(
         &self,
+        certificate: &str,
         address: SocketAddr,
         call: &Call,
         message: MetadataRequest,
@@ -128,7 +133,7 @@ impl MemoryCluster {
         let (service, request, timeout) = (call.service, call.request, call.timeout);
         let incoming =
             Incoming { service, request, timeout, from: None, certificate: None, header, payload: Bytes::new() };
-        let answer = match self.server.handle(incoming).await {
+        let answer = match self.server.handle(certificate, incoming).await {
             Some(answer) => answer.map_err(|error| TransportError::Refused { address, error })?,
             None => return Err(TransportError::Unreachable { address, reason: "it is started anew".into() }),
         };

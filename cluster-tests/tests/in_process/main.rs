@@ -6,6 +6,7 @@ mod decoder_fuzz;
 mod extreme_requests;
 mod filesystem;
 mod frozen_messages;
+mod grants;
 mod house_rules;
 mod models;
 mod simulation;

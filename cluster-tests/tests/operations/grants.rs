@@ -176,7 +176,7 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
         fs::write(all.join(file), file).expect("write");
     }
     let guest = issue(&cluster, "guest");
-    control(&cluster, &["grant", "add"], &["guest", "--folder", "/teams/one"]);
+    control(&cluster, &["grant", "add", "--unused"], &["guest", "--folder", "/teams/one"]);
     assert!(control(&cluster, &["grant", "list"], &[]).contains("guest  /teams/one"));
 
     let mount = OwnMount::nearby(&cluster, "guest-mount", &guest, &[]);
@@ -256,7 +256,7 @@ async fn a_batch_that_has_removed_a_directory_can_be_repeated() {
     fs::create_dir_all(team.join("old/inner")).expect("mkdir");
     let old = inode(&team.join("old"));
     let guest = issue(&cluster, "guest");
-    control(&cluster, &["grant", "add"], &["guest", "--folder", "/team"]);
+    control(&cluster, &["grant", "add", "--unused"], &["guest", "--folder", "/team"]);
     let client = Client::open(&guest).await;
     let operations = [(old, "inner"), (InodeId::ROOT, "old")].map(|(parent, removed)| {
         let mutation = Mutation::RemoveDirectory { parent, name: name(removed) };
@@ -293,7 +293,7 @@ fn a_mount_reads_only_or_speaks_for_some_users_only() {
     fs::set_permissions(&all, Permissions::from_mode(0o777)).expect("chmod");
 
     let reader = issue(&cluster, "reader");
-    control(&cluster, &["grant", "add"], &["reader", "--read-only"]);
+    control(&cluster, &["grant", "add", "--unused"], &["reader", "--read-only"]);
     let mount = OwnMount::nearby(&cluster, "reader-mount", &reader, &[]);
     assert_eq!(fs::read(mount.point().join("roots")).expect("read"), b"roots");
     let refused = fs::write(mount.point().join("new"), b"x").expect_err("it only reads");
@@ -302,10 +302,17 @@ fn a_mount_reads_only_or_speaks_for_some_users_only() {
 
     // Root of the machine asks, and its kernel lets it: the servers do not.
     let users = issue(&cluster, "users");
-    control(&cluster, &["grant", "add"], &["users", "--users", "1000-1999"]);
+    control(&cluster, &["grant", "add", "--unused"], &["users", "--users", "1000-1999"]);
     let mount = OwnMount::nearby(&cluster, "users-mount", &users, &[]);
     let point = mount.point();
-    assert_eq!(fs::read(point.join("roots")).expect_err("it is root's").kind(), ErrorKind::PermissionDenied);
+    for (directory, mode) in [("closed", 0o711), ("listed", 0o755)] {
+        fs::create_dir(all.join(directory)).expect("mkdir");
+        fs::set_permissions(all.join(directory), Permissions::from_mode(mode)).expect("chmod");
+    }
+    for of_root in ["roots", "closed"] {
+        assert_eq!(File::open(point.join(of_root)).expect_err("it is root's").kind(), ErrorKind::PermissionDenied);
+    }
+    assert_eq!(fs::read_dir(point.join("listed")).expect("opendir").count(), 0);
     assert_eq!(fs::read(point.join("readable")).expect("read"), b"readable");
     assert_eq!(fs::read(point.join("theirs")).expect("read"), b"theirs");
     fs::write(point.join("theirs"), b"changed").expect("write");

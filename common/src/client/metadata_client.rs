@@ -28,6 +28,7 @@ use crate::clock::Clock;
 use crate::ids::{CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, TableEpoch};
 use crate::partition_table::PartitionTable;
 use crate::protocol::FsError;
+use crate::protocol::access::{Grant, KnownGrant};
 use crate::protocol::locks::{LockRequest, LockWait};
 use crate::protocol::metadata::{Attributes, LeaseGrant, MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
 use crate::protocol::write_reserve::ReserveReport;
@@ -134,16 +135,23 @@ impl MetadataClient {
         &self.session.grant
     }
 
-    /// Whether the certificate only reads. A cluster that does not know of such certificates has none.
-    pub async fn is_read_only(&self) -> Result<bool, ClientError> {
-        let message = MetadataRequest::Rights { session: self.session.id };
-        let deadline = self.session.channel.deadline();
-        match self.session.call("rights", RequestId::random(), &message, deadline).await {
-            Ok(MetadataReply::Rights { read_only }) => Ok(read_only),
-            Ok(other) => Err(unexpected("rights", &other)),
-            Err(ClientError::TooOld { .. }) => Ok(false),
-            Err(error) => Err(error),
+    /// The grant of the certificate. A leader of release 0.2.0 tells only whether it is read-only, and an older one has
+    /// no grants.
+    pub async fn grant(&self) -> Result<KnownGrant, ClientError> {
+        let session = self.session.id;
+        for message in [MetadataRequest::Grant { session }, MetadataRequest::Rights { session }] {
+            let deadline = self.session.channel.deadline();
+            match self.session.call("ask for the grant", RequestId::random(), &message, deadline).await {
+                Ok(MetadataReply::Grant(known)) => return Ok(known),
+                Ok(MetadataReply::Rights { read_only }) => {
+                    return Ok(KnownGrant { grant: Grant { read_only, ..Grant::ALL }, ..KnownGrant::ALL });
+                }
+                Ok(other) => return Err(unexpected("ask for the grant", &other)),
+                Err(ClientError::TooOld { .. }) => {}
+                Err(error) => return Err(error),
+            }
         }
+        Ok(KnownGrant::ALL)
     }
 
     /// The pool for new blocks of a file; see [`MetadataRequest::PoolOf`]. The default one if no answer comes soon.

@@ -171,6 +171,7 @@ pub(super) fn unexpected(what: &str, reply: &MetadataReply) -> ClientError {
         MetadataReply::Rights { .. } => "Rights",
         MetadataReply::WholeTable(_) => "WholeTable",
         MetadataReply::Pool(_) => "Pool",
+        MetadataReply::Grant(_) => "Grant",
     };
     ClientError::Protocol { reason: format!("{what}: the server answered {kind}") }
 }

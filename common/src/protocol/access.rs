@@ -37,6 +37,20 @@ impl Grant {
     }
 }
 
+/// A grant as its client knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownGrant {
+    /// The grant. Its folder is always the root, as the client sees it.
+    pub grant: Grant,
+    /// Whether that folder is below the real root, so that files can be moved out of it.
+    pub is_subdirectory: bool,
+}
+
+impl KnownGrant {
+    /// What a client assumes until it knows better.
+    pub const ALL: Self = Self { grant: Grant::ALL, is_subdirectory: false };
+}
+
 /// What a certificate was granted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantStatus {

@@ -21,6 +21,7 @@ use crate::ids::{
 };
 use crate::name::Name;
 use crate::partition_table::{PartitionTable, WholeTable};
+use crate::protocol::access::KnownGrant;
 use crate::protocol::locks::{HeldLock, LockRequest, LockWait};
 use crate::protocol::programs::Program;
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
@@ -207,6 +208,12 @@ pub enum MetadataRequest {
         session: SessionId,
         /// The file, then directories above it: the first that the cluster knows the place of decides.
         inodes: Vec<InodeId>,
+    },
+    // From here on: cairn/3.
+    /// The whole grant of the client's certificate. Answer: `Grant`.
+    Grant {
+        /// The session.
+        session: SessionId,
     },
 }
 
@@ -487,6 +494,9 @@ pub enum MetadataReply {
     WholeTable(Box<WholeTable>),
     /// The pool of a file.
     Pool(PoolId),
+    // From here on: cairn/3.
+    /// The grant of the certificate.
+    Grant(KnownGrant),
 }
 
 impl MetadataRequest {
@@ -515,6 +525,7 @@ impl MetadataRequest {
             | Self::Discard { session, .. }
             | Self::Distances { session, .. }
             | Self::Rights { session }
+            | Self::Grant { session }
             | Self::PoolOf { session, .. }
             | Self::Describe { session, .. }
             | Self::StillSending { session } => Some(*session),
@@ -539,6 +550,7 @@ impl Versioned for MetadataRequest {
             | Self::WholeTable { .. }
             | Self::PoolOf { .. }
             | Self::Describe { .. } => WireVersion::V2,
+            Self::Grant { .. } => WireVersion::V3,
             _ => WireVersion::V1,
         }
     }

@@ -128,7 +128,8 @@ impl Filesystem {
             let known = inner
                 .certain()
                 .filter(|_| inner.exclusive_lease.may_buffer(&time) && self.may_answer_exclusively(inode, &inner))
-                .filter(|known| !inner.is_writing_directly && PendingChanges::may_wait(changes, known))?;
+                .filter(|known| !inner.is_writing_directly && PendingChanges::may_wait(changes, known))
+                .filter(|known| self.may_keep_changes(&inner.shown(*known), changes))?;
             if changes.atime.is_some() {
                 inner.access_time_is_set();
             }

@@ -246,6 +246,7 @@ impl Filesystem {
             return Some(OpensFromMemory { attributes: None });
         }
         let attributes = if reference.mode() == OpenMode::Read { self.try_attributes_of(file) } else { None };
-        attributes.filter(|known| known.links > 0).map(|known| OpensFromMemory { attributes: Some(known) })
+        let known = attributes.filter(|known| known.links > 0 && self.may_read_unregistered(known))?;
+        Some(OpensFromMemory { attributes: Some(known) })
     }
 }

@@ -14,6 +14,7 @@ pub mod files;
 mod flush;
 mod folder_pools;
 pub mod from_memory;
+mod granted;
 mod held_directories;
 mod kept_locks;
 pub mod locks;

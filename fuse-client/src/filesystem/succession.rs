@@ -122,7 +122,8 @@ impl Filesystem {
         loop {
             match self.keep_open(RequestId::random(), reference).await {
                 Ok(_) => return Ok(true),
-                Err(ClientError::Fs(error)) => {
+                // The new session may have another grant, or the file was moved out of the granted directory.
+                Err(error @ (ClientError::Fs(_) | ClientError::Refused { .. })) => {
                     tracing::info!(inode = %reference.file().inode, %error, "an open file is gone with the session");
                     return Ok(false);
                 }

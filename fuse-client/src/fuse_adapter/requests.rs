@@ -484,8 +484,16 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
         self.begun(req);
-        let handle = self.core().open_directory(inode(ino));
-        reply.opened(FileHandle(handle), FopenFlags::empty());
+        let (directory, core) = (inode(ino), self.core());
+        if core.may_list(directory) {
+            return reply.opened(FileHandle(core.open_directory(directory)), FopenFlags::empty());
+        }
+        let (serving, opening, request) = (self.serving.clone(), self.serving.clone(), caller(req).request);
+        let work = async move { serving.ready().await.check_listing(request, directory).await };
+        self.run("opendir", request, work, move |result| match result {
+            Ok(()) => reply.opened(FileHandle(opening.core().open_directory(directory)), FopenFlags::empty()),
+            Err(errno) => reply.error(errno),
+        });
     }
 
     fn readdir(&self, req: &Request, _ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
@@ -576,7 +584,7 @@ impl fuser::Filesystem for FuseAdapter {
             return self.set_acl(req, inode(ino), kind, Some(value), reply);
         }
         let work = async move { serving.ready().await.set_xattr(caller, inode(ino), key, value, mode).await };
-        self.run("setxattr", caller.request, work, |result| reply_empty(reply, result));
+        self.run("setxattr", caller.request, on_behalf_of(caller.uid, work), |result| reply_empty(reply, result));
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, key: &OsStr, size: u32, reply: ReplyXattr) {
@@ -609,7 +617,7 @@ impl fuser::Filesystem for FuseAdapter {
             return self.set_acl(req, inode(ino), kind, None, reply);
         }
         let work = async move { serving.ready().await.remove_xattr(caller, inode(ino), key).await };
-        self.run("removexattr", caller.request, work, |result| reply_empty(reply, result));
+        self.run("removexattr", caller.request, on_behalf_of(caller.uid, work), |result| reply_empty(reply, result));
     }
 
     fn lseek(&self, req: &Request, _ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {

@@ -24,6 +24,12 @@ pub(crate) struct Access {
     grants: RwLock<HashMap<String, Option<Grant>>>,
     owners: RwLock<HashMap<SessionId, Option<String>>>,
     heard: Mutex<HashMap<SessionId, SocketAddr>>,
+    pub(crate) locations: Locations,
+}
+
+/// Finds out whether inodes lie in granted folders, and remembers it for one history of the state.
+#[derive(Default)]
+pub(crate) struct Locations {
     within: Mutex<Within>,
 }
 
@@ -56,38 +62,52 @@ impl Access {
         })
     }
 
-    /// Refuses the request of a session that another certificate has opened.
-    pub(crate) fn check_owner(
+    /// Refuses the request of a session that another certificate has opened, or may open next.
+    pub(crate) async fn check_owner(
         &self,
         context: &Context,
         session: SessionId,
         certificate: &str,
     ) -> Result<(), ServiceError> {
-        let is_owner = |owner: &Option<String>| owner.as_ref().is_none_or(|owner| owner == certificate);
-        let known = self.owners.read().get(&session).map(is_owner);
-        let is_allowed = match known {
-            Some(is_allowed) => is_allowed,
-            None => {
-                let view = context.group.view();
-                let owner = access::session_owner(&*view, session).map_err(broken)?;
-                let is_allowed = is_owner(&owner);
-                // One that is gone has no owner either; the request finds that out.
-                if owner.is_some() || cluster::session(&*view, session).map_err(broken)?.is_some() {
-                    let mut owners = self.owners.write();
-                    if owners.len() >= REMEMBERED {
-                        owners.clear();
-                    }
-                    owners.insert(session, owner);
-                }
-                is_allowed
+        let mut is_owner = self.is_owner(context, session, certificate)?;
+        if is_owner.is_none() {
+            if session > access::last_session(&*context.fresh_view().await?).map_err(broken)? {
+                return Err(ServiceError::SessionFenced { session });
             }
-        };
-        match is_allowed {
+            is_owner = self.is_owner(context, session, certificate)?;
+        }
+        // If the session has ended, the request finds that out.
+        match is_owner.unwrap_or(true) {
             true => Ok(()),
             false => Err(ServiceError::Forbidden {
                 reason: format!("session {session} is not of the certificate {certificate}"),
             }),
         }
+    }
+
+    /// Whether a certificate may use a session. None: there is no such session.
+    pub(crate) fn is_owner(
+        &self,
+        context: &Context,
+        session: SessionId,
+        certificate: &str,
+    ) -> Result<Option<bool>, ServiceError> {
+        let is_owner = |owner: &Option<String>| owner.as_ref().is_none_or(|owner| owner == certificate);
+        if let Some(owner) = self.owners.read().get(&session) {
+            return Ok(Some(is_owner(owner)));
+        }
+        let view = context.group.view();
+        if cluster::session(&*view, session).map_err(broken)?.is_none() {
+            return Ok(None);
+        }
+        let owner = access::session_owner(&*view, session).map_err(broken)?;
+        let is_allowed = is_owner(&owner);
+        let mut owners = self.owners.write();
+        if owners.len() >= REMEMBERED {
+            owners.clear();
+        }
+        owners.insert(session, owner);
+        Ok(Some(is_allowed))
     }
 
     /// A mount has renewed its session from there.
@@ -113,6 +133,18 @@ impl Access {
         self.grants.write().clear();
     }
 
+    /// Whether an inode lies in a folder.
+    pub(crate) fn lies_within(
+        &self,
+        view: &dyn ReadView,
+        inode: InodeId,
+        folder: InodeId,
+    ) -> Result<bool, StorageError> {
+        self.locations.lies_within(view, inode, folder)
+    }
+}
+
+impl Locations {
     /// Whether an inode lies in a folder.
     pub(crate) fn lies_within(
         &self,

@@ -3,26 +3,22 @@
 use std::ops::ControlFlow;
 
 use cairn_common::clock::Timestamp;
+use cairn_common::grant_rules::InodeFacts;
 use cairn_common::identity::Revocation;
 use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::posix_acl::{AclKind, AclTag, PosixAcl};
+use cairn_common::name::Name;
+use cairn_common::posix_acl::{AclKind, PosixAcl};
 use cairn_common::protocol::access::Grant;
+use cairn_common::protocol::metadata::Stamp;
 
 use super::fault::corrupt;
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
 use super::read::{self, Direction};
-use super::records::{self, Entry, Granted, Indexed, Inode, Opaque, Open, OrderedEntry, RevokedCertificates};
+use super::records::{self, Granted, Indexed, Opaque, Open, OrderedEntry, RevokedCertificates, Slot};
 use crate::storage::{ReadView, StorageError};
 
 /// Directories above one another that are climbed; what lies deeper lies in no granted folder.
 pub(super) const MAX_DEPTH: usize = 65_536;
-
-/// Read, write, and search or execute.
-pub const READ: u8 = 4;
-/// See [`READ`].
-pub const WRITE: u8 = 2;
-/// See [`READ`].
-pub const SEARCH: u8 = 1;
 
 /// Revoked certificates, and when that was said.
 pub fn revocations(view: &dyn ReadView) -> Result<Vec<(Revocation, Timestamp)>, StorageError> {
@@ -153,59 +149,39 @@ pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, S
     Ok(Some(names.into_iter().rev().flat_map(|name| [b"/", &name[..]].concat()).collect()))
 }
 
-/// Whether a session has a file open.
-pub fn has_open(view: &dyn ReadView, session: SessionId, inode: InodeId) -> Result<bool, StorageError> {
-    Ok(read::plain::<Open>(view, &keys::open(inode, session))?.is_some())
+/// What the rules of grants need to know about an inode, except where it is. None: it does not exist.
+pub fn facts(view: &dyn ReadView, session: SessionId, id: InodeId) -> Result<Option<InodeFacts>, StorageError> {
+    let Some(inode) = read::inode(view, id)? else { return Ok(None) };
+    let mut facts = InodeFacts::of(inode.attributes(id));
+    if inode.access_acl {
+        let value = read::latest::<Opaque>(view, &keys::xattr(id, AclKind::Access.xattr_name().as_bytes()))?;
+        let acl = value.and_then(|(_, Opaque(value))| PosixAcl::from_xattr(&value).ok().flatten());
+        facts.acl = Some(acl.ok_or_else(|| corrupt(format!("inode {id} has an access control list that is gone")))?);
+    }
+    if inode.is_file() {
+        let open = read::plain::<Open>(view, &keys::open(id, session))?.unwrap_or_default();
+        (facts.is_open_to_read, facts.is_open_to_write) = (open.readers > 0, open.writers > 0);
+    }
+    Ok(Some(facts))
 }
 
-/// Whether somebody for whom a mount speaks may do this ([`READ`], [`WRITE`], [`SEARCH`]) with an inode.
-pub fn permits(view: &dyn ReadView, grant: &Grant, inode: InodeId, wanted: u8) -> Result<bool, StorageError> {
-    if grant.has_root() {
-        return Ok(true);
-    }
-    let Some(record) = read::inode(view, inode)? else { return Ok(true) };
-    Ok(grant.speaks_for(record.uid) || granted_bits(view, grant, inode, &record)? & wanted == wanted)
+/// The inode of a name in a directory.
+pub fn named_by(view: &dyn ReadView, parent: InodeId, name: &Name) -> Result<Option<InodeId>, StorageError> {
+    Ok(read::entry(view, parent, name.as_bytes())?.map(|entry| entry.inode))
 }
 
-/// What those who are not the owner may do, all together.
-fn granted_bits(view: &dyn ReadView, grant: &Grant, id: InodeId, inode: &Inode) -> Result<u8, StorageError> {
-    let bits = |shift: u32| (inode.mode >> shift & 7) as u8;
-    let other = bits(0);
-    if !inode.access_acl {
-        return Ok(if grant.speaks_for(inode.gid) { bits(3) | other } else { other });
-    }
-    let value = read::latest::<Opaque>(view, &keys::xattr(id, AclKind::Access.xattr_name().as_bytes()))?;
-    let acl = value.and_then(|(_, Opaque(value))| PosixAcl::from_xattr(&value).ok().flatten());
-    let acl = acl.ok_or_else(|| corrupt(format!("inode {id} has an access control list that is gone")))?;
-    // The mode shows the mask as the group's bits.
-    let named = acl.entries().iter().filter(|entry| match entry.tag {
-        AclTag::User(user) => grant.speaks_for(user),
-        AclTag::Group(group) => grant.speaks_for(group),
-        AclTag::GroupObj => grant.speaks_for(inode.gid),
-        AclTag::UserObj | AclTag::Mask | AclTag::Other => false,
-    });
-    Ok(named.fold(other, |all, entry| all | entry.permissions & bits(3)))
+/// The largest inode number that was used or reserved.
+pub fn last_inode(view: &dyn ReadView) -> Result<InodeId, StorageError> {
+    read::counter(view, Counter::LastInode, InodeId::ROOT.0).map(InodeId)
 }
 
-/// Whether a mount speaks for the owner of an inode, as changes of rights demand.
-pub fn owns(view: &dyn ReadView, grant: &Grant, inode: InodeId) -> Result<bool, StorageError> {
-    if grant.has_root() {
-        return Ok(true);
-    }
-    Ok(read::inode(view, inode)?.is_none_or(|record| grant.speaks_for(record.uid)))
+/// The number of the newest session, which may have ended.
+pub fn last_session(view: &dyn ReadView) -> Result<SessionId, StorageError> {
+    read::counter(view, Counter::LastSession, 0).map(SessionId)
 }
 
-/// Whether a mount may take a name away: where a directory is sticky only who owns it or what is named.
-pub fn may_remove(view: &dyn ReadView, grant: &Grant, parent: InodeId, name: &[u8]) -> Result<bool, StorageError> {
-    if !permits(view, grant, parent, WRITE | SEARCH)? {
-        return Ok(false);
-    }
-    let is_sticky = read::inode(view, parent)?.is_some_and(|directory| directory.mode & 0o1000 != 0);
-    if grant.has_root() || !is_sticky || owns(view, grant, parent)? {
-        return Ok(true);
-    }
-    match read::entry(view, parent, name)? {
-        Some(Entry { inode, .. }) => owns(view, grant, inode),
-        None => Ok(true),
-    }
+/// Whether the slot of a change already has the result for its sequence number.
+pub fn was_applied(view: &dyn ReadView, stamp: &Stamp) -> Result<bool, StorageError> {
+    let slot = read::plain::<Slot>(view, &keys::slot(stamp.session, stamp.slot))?;
+    Ok(slot.is_some_and(|slot| slot.sequence == stamp.sequence))
 }

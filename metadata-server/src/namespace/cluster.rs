@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
 
 use cairn_common::block::BlockId;
 use cairn_common::clock::Timestamp;
@@ -246,10 +246,14 @@ pub fn held_exclusively(view: &dyn ReadView, session: SessionId, limit: usize) -
     Ok(held)
 }
 
-/// A directory that a session holds exclusively.
-pub fn held_directory(view: &dyn ReadView, session: SessionId) -> Result<Option<InodeId>, StorageError> {
+/// A directory that a session holds exclusively and that `is_wanted` accepts.
+pub fn held_directory(
+    view: &dyn ReadView,
+    session: SessionId,
+    is_wanted: &dyn Fn(InodeId) -> Result<bool, StorageError>,
+) -> Result<Option<InodeId>, StorageError> {
     for inode in held_exclusively(view, session, usize::MAX)? {
-        if read::inode(view, inode)?.is_some_and(|inode| inode.is_directory()) {
+        if read::inode(view, inode)?.is_some_and(|inode| inode.is_directory()) && is_wanted(inode)? {
             return Ok(Some(inode));
         }
     }
@@ -270,20 +274,6 @@ pub fn reserved_by(view: &dyn ReadView, inode: InodeId) -> Result<Option<Session
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(found)
-}
-
-/// The inode numbers that a session other than this one may still give to a new inode.
-pub fn numbers_of_others(view: &dyn ReadView, session: SessionId) -> Result<Vec<Range<u64>>, StorageError> {
-    let mut numbers = Vec::new();
-    read::scan(view, keys::table_range(Table::ReservedInodes, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
-        if KeyFields::of(key).u64()? != session.0 {
-            let ReservedInodes(ranges) = records::decode(value)?;
-            numbers.extend(ranges.into_iter().map(|(next, end)| next..end));
-        }
-        Ok(ControlFlow::Continue(()))
-    })?;
-    numbers.push(read::counter(view, Counter::LastInode, InodeId::ROOT.0)? + 1..u64::MAX);
-    Ok(numbers)
 }
 
 /// The commit that last changed a versioned record: what a view shows.

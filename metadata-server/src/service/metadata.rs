@@ -3,16 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::ids::TableEpoch;
+use cairn_common::ids::{InodeId, TableEpoch};
 use cairn_common::partition_table::PartitionTable;
 use cairn_common::protocol::ServiceError;
+use cairn_common::protocol::access::KnownGrant;
 use cairn_common::protocol::locks::RELEASE_CHECK;
 use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query};
 use cairn_common::rooted_ids::with_root;
 use cairn_common::transport::{Answer, Incoming, PeerIdentity};
 use tokio::time::Instant;
 
+use super::audit::Author;
 use super::checks;
+use super::folder_replicas;
 use super::lock_releases::await_releases;
 use super::lock_wait;
 use super::moved_directories;
@@ -22,8 +25,6 @@ use super::operation_log;
 use super::queries::{self, QueryRequest};
 use super::scope;
 use super::sessions::{self, KeepAlive};
-use super::unsent_inodes;
-use super::{audit, folder_replicas};
 use crate::leader::collector;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::{CurrentLeader, Leader};
@@ -45,30 +46,22 @@ pub(super) async fn handle(
     let leader = current.get()?;
     let grant = leader.access.grant_of(context, &peer.name)?;
     let message = with_root(grant.folder, || incoming.message::<MetadataRequest>())?;
-    let (message, user) = message.without_user();
+    let (mut message, user) = message.without_user();
     checks::check(&message)?;
-    if let Some(session) = message.session() {
-        leader.access.check_owner(context, session, &peer.name)?;
-    }
     let deadline = Instant::now() + incoming.timeout;
-    unsent_inodes::reveal(context, &leader, deadline, &message).await?;
-    let message = scope::admit(context, &leader, &grant, message)?;
+    let admission = scope::admit(context, &leader, deadline, (&peer.name, grant), &mut message).await?;
     moved_directories::flush_holders(context, &leader, deadline, &message).await?;
-    let reply = match message {
+    let mut reply = match message {
+        MetadataRequest::Grant { .. } => {
+            MetadataReply::Grant(KnownGrant { grant, is_subdirectory: grant.folder != InodeId::ROOT })
+        }
         MetadataRequest::Rights { .. } => MetadataReply::Rights { read_only: grant.read_only },
         MetadataRequest::PoolOf { inodes, .. } => MetadataReply::Pool(
             folder_replicas::pool_of(&*context.group.view(), grant.folder, &inodes).map_err(broken)?,
         ),
-        MetadataRequest::Mutate { ref mutation, .. } => {
-            let audited = audit::begin(context, peer, incoming, user, mutation);
-            let reply = answer(context, leader, peer, incoming, message).await?;
-            if let Some(audited) = audited {
-                audited.end(&reply);
-            }
-            reply
-        }
-        message => answer(context, leader, peer, incoming, message).await?,
+        message => answer(context, leader, peer, incoming, user, message).await?,
     };
+    scope::limit_reply(context, &admission, &mut reply)?;
     with_root(grant.folder, || Answer::message(&reply))
 }
 
@@ -77,6 +70,7 @@ async fn answer(
     leader: Arc<Leader>,
     peer: &PeerIdentity,
     incoming: &Incoming,
+    user: Option<u32>,
     message: MetadataRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let request = incoming.request;
@@ -113,7 +107,8 @@ async fn answer(
                 await_releases(context, &leader, deadline, stamp.session, lock).await?;
             }
             let mutation = leader.locks.enqueue(context, stamp.session, mutation);
-            let sent = MutationRequest { stamp, mutation, suspended: covered, expected_dentries: taken_for };
+            let author = Author { certificate: peer.name.clone(), from: incoming.from, user };
+            let sent = MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for };
             let reply = mutations::mutate(context, &leader, request, deadline, sent).await?;
             if is_old { old_commits::answered(context, &leader, reply).await } else { Ok(reply) }
         }
@@ -192,7 +187,10 @@ async fn answer(
             leader.mount_programs.learn(session, program);
             Ok(MetadataReply::Done)
         }
-        MetadataRequest::Rights { .. } | MetadataRequest::MutateFor { .. } | MetadataRequest::PoolOf { .. } => {
+        MetadataRequest::Rights { .. }
+        | MetadataRequest::Grant { .. }
+        | MetadataRequest::MutateFor { .. }
+        | MetadataRequest::PoolOf { .. } => {
             Err(ServiceError::Invalid { reason: "this is answered before it comes here".to_owned() })
         }
         MetadataRequest::Discard { session, blocks } => {

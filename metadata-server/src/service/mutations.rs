@@ -16,7 +16,9 @@ use cairn_common::protocol::{FsError, ServiceError};
 use cairn_common::telemetry::metric_names as names;
 use tokio::time::Instant;
 
+use super::audit::{self, Audited, Author};
 use super::mutation_fence::MutationFence;
+use super::scope;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
 use crate::lease::{LeaseTable, MutationId, Need, Readiness};
@@ -30,6 +32,7 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A mutation as a mount sent it.
 pub(super) struct MutationRequest {
+    pub(super) author: Author,
     pub(super) stamp: Stamp,
     pub(super) mutation: Mutation,
     /// Cache entries that the mount has suspended.
@@ -74,6 +77,8 @@ pub(super) async fn mutate(
         }
         let removes_last_name = affected.iter().any(|known| known.last_name);
         let keep_open = fence.ready(context, deadline).await?;
+        let removed = affected.iter().filter(|known| known.last_name).map(|known| known.inode);
+        let keep_open = scope::permitted_readers(context, leader, keep_open, removed).map_err(broken)?;
         if sent.is_hold() {
             affected.retain(|known| !fence.is_open_elsewhere(session, known.inode));
         }
@@ -84,8 +89,9 @@ pub(super) async fn mutate(
             keep_open: removes_last_name.then_some(keep_open),
             taken_for: sent.expected_dentries.clone(),
         };
+        let audited = audit::begin(context, &sent.author, sent.stamp, &sent.mutation);
         let outcome;
-        (fence, outcome) = propose(context, leader, request, fence, action).await?;
+        (fence, outcome) = propose(context, leader, request, fence, action, audited).await?;
         match outcome {
             Outcome::Mutated { result, changed, remembered } => {
                 leader.locks.changed(context, session, &sent.mutation, &result);
@@ -186,10 +192,15 @@ async fn propose(
     request: RequestId,
     fence: MutationFence,
     action: Action,
+    audited: Option<Audited>,
 ) -> Result<(MutationFence, Outcome), ServiceError> {
     let (context, leader) = (context.clone(), leader.clone());
     let proposing = tokio::spawn(async move {
-        match context.group.propose(request, action).await {
+        let outcome = context.group.propose(request, action).await;
+        if let Some(audited) = audited {
+            audited.end(&context, &outcome);
+        }
+        match outcome {
             Ok(outcome) => Ok((fence, outcome)),
             Err(error @ ServiceError::Invalid { .. }) => Err(error),
             Err(error) => {

@@ -56,7 +56,10 @@ pub(super) async fn open(
             let known = cluster::sessions(&*context.group.view()).map_err(broken)?;
             // The same host, mount point and name: what had them before was killed, or is on its way out.
             for older in known.iter().filter(|older| older.client == client && older.session < session) {
-                leader.sessions.supersede(older.session);
+                // A client chooses that text, so it says nothing about the sessions of other certificates.
+                if leader.access.is_owner(context, older.session, &peer.name)? == Some(true) {
+                    leader.sessions.supersede(older.session);
+                }
             }
             Ok(MetadataReply::Session {
                 session,
@@ -140,7 +143,6 @@ pub(super) async fn reclaim(
     session: SessionId,
     inodes: Vec<InodeId>,
 ) -> Result<MetadataReply, ServiceError> {
-    check_count(&inodes)?;
     let (refused, epoch) = leader.leases.with(|table| {
         let now = context.clock.monotonic();
         let refused = table.grant(session, &inodes, now);

@@ -1,37 +1,31 @@
-//! Requests for inodes that another mount has made and not told of yet. A program there may have passed their numbers on;
-//! whoever has one sees the inode, like every call that has returned.
+//! Requests for inodes that another client has created and not sent yet. An application there may have passed their
+//! numbers on, and every call that has returned must be visible.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_common::ids::{InodeId, SessionId};
 use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::metadata::{MetadataRequest, Mutation};
 use tokio::time::Instant;
 
 use super::queries::recall_exclusive;
-use super::scope;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::namespace::{self, cluster};
+use crate::namespace::cluster;
 use crate::storage::{ReadView, StorageError};
 
-/// Has the mounts concerned tell of what they have made before the request is looked at.
+/// Makes the clients that may have created these absent inodes send their operation logs. `folder` is the granted directory
+/// of the session that asks: it recalls no lease outside of it.
 pub(super) async fn reveal(
     context: &Context,
     leader: &Arc<Leader>,
     deadline: Instant,
-    message: &MetadataRequest,
+    (session, folder): (SessionId, InodeId),
+    absent: &[InodeId],
 ) -> Result<(), ServiceError> {
-    let session = match message {
-        MetadataRequest::Mutate { mutation: Mutation::Batch { .. }, .. } => return Ok(()),
-        MetadataRequest::Mutate { stamp, .. } => stamp.session,
-        MetadataRequest::Query { session, .. } => *session,
-        _ => return Ok(()),
-    };
     let makers: BTreeSet<_> = {
         let view = context.group.view();
-        let makers = scope::named(message).into_iter().map(|inode| maker(&*view, session, inode));
+        let makers = absent.iter().map(|inode| maker(&*view, leader, (session, folder), *inode));
         makers.filter_map(Result::transpose).collect::<Result<_, _>>().map_err(broken)?
     };
     for (maker, directory) in makers {
@@ -40,16 +34,15 @@ pub(super) async fn reveal(
     Ok(())
 }
 
-/// Who may have made an inode that the state does not have, and a directory that this session holds: with the lease on one
-/// it gives all back, and tells of everything.
+/// Returns the session that may have created an inode, and a directory that it holds. The recall of one directory makes it
+/// send everything.
 fn maker(
     view: &dyn ReadView,
-    session: SessionId,
+    leader: &Leader,
+    (session, folder): (SessionId, InodeId),
     inode: InodeId,
 ) -> Result<Option<(SessionId, InodeId)>, StorageError> {
-    if namespace::exists(view, inode)? {
-        return Ok(None);
-    }
     let Some(maker) = cluster::reserved_by(view, inode)?.filter(|maker| *maker != session) else { return Ok(None) };
-    Ok(cluster::held_directory(view, maker)?.map(|directory| (maker, directory)))
+    let is_granted = |directory| leader.access.lies_within(view, directory, folder);
+    Ok(cluster::held_directory(view, maker, &is_granted)?.map(|directory| (maker, directory)))
 }

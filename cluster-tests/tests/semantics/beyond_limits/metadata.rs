@@ -118,7 +118,7 @@ fn mount_with_grant(cluster: &DevCluster, grant: &[&str]) -> OwnMount {
     (config.name, config.metrics) = ("guest".to_owned(), None);
     let path = cluster.outside().join("guest.toml");
     fs::write(&path, config.to_toml().expect("TOML")).expect("write");
-    cluster.administer(&[&["grant", "add", "guest"], grant].concat());
+    cluster.administer(&[&["grant", "add", "--unused", "guest"], grant].concat());
     OwnMount::nearby(cluster, "guest", &path, &[])
 }
 

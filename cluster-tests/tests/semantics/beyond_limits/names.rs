@@ -163,7 +163,7 @@ fn mount_for_some_users(cluster: &DevCluster) -> OwnMount {
     let path = cluster.outside().join("users.toml");
     fs::write(&path, config.to_toml().expect("TOML")).expect("write");
     let mut grant = Command::new(program("cairnctl"));
-    grant.args(["grant", "add", "users", "--users", "1000-1999", "--data"]).arg(cluster.data());
+    grant.args(["grant", "add", "--unused", "users", "--users", "1000-1999", "--data"]).arg(cluster.data());
     assert!(grant.output().expect("cairnctl").status.success());
     OwnMount::nearby(cluster, "users", &path, &[])
 }

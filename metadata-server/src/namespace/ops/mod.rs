@@ -40,7 +40,7 @@ pub(crate) use conversion::{convert_files, walk_folders};
 pub(crate) use folder_replicas::{remove_pool, set_replicas};
 pub(crate) use initialize::{allocate_metadata_node, initialize, raise_feature_level};
 pub(crate) use key_records::{put_key, record_keys, require_records};
-pub(crate) use mutate::{Conditions, mutate, needs_mutation_fence};
+pub(crate) use mutate::{Conditions, mutate, needs_mutation_fence, perform};
 pub(crate) use names::index as index_names;
 pub(crate) use partition_rows::{chunk as partition_chunk, install_rows};
 pub(crate) use repair::{record_damage, record_repair, record_repaired};

@@ -115,7 +115,7 @@ pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
 }
 
 /// `number`: of the inode that it makes, if the session has reserved one.
-fn perform(
+pub(crate) fn perform(
     state: &mut State<'_, '_>,
     session: SessionId,
     mutation: &Mutation,

@@ -1,6 +1,7 @@
 //! What certificates may do, and where inodes lie.
 
 use cairn_common::clock::Timestamp;
+use cairn_common::grant_rules::Need;
 use cairn_common::identity::Revocation;
 use cairn_common::ids::{InodeId, TokenId};
 use cairn_common::protocol::Role;
@@ -9,7 +10,7 @@ use cairn_common::protocol::joining::TokenTerms;
 use cairn_common::protocol::metadata::{AttributeChanges, Mutation, NewNode, RenameMode};
 
 use super::machine::{Machine, named};
-use crate::namespace::access::{self, READ, SEARCH, WRITE};
+use crate::namespace::access;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::{ACCESS_LEVEL, BLOCK_GC_LEVEL, TOKENS_LEVEL};
 use crate::namespace::tokens;
@@ -74,13 +75,15 @@ fn a_mount_may_what_those_may_for_whom_it_speaks() {
     let mut allow = |mode| {
         let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
         machine.mutate(session, Mutation::SetAttributes { inode: file, changes }).unwrap();
-        let may = |users, wanted| access::permits(&machine.base, &Grant { users, ..Grant::ALL }, file, wanted).unwrap();
-        [(0, u32::MAX), (10, 10), (20, 20), (30, 40)].map(|users| (may(users, READ), may(users, WRITE | SEARCH)))
+        let facts = access::facts(&machine.base, session, file).unwrap().unwrap();
+        let may = |users, need| facts.allow(&Grant { users, ..Grant::ALL }, need);
+        [(0, u32::MAX), (10, 10), (20, 20), (30, 40)].map(|users| (may(users, Need::Read), may(users, Need::ChangeEntries)))
     };
     assert_eq!(allow(0o600), [(true, true), (true, true), (false, false), (false, false)]);
     assert_eq!(allow(0o674), [(true, true), (true, true), (true, true), (true, false)]);
-    assert!(access::owns(&machine.base, &Grant { users: (5, 10), ..Grant::ALL }, file).unwrap());
-    assert!(!access::owns(&machine.base, &Grant { users: (11, 90), ..Grant::ALL }, file).unwrap());
+    let facts = access::facts(&machine.base, session, file).unwrap().unwrap();
+    assert!(facts.allow(&Grant { users: (5, 10), ..Grant::ALL }, Need::Own));
+    assert!(!facts.allow(&Grant { users: (11, 90), ..Grant::ALL }, Need::Own));
 }
 
 #[test]

@@ -1,0 +1,133 @@
+//! Compares what a request needs of an inode with the grant and the state.
+
+use cairn_common::grant_rules::{InodeFacts, Need, protects_entries};
+use cairn_common::ids::{InodeId, SessionId};
+use cairn_common::name::Name;
+use cairn_common::protocol::access::Grant;
+use cairn_common::protocol::metadata::Attributes;
+
+use crate::leader::access::Locations;
+use crate::namespace::{self, access};
+use crate::storage::{ReadView, StorageError};
+
+/// No inode ever has this number. It replaces one that is absent: the request then fails as it does for any removed inode,
+/// and cannot reach an inode that gets the number after the check.
+pub(super) const NO_INODE: InodeId = InodeId(0);
+
+/// Why a request is not admitted.
+pub(super) enum Refusal {
+    /// The grant does not allow it, for this reason.
+    Forbidden(String),
+    /// The state could not be read.
+    Storage(StorageError),
+}
+
+impl From<StorageError> for Refusal {
+    fn from(error: StorageError) -> Self {
+        Self::Storage(error)
+    }
+}
+
+/// The check of one request, or of one operation in a batch.
+pub(super) struct Check<'c> {
+    pub(super) view: &'c dyn ReadView,
+    locations: &'c Locations,
+    pub(super) grant: Grant,
+    pub(super) session: SessionId,
+    /// Inodes with a larger number count as absent.
+    pub(super) last_inode: InodeId,
+    /// Whether absent inodes are replaced by [`NO_INODE`] or collected in `absent`.
+    pub(super) hides_absent: bool,
+    pub(super) absent: Vec<InodeId>,
+    /// The operations of a batch that are not allowed.
+    pub(super) denied: Vec<u32>,
+}
+
+impl<'c> Check<'c> {
+    pub(super) fn new(view: &'c dyn ReadView, locations: &'c Locations, grant: Grant, session: SessionId) -> Self {
+        let (absent, denied) = (Vec::new(), Vec::new());
+        Self { view, locations, grant, session, last_inode: InodeId(u64::MAX), hides_absent: false, absent, denied }
+    }
+
+    pub(super) fn is_unlimited(&self) -> bool {
+        self.grant == Grant::ALL
+    }
+
+    /// Refuses the request unless the condition holds. `otherwise` completes "this certificate ...".
+    pub(super) fn demand(&self, condition: bool, otherwise: &str) -> Result<(), Refusal> {
+        if condition { Ok(()) } else { Err(Refusal::Forbidden(format!("this certificate {otherwise}"))) }
+    }
+
+    pub(super) fn demand_writable(&self) -> Result<(), Refusal> {
+        self.demand(!self.grant.read_only, "may only read")
+    }
+
+    /// Refuses the request unless the grant allows this use of the inode, or the inode is absent. Returns its attributes
+    /// if they can matter: it exists and the grant has limits.
+    pub(super) fn require(&mut self, inode: &mut InodeId, need: Need) -> Result<Option<Attributes>, Refusal> {
+        if self.is_unlimited() {
+            if !namespace::exists(self.view, *inode)? {
+                self.absent.push(*inode);
+            }
+            return Ok(None);
+        }
+        match self.facts(*inode)? {
+            Some(facts) if facts.allow(&self.grant, need) => return Ok(Some(facts.attributes)),
+            Some(_) => {
+                return Err(Refusal::Forbidden(format!("this certificate does not open inode {inode} for that")));
+            }
+            None if self.hides_absent => *inode = NO_INODE,
+            None => self.absent.push(*inode),
+        }
+        Ok(None)
+    }
+
+    pub(super) fn require_all(&mut self, mut inodes: impl Iterator<Item = InodeId>, need: Need) -> Result<(), Refusal> {
+        if self.is_unlimited() {
+            return Ok(());
+        }
+        inodes.try_for_each(|mut inode| self.require(&mut inode, need).map(drop))
+    }
+
+    /// Requires the right to remove or replace a name.
+    pub(super) fn require_removal(&mut self, parent: &mut InodeId, name: &Name) -> Result<(), Refusal> {
+        let directory = self.require(parent, Need::ChangeEntries)?;
+        if directory.is_some_and(|directory| protects_entries(&self.grant, &directory)) {
+            self.require_all(access::named_by(self.view, *parent, name)?.into_iter(), Need::Own)?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the allowed items of a request that treats each inode separately. One inode that was moved or removed must
+    /// not fail the others.
+    pub(super) fn retain<T>(
+        &self,
+        items: &mut Vec<T>,
+        inode_of: impl Fn(&T) -> InodeId,
+        need: Need,
+    ) -> Result<(), Refusal> {
+        if self.is_unlimited() {
+            return Ok(());
+        }
+        for item in std::mem::take(items) {
+            if self.facts(inode_of(&item))?.is_some_and(|facts| facts.allow(&self.grant, need)) {
+                items.push(item);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` for an inode that is absent for this session.
+    fn facts(&self, inode: InodeId) -> Result<Option<InodeFacts>, StorageError> {
+        let Some(mut facts) = access::facts(self.view, self.session, inode)?.filter(|_| inode <= self.last_inode)
+        else {
+            return Ok(None);
+        };
+        if facts.attributes.links == 0 && self.grant.folder != InodeId::ROOT {
+            // A file without a name is in no directory. It is removed for all sessions that do not have it open.
+            return Ok(facts.is_open().then_some(facts));
+        }
+        facts.is_outside = !self.locations.lies_within(self.view, inode, self.grant.folder)?;
+        Ok(Some(facts))
+    }
+}

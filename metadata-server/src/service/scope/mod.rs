@@ -1,0 +1,146 @@
+//! Decides what a client's request may do under the grant of its certificate. Every request passes [`admit`] before it
+//! has any effect. `rules` has one rule for each kind of request, `check` applies rules to the state, and `batch` does that
+//! for each operation of a batch. The rights on a single inode are in [`cairn_common::grant_rules`].
+
+// A new kind of request must not compile until it has a rule.
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+mod batch;
+mod check;
+mod rules;
+
+use std::sync::Arc;
+
+use cairn_common::grant_rules::{Need, need_to_read_xattr};
+use cairn_common::ids::{InodeId, SessionId};
+use cairn_common::protocol::access::Grant;
+use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, QueryResult};
+use cairn_common::protocol::{FsError, ServiceError};
+use tokio::time::Instant;
+
+use super::unsent_inodes;
+use crate::leader::context::{Context, broken};
+use crate::leader::leadership::Leader;
+use crate::namespace::access;
+use crate::storage::StorageError;
+use check::{Check, Refusal};
+
+/// What [`limit_reply`] needs to know about an admitted request.
+pub(super) struct Admission {
+    grant: Grant,
+    session: SessionId,
+    /// The operations of a batch that the grant does not allow, in ascending order.
+    denied: Vec<u32>,
+}
+
+/// Refuses a request with `Forbidden`, or changes it to what may be carried out.
+pub(super) async fn admit(
+    context: &Context,
+    leader: &Arc<Leader>,
+    deadline: Instant,
+    (certificate, grant): (&str, Grant),
+    message: &mut MetadataRequest,
+) -> Result<Admission, ServiceError> {
+    if let Some(session) = message.session() {
+        leader.access.check_owner(context, session, certificate).await?;
+    }
+    let mut admission = Admission { grant, session: message.session().unwrap_or_default(), denied: Vec::new() };
+    let absent = decide(context, leader, &mut admission, message, false)?;
+    if !absent.is_empty() {
+        // The rest of the request is allowed. Another client may have created these inodes and not sent them yet.
+        unsent_inodes::reveal(context, leader, deadline, (admission.session, grant.folder), &absent).await?;
+        if grant != Grant::ALL {
+            decide(context, leader, &mut admission, message, true)?;
+        }
+    }
+    Ok(admission)
+}
+
+/// Applies the rules to the current state. Returns the inodes of the request that do not exist, unless it hides them.
+fn decide(
+    context: &Context,
+    leader: &Leader,
+    admission: &mut Admission,
+    message: &mut MetadataRequest,
+    hides_absent: bool,
+) -> Result<Vec<InodeId>, ServiceError> {
+    let view = context.group.view();
+    let mut check = Check::new(&*view, &leader.access.locations, admission.grant, admission.session);
+    check.hides_absent = hides_absent;
+    match check.request(message) {
+        Ok(()) => {
+            admission.denied = check.denied;
+            Ok(check.absent)
+        }
+        Err(Refusal::Storage(error)) => Err(broken(error)),
+        Err(Refusal::Forbidden(reason)) => {
+            // A change can take away the right that it needed. Its retry must still get the remembered result, or the
+            // client would use the sequence number again. The state machine does not look at the mutation of a retry.
+            if let MetadataRequest::Mutate { stamp, mutation, taken_for, .. } = message
+                && access::was_applied(&*view, stamp).map_err(broken)?
+            {
+                *mutation = match matches!(mutation, Mutation::Batch { .. }) {
+                    true => Mutation::Batch { operations: Vec::new() },
+                    false => Mutation::Release { opens: Vec::new() },
+                };
+                taken_for.clear();
+                return Ok(Vec::new());
+            }
+            Err(ServiceError::Forbidden { reason })
+        }
+    }
+}
+
+/// Removes from a response what the grant does not let the client see.
+pub(super) fn limit_reply(
+    context: &Context,
+    admission: &Admission,
+    reply: &mut MetadataReply,
+) -> Result<(), ServiceError> {
+    let Admission { grant, session, denied } = admission;
+    if let MetadataReply::Mutated { result: Ok(MutationResult::Batch { refused, .. }), .. } = reply {
+        for (_, error) in refused.iter_mut().filter(|(number, _)| denied.binary_search(number).is_ok()) {
+            *error = FsError::AccessDenied;
+        }
+    }
+    if grant.has_root() {
+        return Ok(());
+    }
+    if let MetadataReply::Answered { answer: Ok(QueryResult::Names(names)), .. } = reply {
+        names.retain(|name| need_to_read_xattr(name) != Need::Administer);
+    }
+    // A file that may only be written can be opened, too.
+    if let MetadataReply::Mutated { result: Ok(MutationResult::Opened { attributes, extents, .. }), .. } = reply {
+        let facts = access::facts(&*context.group.view(), *session, attributes.inode).map_err(broken)?;
+        if !facts.is_some_and(|facts| facts.allow(grant, Need::Read)) {
+            *extents = None;
+        }
+    }
+    Ok(())
+}
+
+/// Returns those of the sessions that may read all these files. A session is registered as a reader of files that lose
+/// their last name if it says that it has one open, or does not respond. That must not give it access that it did not have.
+pub(super) fn permitted_readers(
+    context: &Context,
+    leader: &Leader,
+    sessions: Vec<SessionId>,
+    files: impl Iterator<Item = InodeId> + Clone,
+) -> Result<Vec<SessionId>, StorageError> {
+    let mut permitted = Vec::new();
+    for session in sessions {
+        let view = context.group.view();
+        let grant = match access::session_owner(&*view, session)? {
+            Some(certificate) => access::grant_of(&*view, &certificate)?,
+            // The session is older than grants.
+            None => Some(Grant::ALL),
+        };
+        let Some(grant) = grant else { continue };
+        match Check::new(&*view, &leader.access.locations, grant, session).require_all(files.clone(), Need::Read) {
+            Ok(()) => permitted.push(session),
+            Err(Refusal::Forbidden(_)) => {}
+            Err(Refusal::Storage(error)) => return Err(error),
+        }
+    }
+    Ok(permitted)
+}

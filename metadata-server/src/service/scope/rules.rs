@@ -1,0 +1,206 @@
+//! The rule for each kind of request, query and mutation. No pattern has a wildcard, so a new kind has no rights until it
+//! gets a rule here.
+
+use cairn_common::grant_rules::{
+    Need, limit_changes, may_set_setgid, need_to_change, need_to_read_xattr, need_to_remove_xattr, need_to_set_xattr,
+};
+use cairn_common::ids::{InodeId, SessionId};
+use cairn_common::mode::SETGID;
+use cairn_common::protocol::access::{Grant, NOBODY};
+use cairn_common::protocol::locks::{LockKind, LockRequest};
+use cairn_common::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query};
+
+use super::check::{Check, NO_INODE, Refusal};
+
+impl Check<'_> {
+    /// Checks a request whose session belongs to the certificate.
+    pub(super) fn request(&mut self, message: &mut MetadataRequest) -> Result<(), Refusal> {
+        match message {
+            MetadataRequest::Mutate { mutation, taken_for, .. }
+            | MetadataRequest::MutateFor { mutation, taken_for, .. } => {
+                for taken in taken_for {
+                    self.require(&mut taken.parent, Need::Search)?;
+                }
+                self.mutation(mutation)
+            }
+            MetadataRequest::Query { query, lease, .. } => {
+                self.query(query)?;
+                *lease &= query.inode() != Some(NO_INODE);
+                Ok(())
+            }
+            MetadataRequest::Reclaim { inodes, .. } | MetadataRequest::PoolOf { inodes, .. } => {
+                self.retain(inodes, |inode| *inode, Need::Reach)
+            }
+            MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
+            MetadataRequest::Discard { .. } => self.demand_writable(),
+            MetadataRequest::KeepAlive { reserve, .. } => {
+                if self.grant.read_only {
+                    (reserve.held, reserve.wanted) = (0, 0);
+                }
+                Ok(())
+            }
+            // These concern only the client's own session.
+            MetadataRequest::OpenSession { .. }
+            | MetadataRequest::CloseSession { .. }
+            | MetadataRequest::ReturnLeases { .. }
+            | MetadataRequest::PollEvents { .. }
+            | MetadataRequest::RecallDone { .. }
+            | MetadataRequest::LeaveLockQueue { .. }
+            | MetadataRequest::StillSending { .. }
+            | MetadataRequest::Distances { .. }
+            | MetadataRequest::Describe { .. }
+            | MetadataRequest::Rights { .. }
+            | MetadataRequest::Grant { .. } => Ok(()),
+            // Every reader needs the table, and can meet a damaged replica.
+            MetadataRequest::PartitionTable { .. }
+            | MetadataRequest::WholeTable { .. }
+            | MetadataRequest::ReportDamage { .. } => Ok(()),
+        }
+    }
+
+    fn query(&mut self, query: &mut Query) -> Result<(), Refusal> {
+        let (inode, need) = match query {
+            Query::Lookup { parent, .. } => (parent, Need::Search),
+            Query::ReadDirectory { inode, .. } | Query::Extents { inode, .. } => (inode, Need::Read),
+            Query::Xattr { inode, name } => (inode, need_to_read_xattr(name)),
+            // Nothing above the granted directory is shown.
+            Query::Parent { inode } if *inode == self.grant.folder => {
+                *query = Query::Attributes { inode: self.grant.folder };
+                return Ok(());
+            }
+            Query::Attributes { inode }
+            | Query::ReadLink { inode }
+            | Query::Xattrs { inode }
+            | Query::Parent { inode } => (inode, Need::Reach),
+            Query::LockInTheWay { session, lock } => {
+                self.demand_own(*session)?;
+                (&mut lock.inode, Need::ReadOrWrite)
+            }
+            Query::KeptForReaders { session, .. } => return self.demand_own(*session),
+            Query::Statfs => return Ok(()),
+        };
+        self.require(inode, need).map(drop)
+    }
+
+    pub(super) fn mutation(&mut self, mutation: &mut Mutation) -> Result<(), Refusal> {
+        match mutation {
+            Mutation::Create { parent, node, mode, uid, gid, .. } => self.create(parent, node, mode, [uid, gid]),
+            Mutation::CreateUnnamed { parent, mode, uid, gid, .. } => {
+                self.create(parent, &NewNode::File, mode, [uid, gid])
+            }
+            Mutation::Open { inode, mode: OpenMode::Read, .. } => self.require(inode, Need::Read).map(drop),
+            Mutation::Open { inode, mode: OpenMode::Write, .. } | Mutation::AcquireExclusive { inode } => {
+                self.change(inode, Need::Write)
+            }
+            Mutation::Commit { inode, clear_suid_sgid, .. }
+            | Mutation::CommitStored { inode, clear_suid_sgid, .. }
+            | Mutation::Allocate { inode, clear_suid_sgid, .. } => self.write(inode, clear_suid_sgid),
+            Mutation::CopyRange { source, inode, clear_suid_sgid, .. } => {
+                self.require(source, Need::Read)?;
+                self.write(inode, clear_suid_sgid)
+            }
+            Mutation::SetAttributes { inode, changes } => {
+                self.demand_writable()?;
+                if let Some(attributes) = self.require(inode, need_to_change(changes))? {
+                    *changes = limit_changes(&self.grant, &attributes, *changes).map_err(|id| {
+                        Refusal::Forbidden(format!("this certificate does not speak for user or group {id}"))
+                    })?;
+                }
+                Ok(())
+            }
+            Mutation::SetAcl { inode, clear_sgid, .. } => {
+                self.demand_writable()?;
+                let attributes = self.require(inode, Need::Own)?;
+                *clear_sgid |= attributes.is_some_and(|inode| !may_set_setgid(&self.grant, inode.kind, inode.gid));
+                Ok(())
+            }
+            Mutation::SetXattr { inode, name, .. } => self.change(inode, need_to_set_xattr(name)),
+            Mutation::RemoveXattr { inode, name } => self.change(inode, need_to_remove_xattr(name)),
+            Mutation::Link { inode, parent, .. } => {
+                self.change(inode, Need::Link)?;
+                self.change(parent, Need::ChangeEntries)
+            }
+            Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => {
+                self.demand_writable()?;
+                self.require_removal(parent, name)
+            }
+            Mutation::Rename { parent, name, new_parent, new_name, .. } => {
+                self.demand_writable()?;
+                self.require_removal(parent, name)?;
+                self.require_removal(new_parent, new_name)
+            }
+            Mutation::SetLock { lock, .. } => self.lock(lock),
+            // These return what the session has, and ignore the rest.
+            Mutation::GiveUpExclusive { .. } | Mutation::Unlock { .. } => Ok(()),
+            // In a batch, it recalls the leases on a file without a name.
+            Mutation::Release { opens } => self.retain(opens, |(inode, _)| *inode, Need::Reach),
+            Mutation::Accessed { accesses } => {
+                self.demand_writable()?;
+                self.retain(accesses, |(inode, _)| *inode, Need::Read)
+            }
+            Mutation::Hold { inodes } => {
+                self.demand_writable()?;
+                self.retain(inodes, |inode| *inode, Need::Write)
+            }
+            // A client with reserved numbers acknowledges changes of names before the server has checked them.
+            Mutation::ReserveInodes { .. } => {
+                self.demand_writable()?;
+                self.demand(self.grant.users == Grant::ALL.users, "is for some users only and cannot delay changes")
+            }
+            Mutation::Batch { operations } => self.batch(operations),
+        }
+    }
+
+    fn demand_own(&self, session: SessionId) -> Result<(), Refusal> {
+        self.demand(session == self.session, "cannot ask about another session")
+    }
+
+    fn change(&mut self, inode: &mut InodeId, need: Need) -> Result<(), Refusal> {
+        self.demand_writable()?;
+        self.require(inode, need).map(drop)
+    }
+
+    /// Only root changes a program and leaves it its setuid and setgid bits.
+    fn write(&mut self, inode: &mut InodeId, clear_suid_sgid: &mut bool) -> Result<(), Refusal> {
+        *clear_suid_sgid |= !self.grant.has_root();
+        self.change(inode, Need::Write)
+    }
+
+    /// As on Linux, any descriptor allows `flock`, and an exclusive `fcntl` lock needs one for writing.
+    fn lock(&mut self, lock: &mut LockRequest) -> Result<(), Refusal> {
+        if !lock.write {
+            return self.require(&mut lock.inode, Need::ReadOrWrite).map(drop);
+        }
+        let need = match lock.owner.kind {
+            LockKind::Posix | LockKind::Ofd => Need::Write,
+            LockKind::Flock | LockKind::Unseen => Need::ReadOrWrite,
+        };
+        self.change(&mut lock.inode, need)
+    }
+
+    fn create(
+        &mut self,
+        parent: &mut InodeId,
+        node: &NewNode,
+        mode: &mut u32,
+        owners: [&mut u32; 2],
+    ) -> Result<(), Refusal> {
+        self.demand_writable()?;
+        match node {
+            NewNode::CharDevice(_) | NewNode::BlockDevice(_) => {
+                self.demand(self.grant.has_root(), "has no rights of root and cannot create devices")?;
+            }
+            NewNode::File | NewNode::Directory | NewNode::Symlink(_) | NewNode::Fifo | NewNode::Socket => {}
+        }
+        for id in owners.into_iter().filter(|id| !self.grant.speaks_for(**id)) {
+            *id = NOBODY;
+        }
+        let Some(directory) = self.require(parent, Need::ChangeEntries)? else { return Ok(()) };
+        // A setgid directory passes its group on. Its owner could set that bit between this check and the change.
+        let may_inherit = directory.mode & SETGID != 0 || self.grant.speaks_for(directory.uid);
+        if may_inherit && *node != NewNode::Directory && !may_set_setgid(&self.grant, NodeKind::File, directory.gid) {
+            *mode &= !SETGID;
+        }
+        Ok(())
+    }
+}

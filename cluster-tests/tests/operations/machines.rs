@@ -116,7 +116,11 @@ impl Machines {
     }
 
     pub fn token(&self, arguments: &[&str]) -> String {
-        let made = self.administrator(&[&["token", "create"], arguments].concat());
+        // On a busy machine, the leader may not answer while it computes a partition table.
+        let made = wait_for("an answer from the leader", BOUND, || {
+            let made = self.administrator(&[&["token", "create"], arguments].concat());
+            (!String::from_utf8_lossy(&made.stderr).contains("no metadata server gave an answer")).then_some(made)
+        });
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         String::from_utf8(made.stdout).expect("text").trim().to_owned()
     }

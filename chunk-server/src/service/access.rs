@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::identity::{AccessList, Gate, NotAdmitted, ShownCertificate};
+use cairn_common::identity::{AccessList, Gate, ShownCertificate};
 use cairn_common::ids::InodeId;
 use cairn_common::protocol::chunk::{ChunkRequest, LocalConnection};
 use cairn_common::protocol::{Role, ServiceError};
@@ -101,9 +101,8 @@ pub(super) fn local_attachment(
 ) -> Option<Attachment> {
     // A segment holds the blocks of all users, and root can reopen its descriptor for writing through /proc.
     let need = if connection.for_files { Need::FullGrant } else { Need::WriteGrant };
-    let is_permitted = move |list: &AccessList| {
-        list.admit(&certificate) != Err(NotAdmitted::Revoked) && need.is_met(list, &certificate.key.name)
-    };
+    let is_permitted =
+        move |list: &AccessList| list.admit(&certificate).is_ok() && need.is_met(list, &certificate.key.name);
     is_permitted(&gate.list())
         .then(|| Attachment { peer, withdrawn: Box::pin(async move { gate.until(|list| !is_permitted(list)).await }) })
 }

@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec;
-use crate::identity::{Gate, NotAdmitted, ShownCertificate};
+use crate::identity::{Gate, ShownCertificate};
 use crate::ids::{ClusterId, RequestId};
 use crate::protocol::{Role, Service, ServiceError, Versioned, WireVersion};
 
@@ -85,9 +85,9 @@ pub struct AdmittedServer {
 }
 
 impl AdmittedServer {
-    /// Returns whether the certificate has been revoked since.
+    /// Returns whether the certificate has been revoked since, or has lost its record.
     pub fn is_revoked(&self) -> bool {
-        self.gate.list().admit(&self.certificate) == Err(NotAdmitted::Revoked)
+        self.gate.list().admit(&self.certificate).is_err()
     }
 }
 

@@ -41,9 +41,10 @@ pub struct NodeConfig {
     /// `cairn-meta`: a file that tells who removed, renamed, or changed the rights of what; none without it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit_log: Option<PathBuf>,
-    /// `cairn-meta`: host names under which the status page is served, in addition to the machine's own.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub status_page_hosts: Vec<String>,
+    /// `cairn-meta`: host names under which the status page is served, in addition to the machine's own. If it is
+    /// absent, the page is served under any name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status_page_hosts: Option<Vec<String>>,
 
     /// `cairn-chunk`: what fails together with this server; its name if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -142,7 +142,8 @@ fn write_group(dir: &Path, admin: &str, metadata: &[(String, SocketAddr)]) -> Re
     let config_file = write_config(dir, &identity_config(admin, &addresses))?;
     for (name, address) in metadata {
         let data = Some(Path::new(DATA_FOLDERS).join(name));
-        write_config(dir, &NodeConfig { data, listen: Some(*address), ..identity_config(name, &addresses) })?;
+        let (listen, status_page_hosts) = (Some(*address), Some(Vec::new()));
+        write_config(dir, &NodeConfig { data, listen, status_page_hosts, ..identity_config(name, &addresses) })?;
     }
     output::line(format!("members    {}", file.display()));
     output::line(format!("status     cairnctl status --config {}", ShellPath(&config_file)));

@@ -18,7 +18,7 @@ use crate::tokens::{self, Programs};
 use crate::{dev, installation, output};
 
 /// Where the key of the cluster's authority is, in the folder of configurations.
-const AUTHORITY: &str = "authority";
+pub(crate) const AUTHORITY: &str = "authority";
 
 /// `cairnctl cluster create`
 #[derive(Args)]

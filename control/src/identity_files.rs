@@ -33,7 +33,7 @@ pub(crate) fn identity_config(name: &str, metadata: &[SocketAddr]) -> NodeConfig
         partitions: DEFAULT_PARTITIONS,
         replicas: DEFAULT_REPLICAS,
         audit_log: None,
-        status_page_hosts: Vec::new(),
+        status_page_hosts: None,
         failure_domain: None,
         disks: Vec::new(),
         capacity_bytes: 0,

@@ -11,6 +11,7 @@ use cairn_common::protocol::admin::{AdminReply, AdminRequest};
 use clap::Args;
 
 use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::create::AUTHORITY;
 use crate::error::ControlError;
 
 /// A known name is suggested if at most this many characters differ.
@@ -60,7 +61,7 @@ pub(crate) struct NameCheck {
 
 impl NameCheck {
     /// Fails unless the cluster knows a certificate with this role and name, or one was issued into the directory of the
-    /// administrator's own certificate.
+    /// administrator's own certificate, or into that of the authority below it.
     pub(crate) async fn check(&self, client: &AdminClient, role: Role, name: &str) -> Result<(), ControlError> {
         if self.unused || client.certificate_directory().is_some_and(|directory| is_issued_in(directory, role, name)) {
             return Ok(());
@@ -85,8 +86,10 @@ impl NameCheck {
 }
 
 fn is_issued_in(directory: &Path, role: Role, name: &str) -> bool {
-    let issued = ShownCertificate::read(&directory.join(format!("{name}.pem")));
-    issued.is_ok_and(|issued| (issued.key.role, &*issued.key.name) == (role, name))
+    [directory, &directory.join(AUTHORITY)].iter().any(|directory| {
+        let issued = ShownCertificate::read(&directory.join(format!("{name}.pem")));
+        issued.is_ok_and(|issued| (issued.key.role, &*issued.key.name) == (role, name))
+    })
 }
 
 /// Suggests the names that were probably meant.

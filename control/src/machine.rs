@@ -176,6 +176,7 @@ impl Machine {
         config.data = port.map(|_| self.data_dir.join(&config.name));
         // Many mounts may share a configuration, and only one can have the port.
         config.metrics = self.metrics_address(role, address).filter(|_| role != Role::Mount);
+        config.status_page_hosts = (role == Role::Metadata).then(Vec::new);
         if role == Role::Chunk {
             (config.disks, config.failure_domain) = (self.disks.clone(), self.failure_domain.clone());
         }

@@ -3,7 +3,7 @@
 //! that came up with an empty folder and its old id would have forgotten what it voted for.
 
 use std::fs::File;
-use std::io::{BufReader, Write};
+use std::io::{BufReader, IsTerminal, Read, Write};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
@@ -18,6 +18,9 @@ use cairn_common::durable_file;
 use cairn_common::identity::{ACCESS_FILE, AccessList, Identity};
 use cairn_common::ids::MetadataNodeId;
 use cairn_common::listen_address;
+use cairn_common::locked_storage;
+use cairn_common::printable::PrintableLines;
+use cairn_common::printable::ShellPath;
 use cairn_common::program_version;
 use cairn_common::protocol::Role;
 use cairn_common::protocol::admin::MetadataMember;
@@ -51,7 +54,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let begun = Instant::now();
     let Err(error) = start() else { return ExitCode::SUCCESS };
-    eprintln!("Error: {error:?}");
+    eprintln!("Error: {}", PrintableLines(format!("{error:?}")));
     if is_final(&error) {
         return ExitCode::from(NOT_AGAIN);
     }
@@ -91,6 +94,7 @@ fn start() -> anyhow::Result<()> {
 
 fn format(arguments: &FormatArguments) -> anyhow::Result<()> {
     let config = config::load(&arguments.config)?;
+    locked_storage::check(config.data()?)?;
     let members = arguments.members.as_deref().map(node_identity::read_members).transpose()?.unwrap_or_default();
     let listed = members.iter().find(|member| member.name == config.name);
     let unlisted = || format!("the list of members has no {:?}: give --node-id and --incarnation", config.name);
@@ -109,6 +113,7 @@ fn format(arguments: &FormatArguments) -> anyhow::Result<()> {
 fn recover(arguments: &RecoverArguments) -> anyhow::Result<()> {
     let config = config::load(&arguments.config)?;
     let (data, address) = (config.data()?, config.listen()?);
+    locked_storage::check(data)?;
     let NodeIdentity { node, incarnation, .. } = node_identity::load(data)?.0;
     let member = MetadataMember { node, incarnation, name: config.name.clone(), address };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -116,7 +121,7 @@ fn recover(arguments: &RecoverArguments) -> anyhow::Result<()> {
         true => runtime.block_on(recovery::go_on_alone(data, member))?,
         false => runtime.block_on(recovery::look(data))?,
     };
-    let (name, file) = (&config.name, arguments.config.display());
+    let (name, file) = (&config.name, ShellPath(&arguments.config));
     let newest = end.newest.map_or_else(|| "at a time that is not known".to_owned(), |time| time.to_string());
     let mut text = format!("{name} knows of changes up to entry {} of term {}, made {newest}\n", end.index, end.term);
     text += &match arguments.alone {
@@ -134,9 +139,15 @@ fn recover(arguments: &RecoverArguments) -> anyhow::Result<()> {
 fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
     let config = config::load(&arguments.config)?;
     let (data, address) = (config.data()?, config.listen()?);
+    locked_storage::check(data)?;
     let cluster = Identity::load(&config.identity)?.peer().cluster;
-    let within = || arguments.backup.display().to_string();
-    let file = BufReader::new(File::open(&arguments.backup).with_context(within)?);
+    let is_piped = arguments.backup == Path::new("-");
+    let within = || if is_piped { "standard input".to_owned() } else { arguments.backup.display().to_string() };
+    let file: Box<dyn Read> = match is_piped {
+        true if std::io::stdin().is_terminal() => bail!("standard input is a terminal: pipe the backup into it"),
+        true => Box::new(std::io::stdin().lock()),
+        false => Box::new(BufReader::new(File::open(&arguments.backup).with_context(within)?)),
+    };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let access_list = arguments.access_list.as_deref().map(|file| AccessList::read(cluster, file)).transpose()?;
     let restoring = restore::restore(data, file, access_list.as_ref(), cluster, config.name.clone(), address);
@@ -160,6 +171,12 @@ async fn run(config: NodeConfig) -> anyhow::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     telemetry::init("cairn-meta", &config.name);
     metric_names::begin_at_zero(&[metric_names::LEASE_EVICTIONS]);
+    let directories = [Some(config.data()?), config.audit_log.as_deref().and_then(Path::parent)];
+    tokio::select! {
+        () = locked_storage::wait(|| directories.into_iter().flatten().try_for_each(locked_storage::check)) => {}
+        _ = terminate.recv() => return Ok(()),
+        _ = interrupt.recv() => return Ok(()),
+    }
     let server = Server::start(&config).await?;
     service_notify::ready();
     service_notify::watch(server.probes());
@@ -253,7 +270,7 @@ impl Server {
             service.let_join(JoiningAuthority::load(files, &identity, &config.identity.ca)?);
         }
         if let Some(metrics) = &metrics {
-            metrics.show(service.status_page());
+            metrics.show(service.status_page(), config.status_page_hosts.as_deref());
         }
         let endpoint = QuicServer::serve(listen, &identity, service.clone())
             .with_context(|| format!("cannot serve on {listen}"))?;

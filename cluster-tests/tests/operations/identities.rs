@@ -157,6 +157,12 @@ fn a_name_has_one_holder_and_a_restriction_needs_a_known_name() {
     }
     assert_eq!(json(&machines, &["grant", "list"]).as_array().map(Vec::len), Some(1), "nothing was changed");
     succeeded(&machines.administrator(&["grant", "add", "not-used-yet", "--read-only", "--unused"]));
+    let mut by_hand = Command::new(program("cairnctl"));
+    by_hand
+        .args(["cluster", "issue", "--role", "mount", "--name", "by-hand", "--dir"])
+        .arg(machines.path("m1/etc/authority"));
+    succeeded(&by_hand.output().expect("cairnctl starts"));
+    succeeded(&machines.administrator(&["grant", "add", "by-hand", "--read-only"]));
 
     // A mount that was issued by hand and has no session, an administrator, and a mount that has joined.
     let root = authority(&machines.path("m1/etc/authority/ca.pem"));

@@ -50,15 +50,7 @@ impl Machines {
             Some(own.is_some_and(|own| !own["warning"].is_null()))
         };
         self.restart(&config);
-        wait_for("a new certificate", BOUND, || {
-            // If the leader is busy, the server's next attempt comes after an hour or a restart.
-            let log = fs::read_to_string(config.with_extension("log")).expect("log");
-            if let Some(line) = log.lines().find(|line| line.contains("was not renewed")) {
-                eprintln!("{line}");
-                self.restart(&config);
-            }
-            (ends_soon(self)? && renewed.exists()).then_some(())
-        });
+        wait_for("a new certificate", BOUND, || (ends_soon(self)? && renewed.exists()).then_some(()));
         self.restart(&config);
         wait_for("its use", BOUND, || (!ends_soon(self)?).then_some(()));
     }

@@ -59,7 +59,7 @@ pub trait Pages: Send + Sync + 'static {
 }
 
 /// Set once, when the program has begun to serve.
-type Shown = Arc<OnceLock<(Arc<dyn Pages>, HostNames)>>;
+type Shown = Arc<OnceLock<(Arc<dyn Pages>, Option<HostNames>)>>;
 
 /// The running endpoint; ends when dropped.
 pub struct MetricsServer {
@@ -74,10 +74,10 @@ impl MetricsServer {
         self.local_address
     }
 
-    /// From here on it shows these pages, too, under the names of this machine and under `hosts`.
-    pub fn show(&self, pages: Arc<dyn Pages>, hosts: &[String]) {
+    /// From here on it shows these pages, too: under the names of this machine and `hosts`, or under any name if that is None.
+    pub fn show(&self, pages: Arc<dyn Pages>, hosts: Option<&[String]>) {
         // A program has one set of them.
-        let _ = self.shown.set((pages, HostNames::of_this_machine(hosts)));
+        let _ = self.shown.set((pages, hosts.map(HostNames::of_this_machine)));
     }
 }
 
@@ -166,7 +166,7 @@ async fn found(request: &str, shown: &Shown) -> (&'static str, Page) {
     {
         // Browsers always send the header.
         let mut hosts = request.lines().filter_map(|line| line.strip_prefix("host:"));
-        return match hosts.all(|host| names.accept(host.trim())) {
+        return match names.as_ref().is_none_or(|names| hosts.all(|host| names.accept(host.trim()))) {
             true => ("200 OK", page),
             false => ("403 Forbidden", Page { content_type: "text/plain", body: UNKNOWN_HOST.to_owned() }),
         };
@@ -235,7 +235,7 @@ mod tests {
     #[tokio::test]
     async fn pages_are_refused_under_foreign_host_names_and_metrics_are_not() {
         let server = start().await;
-        server.show(Arc::new(Secret), &["status.example.org".to_owned()]);
+        server.show(Arc::new(Secret), Some(&["status.example.org".to_owned()]));
         let get = async |path: &str, host: &str| {
             let request = format!("GET {path} HTTP/1.1\r\nAccept: text/html\r\nHost: {host}\r\n\r\n");
             send(connect(&server, 1).await, &request).await
@@ -249,5 +249,13 @@ mod tests {
             assert!(refused.starts_with("HTTP/1.1 403 ") && refused.ends_with(UNKNOWN_HOST), "{refused}");
         }
         assert!(get("/metrics", "example.net:9001").await.starts_with("HTTP/1.1 200 "));
+    }
+
+    #[tokio::test]
+    async fn without_a_list_of_hosts_pages_are_served_under_any_name() {
+        let server = start().await;
+        server.show(Arc::new(Secret), None);
+        let request = "GET /status.json HTTP/1.1\r\nHost: example.net\r\n\r\n";
+        assert!(send(connect(&server, 1).await, request).await.ends_with("secret"));
     }
 }

@@ -1,43 +1,17 @@
-//! Derives the access list from this server's state, puts it into force here, and holds it for the programs that ask.
+//! Derives the access list from this server's state, and puts it into force here.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::identity::AccessList;
 use cairn_common::protocol::ServiceError;
-use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use super::context::{Context, broken};
+use super::held_lists::Lists;
 use super::leadership::CurrentLeader;
 use crate::namespace::access_list;
 
 /// How often the state is checked for changes. The leader also checks right after each change that it makes.
 const INTERVAL: Duration = Duration::from_millis(250);
-
-/// The list as the different roles get it.
-#[derive(Clone, Default)]
-pub(crate) struct Lists {
-    /// For servers and administrators.
-    pub(crate) whole: Arc<AccessList>,
-    /// For mounts.
-    pub(crate) of_servers: Arc<AccessList>,
-}
-
-/// The access list of this server's state.
-#[derive(Default)]
-pub(crate) struct AccessLists {
-    lists: watch::Sender<Lists>,
-    /// The counters of the state that `lists` was read from. The lock also keeps two readers in order.
-    counters: Mutex<Option<[u64; 3]>>,
-}
-
-impl AccessLists {
-    /// Returns a receiver that sees every new list.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Lists> {
-        self.lists.subscribe()
-    }
-}
 
 /// Reads the list again if it may have changed, and returns it.
 ///

@@ -9,9 +9,9 @@ use cairn_common::partition_table::PartitionTable;
 use cairn_common::protocol::ServiceError;
 use cairn_common::transport::Transport;
 
-use super::access_lists::AccessLists;
 use super::audit_trail::AuditTrail;
 use super::data_folder::DataFolder;
+use super::held_lists::AccessLists;
 use super::joining_authority::JoiningAuthority;
 use super::options::ServiceOptions;
 use super::table_cache::TableCache;

@@ -1,7 +1,6 @@
 //! How keys get into the cluster's records. Machines that join are recorded as they join. Certificates that were issued
 //! by hand are recorded when they first connect to the leader, so that they can later be revoked by their key.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_common::identity::{AccessList, NotAdmitted};
@@ -9,7 +8,6 @@ use cairn_common::ids::{RequestId, TokenId};
 use cairn_common::protocol::access_list::{NamedKey, RecordPolicy};
 use cairn_common::protocol::{Role, ServiceError};
 use cairn_common::tunables::tunables;
-use tokio::time::Instant;
 
 use super::access_lists;
 use super::context::{Context, unexpected};
@@ -18,36 +16,6 @@ use crate::namespace::command::{Action, Outcome};
 
 /// How often the leader looks for keys without a record.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// A metadata server that has joined counts as a member for this long. `cairnctl join` waits as long for it to start.
-const JOINING_FOR: Duration = Duration::from_secs(600);
-
-/// The leader's state for changes of the access list.
-#[derive(Default)]
-pub(crate) struct KeyChanges {
-    /// Held from the check of a change until it is applied.
-    pub(crate) lock: tokio::sync::Mutex<()>,
-    /// Metadata servers that have their certificates, but are not members yet.
-    joining: parking_lot::Mutex<BTreeMap<String, Instant>>,
-}
-
-impl KeyChanges {
-    /// Notes that a metadata server has got its certificate.
-    pub(crate) fn is_joining(&self, name: &str) {
-        self.joining.lock().insert(name.to_owned(), Instant::now());
-    }
-
-    /// Notes that it has become a member.
-    pub(crate) fn has_entered(&self, name: &str) {
-        self.joining.lock().remove(name);
-    }
-
-    /// Returns the names of the metadata servers that are about to become members.
-    pub(crate) fn joining(&self) -> BTreeSet<String> {
-        let mut joining = self.joining.lock();
-        joining.retain(|_, since| since.elapsed() < JOINING_FOR);
-        joining.keys().cloned().collect()
-    }
-}
 
 /// Returns whether the cluster is at a feature level that records keys.
 pub(crate) fn are_recorded(list: &AccessList) -> bool {
@@ -55,7 +23,7 @@ pub(crate) fn are_recorded(list: &AccessList) -> bool {
 }
 
 /// Records keys that were checked against `list`, and uses the token if there is one. Returns false if the token can no
-/// longer be used. The caller holds [`KeyChanges::lock`].
+/// longer be used. The caller holds `KeyChanges::lock`.
 pub(crate) async fn record(
     context: &Context,
     request: RequestId,
@@ -85,7 +53,7 @@ pub(crate) fn unrecorded(context: &Context, list: &AccessList) -> Vec<NamedKey> 
     peers.chain(own).map(|shown| shown.key).filter(|key| !list.has_record(key)).collect()
 }
 
-/// Records the unrecorded keys of one name, or of all names. The caller holds [`KeyChanges::lock`].
+/// Records the unrecorded keys of one name, or of all names. The caller holds `KeyChanges::lock`.
 pub(crate) async fn record_seen(context: &Context, only: Option<(Role, &str)>) -> Result<(), ServiceError> {
     loop {
         let list = access_lists::current(context).await?.whole;
@@ -111,21 +79,5 @@ pub(crate) async fn record_first_uses(context: &Context, leader: &Leader) {
                 tracing::debug!(%error, "cannot record keys yet");
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_joining_server_counts_until_it_enters_or_its_time_is_over() {
-        let changes = KeyChanges::default();
-        ["a", "b"].iter().for_each(|name| changes.is_joining(name));
-        changes.has_entered("a");
-        tokio::time::advance(JOINING_FOR - Duration::from_secs(1)).await;
-        assert_eq!(changes.joining(), BTreeSet::from(["b".to_owned()]));
-        tokio::time::advance(Duration::from_secs(1)).await;
-        assert!(changes.joining().is_empty());
     }
 }

@@ -14,7 +14,7 @@ use super::chunk_server_registry::ChunkServerRegistry;
 use super::collection::Collection;
 use super::context::{Context, broken};
 use super::conversion_progress::ConversionProgress;
-use super::key_records::KeyChanges;
+use super::key_changes::KeyChanges;
 use super::leases::Leases;
 use super::lock_waits::LockWaits;
 use super::mount_programs::MountPrograms;

@@ -25,8 +25,10 @@ pub(crate) mod gauges;
 #[cfg(test)]
 mod healing;
 pub(crate) mod held;
+pub(crate) mod held_lists;
 pub(crate) mod inventory;
 pub(crate) mod joining_authority;
+pub(crate) mod key_changes;
 pub(crate) mod key_records;
 pub(crate) mod leadership;
 pub(crate) mod leases;

@@ -8,8 +8,9 @@ use cairn_common::protocol::access_list::{AccessPage, AccessVersion};
 use cairn_common::protocol::{Role, ServiceError};
 use cairn_common::tunables::tunables;
 
-use crate::leader::access_lists::{self, Lists};
+use crate::leader::access_lists;
 use crate::leader::context::Context;
+use crate::leader::held_lists::Lists;
 use crate::leader::key_records;
 use crate::leader::leadership::CurrentLeader;
 

@@ -77,7 +77,8 @@ fn a_mount_may_what_those_may_for_whom_it_speaks() {
         machine.mutate(session, Mutation::SetAttributes { inode: file, changes }).unwrap();
         let facts = access::facts(&machine.base, session, file).unwrap().unwrap();
         let may = |users, need| facts.allow(&Grant { users, ..Grant::ALL }, need);
-        [(0, u32::MAX), (10, 10), (20, 20), (30, 40)].map(|users| (may(users, Need::Read), may(users, Need::ChangeEntries)))
+        [(0, u32::MAX), (10, 10), (20, 20), (30, 40)]
+            .map(|users| (may(users, Need::Read), may(users, Need::ChangeEntries)))
     };
     assert_eq!(allow(0o600), [(true, true), (true, true), (false, false), (false, false)]);
     assert_eq!(allow(0o674), [(true, true), (true, true), (true, true), (true, false)]);

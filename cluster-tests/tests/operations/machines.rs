@@ -11,10 +11,10 @@ use cairn_cluster_tests::harness::{program, wait_for};
 use rustix::mount::{UnmountFlags, unmount};
 
 /// The longest time for a step.
-pub const BOUND: Duration = Duration::from_secs(60);
+pub(crate) const BOUND: Duration = Duration::from_secs(60);
 
 /// What runs, and where everything is.
-pub struct Machines {
+pub(crate) struct Machines {
     folder: tempfile::TempDir,
     network: [u8; 2],
     running: Vec<Child>,
@@ -24,7 +24,7 @@ pub struct Machines {
 }
 
 impl Machines {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let folder = tempfile::Builder::new().prefix("cairn-joining-").tempdir().expect("temporary folder");
         // A network of its own on the loopback: other tests run beside this one.
         let network = [rand::random_range(20..250), rand::random()];
@@ -32,23 +32,23 @@ impl Machines {
     }
 
     /// Creates a cluster on machine 1, and waits until it can issue tokens.
-    pub fn with_cluster(replicas: u8) -> Self {
+    pub(crate) fn with_cluster(replicas: u8) -> Self {
         Self::create(Self::new(), replicas)
     }
 
     /// Does the same with the programs of a former release.
-    pub fn with_programs_in(release: PathBuf, replicas: u8) -> Self {
+    pub(crate) fn with_programs_in(release: PathBuf, replicas: u8) -> Self {
         let mut machines = Self::new();
         machines.release = Some(release);
         Self::create(machines, replicas)
     }
 
     /// Uses today's programs for everything that is started from now on.
-    pub fn use_todays_programs(&mut self) {
+    pub(crate) fn use_todays_programs(&mut self) {
         self.release = None;
     }
 
-    pub fn program(&self, name: &str) -> PathBuf {
+    pub(crate) fn program(&self, name: &str) -> PathBuf {
         self.release.as_ref().map_or_else(|| program(name), |release| release.join(name))
     }
 
@@ -64,12 +64,12 @@ impl Machines {
         machines
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
     /// `cairnctl` on a machine, with the arguments that make it one of its own.
-    pub fn command(&self, machine: u8, arguments: &[&str]) -> Command {
+    pub(crate) fn command(&self, machine: u8, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.program("cairnctl"));
         let address = Ipv4Addr::new(127, self.network[0], self.network[1], machine);
         command.args(arguments).args([
@@ -85,7 +85,7 @@ impl Machines {
     }
 
     /// Starts programs as `cairnctl` has said.
-    pub fn start(&mut self, said: &str) {
+    pub(crate) fn start(&mut self, said: &str) {
         let programs = said.lines().filter_map(|line| line.trim().split_once(" --config "));
         for (name, config) in programs.filter(|(name, _)| name.starts_with("cairn-")) {
             let log = File::create(Path::new(config).with_extension("log")).expect("log");
@@ -95,7 +95,7 @@ impl Machines {
     }
 
     /// Joins with a token. A metadata server is waited for, so the programs start while the command runs.
-    pub fn join(&mut self, machine: u8, token: &str) {
+    pub(crate) fn join(&mut self, machine: u8, token: &str) {
         let said = self.path(&format!("m{machine}.txt"));
         let output = File::create(&said).expect("output");
         let mut joining = self.command(machine, &["join", token]).stdout(output).spawn().expect("cairnctl starts");
@@ -109,13 +109,13 @@ impl Machines {
         assert!(ended.success(), "machine {machine}: {ended}");
     }
 
-    pub fn administrator(&self, arguments: &[&str]) -> Output {
+    pub(crate) fn administrator(&self, arguments: &[&str]) -> Output {
         let config = self.path("m1/etc/m1-admin.toml");
         let mut command = Command::new(self.program("cairnctl"));
         command.args(arguments).arg("--config").arg(config).output().expect("cairnctl starts")
     }
 
-    pub fn token(&self, arguments: &[&str]) -> String {
+    pub(crate) fn token(&self, arguments: &[&str]) -> String {
         // On a busy machine, the leader may not answer while it computes a partition table.
         let made = wait_for("an answer from the leader", BOUND, || {
             let made = self.administrator(&[&["token", "create"], arguments].concat());
@@ -126,12 +126,12 @@ impl Machines {
     }
 
     /// Stops the chunk server of this configuration, and starts it again.
-    pub fn restart(&mut self, config: &Path) {
+    pub(crate) fn restart(&mut self, config: &Path) {
         self.stop(config);
         self.start(&format!("cairn-chunk --config {}", config.display()));
     }
 
-    pub fn stop(&mut self, config: &Path) {
+    pub(crate) fn stop(&mut self, config: &Path) {
         let is_it = |child: &Child| {
             let line = fs::read(format!("/proc/{}/cmdline", child.id())).unwrap_or_default();
             String::from_utf8_lossy(&line).contains(config.to_str().expect("UTF-8"))
@@ -142,7 +142,7 @@ impl Machines {
     }
 
     /// Joins as a client, and mounts.
-    pub fn mount(&mut self, machine: u8, token: &str) -> PathBuf {
+    pub(crate) fn mount(&mut self, machine: u8, token: &str) -> PathBuf {
         let joined = self.command(machine, &["join", token]).output().expect("cairnctl starts");
         assert!(joined.status.success(), "{}", String::from_utf8_lossy(&joined.stderr));
         let point = self.path(&format!("m{machine}/mount"));
@@ -173,14 +173,14 @@ impl Drop for Machines {
 
 /// Returns the standard output of a command that must have succeeded.
 #[track_caller]
-pub fn succeeded(output: &Output) -> String {
+pub(crate) fn succeeded(output: &Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Returns the standard error of a command that must have failed.
 #[track_caller]
-pub fn failed(output: &Output) -> String {
+pub(crate) fn failed(output: &Output) -> String {
     assert!(!output.status.success(), "it succeeded: {}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8_lossy(&output.stderr).into_owned()
 }

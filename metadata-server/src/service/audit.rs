@@ -91,8 +91,11 @@ impl Change {
     }
 }
 
-/// Returns the verb, the path, and the new path or rights.
-fn describe(paths: &mut BatchPaths<'_>, mutation: &Mutation) -> Option<(&'static str, Vec<u8>, Option<Vec<u8>>)> {
+/// The verb, the path, and the new path or rights.
+type Description = (&'static str, Vec<u8>, Option<Vec<u8>>);
+
+/// Describes a mutation, if it is audited.
+fn describe(paths: &mut BatchPaths<'_>, mutation: &Mutation) -> Option<Description> {
     if !mutation.is_audited() {
         return None;
     }

@@ -150,10 +150,16 @@ impl World {
     }
 
     /// What a batch and its operations one by one must leave the same.
-    fn summary(&self, sites: [Site; 2]) -> Vec<Option<(u32, u32, u32, u32, u64)>> {
+    fn summary(&self, sites: [Site; 2]) -> Vec<Option<[u64; 5]>> {
         let found =
             sites.into_iter().flat_map(|site| [site.directory, site.file]).map(|inode| self.cluster.find(inode));
-        found.map(|found| found.map(|inode| (inode.uid, inode.gid, inode.mode, inode.links, inode.size))).collect()
+        found
+            .map(|found| {
+                found.map(|inode| {
+                    [inode.uid.into(), inode.gid.into(), inode.mode.into(), inode.links.into(), inode.size]
+                })
+            })
+            .collect()
     }
 }
 

@@ -88,7 +88,7 @@ fn change(mount: &Path) -> Changed {
 }
 
 /// The newest feature level of these programs.
-const NEWEST: u64 = 5;
+const NEWEST: u64 = 6;
 
 struct Release {
     commit: &'static str,

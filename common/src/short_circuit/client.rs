@@ -29,7 +29,7 @@ const BLOCKS_MAX: usize = 2048;
 const FILES_MAX: usize = 256;
 /// After so long without an answer a server may hang, and is asked over the network. The unit tests have no
 /// network to fall back on, so they wait for the server's thread however slow the machine is.
-const PATIENCE: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
+const TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
 /// A server that was not on this machine is looked for again after so long.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
@@ -178,8 +178,8 @@ impl Server {
         let connected = connector.connect(address, Socket::Files).await.and_then(|(stream, check)| {
             let stream = stream.into_std()?;
             stream.set_nonblocking(false)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
-            stream.set_write_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
+            stream.set_write_timeout(Some(TIMEOUT))?;
             Ok((stream, check))
         });
         match connected {

@@ -47,7 +47,7 @@ pub(crate) async fn record(
 /// Returns the keys that this server has admitted without a record, including its own, as far as `list` still admits them.
 pub(crate) fn unrecorded(context: &Context, list: &AccessList) -> Vec<NamedKey> {
     let Some(certificates) = context.certificates.get() else { return Vec::new() };
-    // After a restore the leader itself may be unknown. Whoever restored the backup has chosen it.
+    // After a restore the leader itself may be unknown. The administrator who restored the backup chose it.
     let own = certificates.own().filter(|own| list.admit(own) != Err(NotAdmitted::Revoked));
     let peers = certificates.gate().unrecorded().into_iter().filter(|shown| list.admit(shown).is_ok());
     peers.chain(own).map(|shown| shown.key).filter(|key| !list.has_record(key)).collect()

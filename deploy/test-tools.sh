@@ -36,7 +36,7 @@ install_prometheus() {
 
 install_default_tools() {
     mkdir -p "$TOOLS/bin"
-    packages acl attr git iproute2 python3 rsync shellcheck zstd
+    packages acl attr btrfs-progs git iproute2 python3 qemu-user rsync shellcheck xfsprogs zstd
     { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
     install_crate cargo-nextest $NEXTEST_VERSION 0
     install_crate cargo-deny $DENY_VERSION 0

@@ -86,6 +86,16 @@ impl DataFolder {
                 (disk, _) => disk?,
             });
         }
+        // A disk that has moved is recorded at its new path, so that the empty mount point there is never formatted.
+        for (path, disk) in disks.iter().zip(&known) {
+            let has_moved = |line: &DiskLine| line.uuid == disk.uuid && !disks.contains(&line.path);
+            if let Some(index) = identity.disks.iter().position(has_moved) {
+                // It goes first, because a former disk may have had the same path.
+                let moved = DiskLine { path: path.clone(), ..identity.disks.remove(index) };
+                identity.disks.insert(0, moved);
+                changed = true;
+            }
+        }
         for line in identity.disks.iter().filter(|line| !known.iter().any(|disk| disk.uuid == line.uuid)) {
             // It stays in the file, for the case that it comes back.
             tracing::warn!(
@@ -203,6 +213,20 @@ mod tests {
 
     fn uuids(folder: &DataFolder) -> Vec<DiskUuid> {
         folder.disks.iter().map(|disk| disk.uuid).collect()
+    }
+
+    #[test]
+    fn the_empty_mount_point_of_a_moved_disk_is_not_formatted() {
+        let place = Place::new();
+        let disks = uuids(&place.open(&["a", "b"]).unwrap());
+        std::fs::rename(place.disk("b"), place.disk("c")).unwrap();
+        assert_eq!(uuids(&place.open(&["a", "c"]).unwrap()), disks);
+        std::fs::rename(place.disk("c"), place.disk("unmounted")).unwrap();
+        std::fs::create_dir(place.disk("c")).unwrap();
+        let folder = place.open(&["a", "c"]).unwrap();
+        assert_eq!(uuids(&folder), disks);
+        assert!(matches!(folder.disks[1].state, DiskState::Failed(_)));
+        assert_eq!(std::fs::read_dir(place.disk("c")).unwrap().count(), 0);
     }
 
     #[test]

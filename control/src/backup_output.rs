@@ -1,9 +1,10 @@
 //! Where `cairnctl meta backup` writes: a new file, or standard output.
 
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use cairn_common::durable_file;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 
+use crate::cairn_mounts::device_of;
 use crate::error::{ControlError, FileContext};
 
 const STANDARD_OUTPUT: &str = "standard output";
@@ -25,11 +27,23 @@ pub(crate) struct BackupOutput {
 }
 
 impl BackupOutput {
-    /// Creates the file, or takes standard output for `-`.
+    /// Returns the device that a backup with this destination would be stored on.
+    pub(crate) fn device(path: &Path) -> Option<u64> {
+        match path == Path::new("-") {
+            true => rustix::fs::fstat(io::stdout()).ok().map(|found| found.st_dev),
+            false => device_of(&std::path::absolute(path).ok()?),
+        }
+    }
+
+    /// Creates a temporary file, or takes standard output for `-`. An interrupted backup therefore leaves nothing that
+    /// looks like a backup or prevents the next one.
     pub(crate) fn open(path: &Path) -> Result<Self, ControlError> {
         if path != Path::new("-") {
-            // An existing file may be the only good backup. A backup contains all names and the data of small files.
-            let file = File::options().write(true).create_new(true).mode(0o600).open(path).doing("create", path)?;
+            check_absent(path)?;
+            let partial = partial_name(path);
+            durable_file::remove(&partial)?;
+            // A backup contains all names and the data of small files.
+            let file = File::options().write(true).create_new(true).mode(0o600).open(partial).doing("create", path)?;
             return Ok(Self { file, path: Some(path.to_owned()) });
         }
         if io::stdout().is_terminal() {
@@ -61,15 +75,43 @@ impl BackupOutput {
         } else if kind.is_file() || kind.is_block_device() {
             self.file.sync_all().doing("write", self.name())?;
         }
+        Ok(())
+    }
+
+    /// Gives the file of a complete backup its name.
+    pub(crate) fn publish(&self) -> Result<(), ControlError> {
         let Some(path) = &self.path else { return Ok(()) };
-        let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
-        Ok(durable_file::sync_folder(directory.unwrap_or(Path::new(".")))?)
+        let Some(partial) = self.own_partial() else {
+            return Err(ControlError::unusable(path, "another backup is being written to it: name another file"));
+        };
+        check_absent(path)?;
+        Ok(durable_file::rename(&partial, path)?)
     }
 
     /// Removes the file of a backup that has failed.
     pub(crate) fn discard(self) -> Result<(), ControlError> {
-        self.path.map_or(Ok(()), |path| std::fs::remove_file(&path).doing("remove", path))
+        self.own_partial().map_or(Ok(()), |partial| std::fs::remove_file(&partial).doing("remove", partial))
     }
+
+    /// Returns the temporary name, unless a later backup has taken it over.
+    fn own_partial(&self) -> Option<PathBuf> {
+        let partial = partial_name(self.path.as_ref()?);
+        (partial.symlink_metadata().ok()?.ino() == self.file.metadata().ok()?.ino()).then_some(partial)
+    }
+}
+
+/// An existing file may be the only good backup.
+fn check_absent(path: &Path) -> Result<(), ControlError> {
+    match path.symlink_metadata() {
+        Ok(_) => Err(ControlError::unusable(path, "it exists, and a backup never replaces a file: name a new one")),
+        Err(_) => Ok(()),
+    }
+}
+
+fn partial_name(path: &Path) -> PathBuf {
+    let mut name = OsString::from(".");
+    name.extend([path.file_name().unwrap_or_default(), OsStr::new(".partial")]);
+    path.with_file_name(name)
 }
 
 /// Fails if the reader closes the pipe before it has read everything. A small backup fits into the pipe's buffer, so no
@@ -85,4 +127,28 @@ async fn wait_until_read(pipe: &File) -> io::Result<()> {
         is_closed = tokio::time::timeout(POLL_INTERVAL, watched.ready(Interest::ERROR)).await.is_ok();
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn only_a_complete_backup_gets_its_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("backup");
+        let interrupted = BackupOutput::open(&path).unwrap();
+        interrupted.file().write_all(b"half").unwrap();
+        assert!(!path.exists());
+        let repeated = BackupOutput::open(&path).unwrap();
+        repeated.file().write_all(b"whole").unwrap();
+        interrupted.publish().unwrap_err();
+        interrupted.discard().unwrap();
+        repeated.publish().unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), b"whole");
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
+        assert!(BackupOutput::open(&path).is_err());
+    }
 }

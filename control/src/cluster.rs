@@ -4,9 +4,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use cairn_common::address;
 use cairn_common::config::NodeConfig;
-use cairn_common::durable_file;
 use cairn_common::identity::ClusterAuthority;
 use cairn_common::ids::{ClusterId, Incarnation};
 use cairn_common::printable::ShellPath;
@@ -15,9 +13,10 @@ use clap::{Subcommand, ValueEnum};
 
 use crate::create::{self, CreateArguments};
 use crate::error::ControlError;
-use crate::identity_files::{JOINING, identity_config, write_config, write_joining};
+use crate::identity_files::{self, JOINING, config_file, identity_config, joining_authority};
 use crate::members::{Member, Members};
-use crate::output;
+use crate::pending::{self, NewFile};
+use crate::{output, server_address};
 
 /// Where servers have their data: the units of systemd allow them to write there.
 const DATA_FOLDERS: &str = "/var/lib/cairn";
@@ -106,63 +105,90 @@ fn init(dir: &Path, name: &str, metadata: &[(String, SocketAddr)]) -> Result<(),
         let rule = "a metadata group has 1, 3 or 5 servers";
         return Err(ControlError::BadSize { flag: "metadata", wanted: metadata.len() as u64, rule });
     }
-    let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
-    if certificate.exists() || key.exists() {
-        return Err(ControlError::AuthorityExists { path: dir.to_owned() });
+    for (index, (server, address)) in metadata.iter().enumerate() {
+        if metadata[..index].iter().any(|(other, at)| other == server || at == address) {
+            let rule = "each metadata server needs its own name and address";
+            return Err(ControlError::BadArgument { what: "--metadata", given: format!("{server}={address}"), rule });
+        }
     }
-    let cluster = ClusterId::random();
-    durable_file::create_folder(dir)?;
-    ClusterAuthority::generate(cluster)?.write(&certificate, &key)?;
-    output::line(format!("cluster    {cluster}"));
+    let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
+    let identities =
+        [(Role::Admin, name)].into_iter().chain(metadata.iter().map(|(name, _)| (Role::Metadata, &**name)));
+    let servers: Vec<String> = metadata.iter().map(|(name, address)| format!(" --metadata {name}={address}")).collect();
+    pending::write_all(dir, "init", &format!("--name {name}{}", servers.concat()), || {
+        if certificate.exists() || key.exists() {
+            return Err(ControlError::AuthorityExists { path: dir.to_owned() });
+        }
+        let authority = ClusterAuthority::generate(ClusterId::random())?;
+        let mut files = vec![
+            NewFile::secret("ca.key", authority.key_pem()),
+            NewFile::public("ca.pem", authority.certificate_pem()),
+        ];
+        for (role, name) in identities.clone() {
+            files.extend(identity_files::issue(&authority, role, name)?);
+        }
+        if !metadata.is_empty() {
+            files.extend(group_files(name, metadata)?);
+        }
+        pending::check_new(dir, &files).map(|()| files)
+    })?;
+    output::line(format!("cluster    {}", load_authority(dir)?.cluster()));
     output::line(format!(
         "authority  {} (its key {} is secret: keep it off the servers)",
         certificate.display(),
         key.display()
     ));
-    issue(dir, Role::Admin, name)?;
-    for (server, _) in metadata {
-        issue(dir, Role::Metadata, server)?;
-    }
+    identities.for_each(|(role, name)| print_identity(dir, role, name));
     if !metadata.is_empty() {
-        write_group(dir, name, metadata)?;
+        print_group(dir, name, metadata);
     }
     Ok(())
 }
 
-/// Writes the member list and the configurations of administrator and servers; says how to format the servers.
-fn write_group(dir: &Path, admin: &str, metadata: &[(String, SocketAddr)]) -> Result<(), ControlError> {
-    let file = dir.join("members.toml");
+fn load_authority(dir: &Path) -> Result<ClusterAuthority, ControlError> {
+    Ok(ClusterAuthority::load(&dir.join("ca.pem"), &dir.join("ca.key"))?)
+}
+
+/// Returns the member list, and the configurations of the administrator and the servers.
+fn group_files(admin: &str, metadata: &[(String, SocketAddr)]) -> Result<Vec<NewFile>, ControlError> {
     let member: Vec<Member> = (1..)
         .zip(metadata)
         .map(|(node, (name, address))| Member::new(node, Incarnation::random(), name, *address))
         .collect();
-    let list = Members { member };
-    list.write(&file)?;
     let addresses: Vec<_> = metadata.iter().map(|(_, address)| *address).collect();
-    let config_file = write_config(dir, &identity_config(admin, &addresses))?;
+    let mut files = vec![
+        NewFile::public("members.toml", Members { member }.to_toml()?),
+        config_file(admin, &identity_config(admin, &addresses))?,
+    ];
     for (name, address) in metadata {
         let data = Some(Path::new(DATA_FOLDERS).join(name));
         let (listen, status_page_hosts) = (Some(*address), Some(Vec::new()));
-        write_config(dir, &NodeConfig { data, listen, status_page_hosts, ..identity_config(name, &addresses) })?;
+        let config = NodeConfig { data, listen, status_page_hosts, ..identity_config(name, &addresses) };
+        files.push(config_file(name, &config)?);
     }
-    output::line(format!("members    {}", file.display()));
-    output::line(format!("status     cairnctl status --config {}", ShellPath(&config_file)));
+    Ok(files)
+}
+
+/// Says how to format the servers.
+fn print_group(dir: &Path, admin: &str, metadata: &[(String, SocketAddr)]) {
+    output::line(format!("members    {}", dir.join("members.toml").display()));
+    output::line(format!("status     cairnctl status --config {}", ShellPath(&dir.join(format!("{admin}.toml")))));
     output::line(
         "Copy members.toml, ca.pem and its own NAME.toml, NAME.pem, NAME.key to each metadata server, then run there:",
     );
-    for member in &list.member {
-        let name = &member.name;
+    for (name, _) in metadata {
         output::line(format!("  {name}: cairn-meta format --config {name}.toml --members members.toml"));
     }
-    Ok(())
 }
 
 fn joining(dir: &Path) -> Result<(), ControlError> {
     let [certificate, key] = JOINING.map(|name| dir.join(name));
-    if certificate.exists() || key.exists() {
-        return Err(ControlError::IdentityExists { name: "joining".to_owned(), path: certificate });
-    }
-    write_joining(&ClusterAuthority::load(&dir.join("ca.pem"), &dir.join("ca.key"))?, dir)?;
+    pending::write_all(dir, "joining", "", || {
+        if certificate.exists() || key.exists() {
+            return Err(ControlError::IdentityExists { name: "joining".to_owned(), path: certificate.clone() });
+        }
+        Ok(joining_authority(&load_authority(dir)?)?.into())
+    })?;
     output::line(format!(
         "Copy {} and {} to /etc/cairn of each metadata server, the key readable for the user cairn only, add to its \
          configuration",
@@ -176,15 +202,20 @@ fn joining(dir: &Path) -> Result<(), ControlError> {
 fn next_authority(dir: &Path) -> Result<(), ControlError> {
     let (certificates, key) = (dir.join("ca.pem"), dir.join("ca.key"));
     let next_key = dir.join("next.key");
-    if next_key.exists() {
-        return Err(ControlError::IdentityExists { name: "the next authority".to_owned(), path: next_key });
-    }
-    let current = ClusterAuthority::load(&certificates, &key)?;
-    let next = ClusterAuthority::generate(current.cluster())?;
-    next.write(&dir.join("next.pem"), &next_key)?;
-    // The one that signs stays the first: machines that join know the cluster by it.
-    let both = [current.certificate_pem(), next.certificate_pem()].concat();
-    durable_file::write(&certificates, both.as_bytes())?;
+    pending::write_all(dir, "next-authority", "", || {
+        if next_key.exists() {
+            return Err(ControlError::IdentityExists { name: "the next authority".to_owned(), path: next_key.clone() });
+        }
+        let current = load_authority(dir)?;
+        let next = current.successor()?;
+        // The one that signs stays the first: machines that join know the cluster by it.
+        let both = [current.certificate_pem(), next.certificate_pem()].concat();
+        Ok(vec![
+            NewFile::secret("next.key", next.key_pem()),
+            NewFile::public("next.pem", next.certificate_pem()),
+            NewFile::public("ca.pem", both),
+        ])
+    })?;
     let (certificates, key, next_key) = (certificates.display(), ShellPath(&key), ShellPath(&next_key));
     output::line(format!(
         "1. {certificates} has both authorities now: copy it over `ca.pem` on every machine. Programs"
@@ -196,21 +227,27 @@ fn next_authority(dir: &Path) -> Result<(), ControlError> {
 }
 
 fn issue(dir: &Path, role: Role, name: &str) -> Result<(), ControlError> {
-    let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
-    if certificate.exists() || key.exists() {
-        return Err(ControlError::IdentityExists { name: name.to_owned(), path: certificate });
-    }
-    let authority = ClusterAuthority::load(&dir.join("ca.pem"), &dir.join("ca.key"))?;
-    authority.issue(role, name)?.write(&certificate, &key)?;
-    output::line(format!("{:9}  {} and {}", role.as_str(), certificate.display(), key.display()));
+    pending::write_all(dir, &format!("issue-{name}"), &format!("--role {}", role.as_str()), || {
+        let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
+        if certificate.exists() || key.exists() {
+            return Err(ControlError::IdentityExists { name: name.to_owned(), path: certificate });
+        }
+        Ok(identity_files::issue(&load_authority(dir)?, role, name)?.into())
+    })?;
+    print_identity(dir, role, name);
     Ok(())
+}
+
+fn print_identity(dir: &Path, role: Role, name: &str) {
+    let [certificate, key] = ["pem", "key"].map(|ending| dir.join(format!("{name}.{ending}")));
+    output::line(format!("{:9}  {} and {}", role.as_str(), certificate.display(), key.display()));
 }
 
 /// NAME=ADDRESS:PORT
 pub(crate) fn parse_server(text: &str) -> Result<(String, SocketAddr), String> {
     let (name, address) = text.split_once('=').ok_or("write NAME=ADDRESS:PORT, as in meta1=192.0.2.1:7001")?;
     cairn_common::config::check_name(name).map_err(|reason| format!("the name {reason}"))?;
-    Ok((name.to_owned(), address::one(address)?))
+    Ok((name.to_owned(), server_address::parse(address)?))
 }
 
 #[cfg(test)]
@@ -262,8 +299,8 @@ mod tests {
         issue(dir.path(), Role::Mount, "new").unwrap();
         // Without the first authority, whom that has signed is a stranger.
         std::fs::copy(at("next.pem"), at("ca.pem")).unwrap();
-        let known = |name| Identity::load(&files(dir.path(), name)).unwrap().ends().warnings(i64::MAX).len();
-        assert_eq!([known("old"), known("new")], [1, 2], "its authority is known, and ends, too");
+        let known = |name| Identity::load(&files(dir.path(), name)).unwrap().ends().authority().is_some();
+        assert_eq!([known("old"), known("new")], [false, true]);
     }
 
     #[test]
@@ -281,6 +318,43 @@ mod tests {
         init(dir.path(), "admin", &[]).unwrap();
         assert!(matches!(init(dir.path(), "other", &[]), Err(ControlError::AuthorityExists { .. })));
         assert!(matches!(issue(dir.path(), Role::Admin, "admin"), Err(ControlError::IdentityExists { .. })));
+    }
+
+    #[test]
+    fn a_refused_command_writes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let server = |name: &str, port| (name.to_owned(), SocketAddr::from(([192, 0, 2, 1], port)));
+        let same_address = [server("a", 1), server("b", 1), server("c", 3)];
+        for (admin, servers) in [("a b", &[][..]), ("ca", &[]), ("a", &[server("a", 1)]), ("x", &same_address)] {
+            init(&dir.path().join("pki"), admin, servers).unwrap_err();
+            assert!(!dir.path().join("pki").exists(), "{admin}");
+        }
+    }
+
+    #[test]
+    fn each_command_continues_after_a_failure_at_any_file() {
+        let servers = [("m".to_owned(), "127.0.0.1:7001".parse().unwrap())];
+        let commands = |dir: &Path, index: usize| match index {
+            0 => init(dir, "a", &servers),
+            1 => issue(dir, Role::Mount, "b"),
+            2 => joining(dir),
+            _ => next_authority(dir),
+        };
+        let names = "ca.key ca.pem a.key a.pem m.key m.pem members.toml a.toml m.toml b.key b.pem joining.key joining.pem \
+                     next.key next.pem";
+        for name in names.split_whitespace() {
+            let directory = tempfile::tempdir().unwrap();
+            // A directory in the place of its temporary file keeps a file from being written.
+            let (dir, obstacle) = (directory.path(), directory.path().join(format!("{name}.tmp")));
+            std::fs::create_dir(&obstacle).unwrap();
+            let failed = (0..4).find(|index| commands(dir, *index).is_err()).expect(name);
+            std::fs::remove_dir(&obstacle).unwrap();
+            (failed..4).for_each(|index| commands(dir, index).expect(name));
+            for identity in ["a", "b", "m"] {
+                Identity::load(&files(dir, identity)).expect(name);
+            }
+            assert_eq!(std::fs::read_dir(dir).unwrap().count(), names.split_whitespace().count(), "{name}");
+        }
     }
 
     #[test]

@@ -1,24 +1,29 @@
 //! `cairnctl cluster create`: a cluster whose first machine this is. Others join it with tokens.
 
-use cairn_common::durable_file;
+use std::path::Path;
+
 use cairn_common::identity::ClusterAuthority;
-use cairn_common::ids::{ClusterId, Incarnation};
+use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId};
 use cairn_common::limits::DEFAULT_REPLICAS;
 use cairn_common::printable::ShellPath;
 use cairn_common::protocol::Role;
+use cairn_common::protocol::admin::MetadataMember;
 use clap::Args;
 
 use crate::error::ControlError;
-use crate::identity_files::{joining_files, write_joining};
+use crate::identity_files::{config_file, issue, joining_authority, joining_files};
+use crate::installation::{self, PlannedProgram, Setup};
 use crate::machine::Machine;
-use crate::members::Member;
+use crate::pending::{self, NewFile, Pending};
 use crate::progress::Progress;
 use crate::target::configured;
 use crate::tokens::{self, Programs};
-use crate::{dev, installation, output};
+use crate::{output, preflight};
 
 /// Where the key of the cluster's authority is, in the folder of configurations.
 pub(crate) const AUTHORITY: &str = "authority";
+/// The name of this command's record.
+const RECORD: &str = "create";
 
 /// `cairnctl cluster create`
 #[derive(Args)]
@@ -32,39 +37,63 @@ pub(crate) struct CreateArguments {
 
 /// Makes the cluster, starts a metadata and a chunk server here, and says how others join.
 pub(crate) async fn run(arguments: &CreateArguments) -> Result<(), ControlError> {
-    let (machine, folder) = (&arguments.machine, arguments.machine.folder());
-    let authority_folder = folder.join(AUTHORITY);
-    if folder.join("ca.pem").exists() || authority_folder.exists() {
-        return Err(ControlError::AuthorityExists { path: folder.to_owned() });
+    let machine = &arguments.machine;
+    let options = format!("--replicas {}{}", arguments.replicas, machine.options());
+    let mut pending = match Pending::find(machine.folder(), RECORD, &options)? {
+        Some(pending) => pending,
+        None => {
+            let (files, setup) = decide(machine, arguments.replicas)?;
+            Pending::begin(machine.folder(), RECORD, &options, files, setup)?
+        }
+    };
+    let outcome = carry_out(machine, &mut pending).await;
+    pending.finish(outcome)
+}
+
+/// Checks the machine, and generates the cluster in memory.
+fn decide(machine: &Machine, replicas: u8) -> Result<(Vec<NewFile>, Setup), ControlError> {
+    let directory = machine.folder();
+    if directory.join("ca.pem").exists() || directory.join(AUTHORITY).exists() {
+        let reason = "this machine belongs to a cluster already. `cairnctl token create` lets other machines join it. \
+                      For a separate cluster, give --config-dir, --name and --address";
+        return Err(ControlError::unusable(directory, reason));
     }
     let address = machine.own_address(None)?;
     let metadata = [Machine::metadata_address(address)];
     let configure = |role| machine.configure(role, address, &metadata);
     let mut server = configure(Role::Metadata)?;
-    (server.config.replicas, server.config.joining) = (arguments.replicas, Some(joining_files("")));
+    (server.config.replicas, server.config.joining) = (replicas, Some(joining_files("")));
+    let (name, incarnation) = (server.config.name.clone(), Incarnation::random());
+    let member = MetadataMember { node: MetadataNodeId(1), incarnation, name, address: metadata[0] };
     let programs = [server, configure(Role::Chunk)?, configure(Role::Admin)?];
-    let [server, chunk, admin] = &programs;
     let cluster = ClusterId::random();
-    dev::program("cairn-meta")?;
-    installation::prepare(machine, &programs, cluster)?;
+    preflight::check(machine, &programs, cluster, false)?;
 
     let authority = ClusterAuthority::generate(cluster)?;
-    durable_file::create_private_folder(&authority_folder)?;
-    authority.write(&authority_folder.join("ca.pem"), &authority_folder.join("ca.key"))?;
-    durable_file::write(&folder.join("ca.pem"), authority.certificate_pem().as_bytes())?;
-    write_joining(&authority, folder)?;
-
+    let mut files = vec![
+        NewFile::secret(Path::new(AUTHORITY).join("ca.key"), authority.key_pem()),
+        NewFile::public(Path::new(AUTHORITY).join("ca.pem"), authority.certificate_pem()),
+        NewFile::public("ca.pem", authority.certificate_pem()),
+    ];
+    files.extend(joining_authority(&authority)?);
     for program in &programs {
-        let name = &program.config.name;
-        authority.issue(program.role, name)?.write(&machine.file(name, "pem"), &machine.file(name, "key"))?;
-        installation::write(machine, program)?;
+        files.extend(issue(&authority, program.role, &program.config.name)?);
+        files.push(config_file(&program.instance, &program.config)?);
     }
-    let member = Member::new(1, Incarnation::random(), &server.config.name, metadata[0]);
-    installation::format(machine, server, cluster, member, true)?;
-    let config = machine.file(&admin.config.name, "toml");
-    output::line(format!("The key of the cluster's authority is in {}: keep it elsewhere", authority_folder.display()));
+    pending::check_new(directory, &files)?;
+    let (programs, metadata) = (programs.iter().map(PlannedProgram::of).collect(), metadata.to_vec());
+    Ok((files, Setup { cluster, programs, metadata, member: Some(member), token: None, mount_arguments: None }))
+}
+
+async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), ControlError> {
+    let programs = installation::install(machine, pending)?;
+    let (config, authority) = (machine.file(&machine.name(Role::Admin)?, "toml"), machine.folder().join(AUTHORITY));
+    output::line(format!("The key of the cluster's authority is in {}: keep it elsewhere", authority.display()));
+    if let Some(own) = pending.plan().metadata.iter().find(|own| own.ip().is_loopback()) {
+        output::line(format!("{} is a loopback address, so other machines cannot join this cluster.", own.ip()));
+    }
     output::line(format!("Status:                cairnctl status --config {}", ShellPath(&config)));
-    if !installation::start(machine, &[server, chunk], "")? {
+    if !installation::start(machine, pending.plan(), &programs)? {
         output::line(format!(
             "Then others can join:  cairnctl token create --config {} --for server",
             ShellPath(&config)

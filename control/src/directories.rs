@@ -6,6 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use cairn_common::durable_file;
 use cairn_common::ids::ClusterId;
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use rustix::fs::{Access, access};
 
 use crate::error::{ControlError, FileContext};
 
@@ -67,6 +68,22 @@ pub(crate) fn check_unused(directory: &Path) -> Result<(), ControlError> {
         true => Ok(()),
         false => Err(ControlError::unusable(directory, "it is not empty: name a new one, or move its content away")),
     }
+}
+
+/// Refuses a directory that cannot be written or, if it is missing, cannot be created.
+pub(crate) fn check_writable(directory: &Path) -> Result<(), ControlError> {
+    let existing = directory.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(directory);
+    if ["/proc", "/sys"].iter().any(|kernel| existing.starts_with(kernel)) {
+        return Err(ControlError::unusable(directory, "it is not on a disk: name another directory"));
+    }
+    // The dot makes this fail for anything but a directory.
+    access(existing.join("."), Access::WRITE_OK).map_err(io::Error::from).doing("write to", directory)
+}
+
+/// Returns the path with all symbolic links resolved. It need not exist.
+pub(crate) fn real(path: &Path) -> PathBuf {
+    let resolve = |ancestor: &Path| Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?));
+    path.ancestors().find_map(resolve).as_deref().unwrap_or(path).components().collect()
 }
 
 /// Returns the cluster that a chunk server's `identity.toml` or `disk.toml` names, if the file is readable.

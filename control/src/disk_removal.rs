@@ -1,27 +1,16 @@
-//! Asks the cluster whether it can do without a disk. With the identity of the disk's server: its machine needs no
-//! administrator's key.
+//! Asks the cluster whether it can do without a disk.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use cairn_common::client::{KnownServers, RENEWED};
 use cairn_common::config::NodeConfig;
 use cairn_common::durable_file;
-use cairn_common::identity::Identity;
-use cairn_common::ids::{DiskUuid, RequestId};
+use cairn_common::ids::DiskUuid;
 use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::quic::QuicTransport;
-use cairn_common::transport::{TransportError, request};
-use futures::stream::{FuturesUnordered, StreamExt};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::admin_client::reason;
+use crate::chunk_requests;
 use crate::error::ControlError;
-
-/// The leader may have to count copies first.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What is needed of a server's `identity.toml`.
 #[derive(Deserialize)]
@@ -40,26 +29,11 @@ struct Disk {
 /// An error, with the reason, unless the leader says that the disk in this folder may go.
 pub(crate) async fn check(config: &NodeConfig, folder: &Path) -> Result<(), ControlError> {
     let Some(uuid) = uuid_of(config.data()?, folder)? else { return Ok(()) };
-    let renewed = config.data()?.join(RENEWED);
-    let transport = &QuicTransport::new(&Identity::load_renewed(&config.identity, &renewed)?)?;
-    let (what, message) = ("let the disk go", &ChunkControlRequest::MayRemoveDisk(uuid));
-    let ask = |address| async move {
-        let id = RequestId::random();
-        (address, request(transport, address, Service::ChunkControl, id, TIMEOUT, message, Vec::new()).await)
-    };
-    let servers = KnownServers::kept_beside(&renewed, config.metadata.clone()).list();
-    let (mut waiting, mut tried) = (servers.into_iter().map(ask).collect::<FuturesUnordered<_>>(), Vec::new());
-    while let Some((address, answer)) = waiting.next().await {
-        match answer {
-            Ok((ChunkControlReply::Removable, _)) => return Ok(()),
-            Ok(_) => return Err(ControlError::WrongAnswer { address, what }),
-            Err(TransportError::Refused { error: error @ ServiceError::Invalid { .. }, .. }) => {
-                return Err(ControlError::Refused { address, what, error });
-            }
-            Err(error) => tried.push((address, reason(&error))),
-        }
+    let what = "let the disk go";
+    match chunk_requests::ask(config, what, &ChunkControlRequest::MayRemoveDisk(uuid)).await? {
+        ChunkControlReply::Removable => Ok(()),
+        _ => Err(ControlError::UnexpectedAnswer { what }),
     }
-    Err(ControlError::NoAnswer { what, tried })
 }
 
 /// The disk that is in a folder or, if that cannot be read, was made there. None: the server has never used the folder.

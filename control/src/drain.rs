@@ -117,7 +117,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
             }
             Ok(())
         }
-        DiskCommand::Add(arguments) => run_add(arguments),
+        DiskCommand::Add(arguments) => run_add(arguments).await,
         DiskCommand::Remove(arguments) => run_remove(arguments).await,
         DiskCommand::Undrain { target, disks } => fill(&target.client()?, of(disks)).await,
     }

@@ -294,6 +294,70 @@ pub(crate) enum ControlError {
         /// Its certificate.
         path: PathBuf,
     },
+    /// Files that a command would create exist.
+    #[error(
+        "these files exist, and are never replaced: {}. Move all of them away, or choose another name. Nothing was changed.",
+        paths.iter().map(|path| ShellPath(path).to_string()).collect::<Vec<_>>().join(" ")
+    )]
+    FilesExist {
+        /// All of them.
+        paths: Vec<PathBuf>,
+    },
+    /// All programs that a token yields are in the cluster.
+    #[error(
+        "this machine has already joined the cluster as {names}. Nothing was changed, and the token was not used.{advice}"
+    )]
+    AlreadyJoined {
+        /// The names of the programs.
+        names: String,
+        /// How each of them can join again.
+        advice: String,
+    },
+    /// The leader has refused the token of a machine that is in the cluster.
+    #[error("{cause}\nThis machine has already joined the cluster as {names}. Nothing was changed.")]
+    RefusedMember {
+        /// The refusal.
+        cause: Box<ControlError>,
+        /// The names of the machine's programs.
+        names: String,
+    },
+    /// A command has failed after it had begun to change the machine.
+    #[error(
+        "{cause}\nThe command is not finished. Remove the cause and run the same command again: it continues where it \
+         stopped. To abandon it instead, delete {}.",
+        ShellPath(record)
+    )]
+    Unfinished {
+        /// Why it failed.
+        cause: Box<ControlError>,
+        /// The record from which it continues.
+        record: PathBuf,
+    },
+    /// An interrupted command is repeated with other options.
+    #[error(
+        "this command was interrupted earlier, when it had other options: `{}`. Run it with those to finish it, or \
+         delete {} to abandon it. Nothing was changed.",
+        options.trim(),
+        ShellPath(record)
+    )]
+    OtherOptions {
+        /// The earlier options.
+        options: String,
+        /// The record of the earlier command.
+        record: PathBuf,
+    },
+    /// The cluster cannot do without a server that a command would restart.
+    #[error(
+        "{name} may not be restarted now, so nothing was changed:\n  {}\nTry again later, add --no-start and restart it \
+         yourself, or add --force to accept this.",
+        reasons.join("\n  ")
+    )]
+    MayNotStop {
+        /// The server.
+        name: String,
+        /// What would happen without it.
+        reasons: Vec<String>,
+    },
     /// A server that must be down is up.
     #[error("{name} runs (pid {pid}). Only a lost server is replaced: stop it first.")]
     StillRunning {

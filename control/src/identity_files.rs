@@ -2,24 +2,32 @@
 //! join. Paths in them are relative, so that a folder can be copied.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 
 use cairn_common::config::{IdentityFiles, JoiningFiles, NodeConfig};
-use cairn_common::durable_file;
 use cairn_common::identity::ClusterAuthority;
 use cairn_common::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS};
+use cairn_common::protocol::Role;
 
 use crate::error::ControlError;
+use crate::pending::NewFile;
 
 /// Files of the authority with which metadata servers let others join.
 pub(crate) const JOINING: [&str; 2] = ["joining.pem", "joining.key"];
 
-/// Writes a configuration under its name.
-pub(crate) fn write_config(dir: &Path, config: &NodeConfig) -> Result<PathBuf, ControlError> {
-    let path = dir.join(format!("{}.toml", config.name));
-    let text = config.to_toml().map_err(|e| ControlError::BadFile { path: path.clone(), reason: e.to_string() })?;
-    durable_file::write(&path, text.as_bytes())?;
-    Ok(path)
+/// Returns the file `INSTANCE.toml` with a configuration.
+pub(crate) fn config_file(instance: &str, config: &NodeConfig) -> Result<NewFile, ControlError> {
+    let name = format!("{instance}.toml");
+    let text = config.to_toml().map_err(|error| ControlError::unusable(&name, error.to_string()))?;
+    Ok(NewFile::public(name, text))
+}
+
+/// Returns the key and the certificate of a new identity.
+pub(crate) fn issue(authority: &ClusterAuthority, role: Role, name: &str) -> Result<[NewFile; 2], ControlError> {
+    let issued = authority.issue(role, name)?;
+    Ok([
+        NewFile::secret(format!("{name}.key"), issued.key_pem),
+        NewFile::public(format!("{name}.pem"), issued.certificate_pem),
+    ])
 }
 
 /// Paths of identities are relative to the file's folder, so that they can be copied together.
@@ -46,10 +54,10 @@ pub(crate) fn identity_config(name: &str, metadata: &[SocketAddr]) -> NodeConfig
     }
 }
 
-/// Writes the authority with which metadata servers let others join.
-pub(crate) fn write_joining(authority: &ClusterAuthority, folder: &Path) -> Result<(), ControlError> {
-    let [certificate, key] = JOINING.map(|name| folder.join(name));
-    Ok(authority.delegate()?.write(&certificate, &key)?)
+/// Returns the key and the certificate of a new authority with which metadata servers let others join.
+pub(crate) fn joining_authority(authority: &ClusterAuthority) -> Result<[NewFile; 2], ControlError> {
+    let ([certificate, key], joining) = (JOINING, authority.delegate()?);
+    Ok([NewFile::secret(key, joining.key_pem()), NewFile::public(certificate, joining.certificate_pem())])
 }
 
 /// Returns the files of the joining authority. `suffix` distinguishes those of several clusters in one directory.

@@ -1,103 +1,131 @@
-//! Sets up the programs of this machine for `cluster create` and `join`: directories, configurations and units.
+//! Sets up the programs of this machine for `cluster create` and `join`: directories, configurations and units. Every step
+//! can be repeated.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_common::durable_file;
-use cairn_common::ids::ClusterId;
-use cairn_common::locked_storage;
+use cairn_common::ids::{ClusterId, TokenId};
 use cairn_common::printable::ShellPath;
 use cairn_common::protocol::Role;
-use rustix::fs::{Access, access};
+use cairn_common::protocol::admin::MetadataMember;
+use cairn_common::{config, durable_file};
+use serde::{Deserialize, Serialize};
 
-use crate::directories::{check_unused, cluster_in, is_unused};
-use crate::error::{ControlError, FileContext};
-use crate::identity_files::write_config;
+use crate::directories::is_unused;
+use crate::error::ControlError;
 use crate::machine::{Machine, OwnProgram};
 use crate::members::{Member, Members};
+use crate::pending::Pending;
 use crate::system::{give_like, run};
 use crate::units::{self, UNITS_WRITE};
 use crate::{dev, output};
 
-/// Checks everything that could make the later steps fail, and creates the directories. It writes no file and changes no
-/// owner, so that the command can be repeated.
-pub(crate) fn prepare(machine: &Machine, programs: &[OwnProgram], cluster: ClusterId) -> Result<(), ControlError> {
-    let mut directories = vec![machine.folder()];
-    for program in programs {
-        let config = &program.config;
-        machine.check_new(program)?;
-        config.check(&machine.file(&config.name, "toml"))?;
-        let Some(data) = config.data.as_deref() else { continue };
-        locked_storage::check(data)?;
-        if program.role == Role::Metadata && !is_unused(data)? {
-            return Err(ControlError::unusable(data, "a new metadata server needs it empty: move its content away"));
-        }
-        if cluster_in(&data.join("identity.toml")).is_some_and(|owner| owner != cluster) {
-            return Err(ControlError::unusable(data, "it has data of another cluster: give --name or --data-dir"));
-        }
-        if program.is_kept {
-            continue;
-        }
-        for disk in &config.disks {
-            locked_storage::check(disk)?;
-            // A chunk server that joins again keeps its disks.
-            if cluster_in(&disk.join("disk.toml")) != Some(cluster) {
-                check_unused(disk)?;
-            }
-            directories.push(disk);
-        }
-        if machine.uses_units() {
-            config.disks.iter().try_for_each(|disk| units::check_visible(disk))?;
-            units::check_visible(data)?;
-        }
-        directories.extend(data.parent().filter(|_| program.role == Role::Metadata || machine.uses_units()));
-    }
-    for directory in directories {
-        durable_file::create_folder(directory)?;
-        access(directory, Access::WRITE_OK).map_err(std::io::Error::from).doing("write to", directory)?;
-    }
-    Ok(())
+/// What a command has decided, apart from the content of its files.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Setup {
+    pub(crate) cluster: ClusterId,
+    pub(crate) programs: Vec<PlannedProgram>,
+    /// The metadata servers that the cluster has.
+    pub(crate) metadata: Vec<SocketAddr>,
+    /// The new metadata server of this machine.
+    pub(crate) member: Option<MetadataMember>,
+    /// The token that was used. Without one, the new metadata server founds the cluster.
+    pub(crate) token: Option<TokenId>,
+    /// The arguments that follow the configuration in the command of a mount, if one is started.
+    pub(crate) mount_arguments: Option<String>,
 }
 
-/// Writes a new configuration, and gives the server its directories and the joining authority's key.
-pub(crate) fn write(machine: &Machine, program: &OwnProgram) -> Result<(), ControlError> {
-    let config = &program.config;
-    if let Some(files) = &config.joining {
-        give_to_server(machine, program, &machine.folder().join(&files.key), false)?;
+/// An [`OwnProgram`] without its configuration, which is in a file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PlannedProgram {
+    role: Role,
+    instance: String,
+    is_kept: bool,
+}
+
+impl PlannedProgram {
+    pub(crate) fn of(program: &OwnProgram) -> Self {
+        Self { role: program.role, instance: program.instance.clone(), is_kept: program.is_kept }
     }
-    if program.is_kept {
+}
+
+impl Setup {
+    /// Returns whether the program with this role is started.
+    pub(crate) fn starts(&self, role: Role) -> bool {
+        matches!(role, Role::Metadata | Role::Chunk) || (role == Role::Mount && self.mount_arguments.is_some())
+    }
+
+    fn load_programs(&self, machine: &Machine) -> Result<Vec<OwnProgram>, ControlError> {
+        let load = |planned: &PlannedProgram| -> Result<OwnProgram, ControlError> {
+            let config = config::load(&machine.file(&planned.instance, "toml"))?;
+            Ok(OwnProgram { role: planned.role, instance: planned.instance.clone(), config, is_kept: planned.is_kept })
+        };
+        self.programs.iter().map(load).collect()
+    }
+}
+
+/// Writes the files, creates the directories and formats a metadata server, unless an earlier attempt has done that.
+pub(crate) fn install(machine: &Machine, pending: &mut Pending<Setup>) -> Result<Vec<OwnProgram>, ControlError> {
+    let setup = pending.plan();
+    // A metadata server that may have run must never be formatted again under the same number.
+    if pending.is_installed() {
+        return setup.load_programs(machine);
+    }
+    // A program that joins again may still run with its old key, which the cluster no longer admits.
+    for program in setup.programs.iter().filter(|program| program.is_kept && setup.starts(program.role)) {
+        if machine.uses_units() {
+            units::systemctl("stop", units::name(program.role, &program.instance).as_slice())?;
+        }
+    }
+    pending.write_files()?;
+    let programs = setup.load_programs(machine)?;
+    for server in programs.iter().filter(|program| program.config.data.is_some()) {
+        create_directories(machine, server)?;
+        if let Some(member) = setup.member.as_ref().filter(|_| server.role == Role::Metadata) {
+            format(machine, server, setup, member)?;
+        }
+    }
+    pending.mark_installed().map(|()| programs)
+}
+
+/// Gives a server its directories and the joining authority's key.
+fn create_directories(machine: &Machine, server: &OwnProgram) -> Result<(), ControlError> {
+    let config = &server.config;
+    if let Some(parent) = config.data()?.parent().filter(|_| server.role == Role::Metadata) {
+        durable_file::create_folder(parent)?;
+    }
+    if let Some(files) = &config.joining {
+        give_to_server(machine, server, &files.key, false)?;
+    }
+    if server.is_kept {
         return Ok(());
     }
-    write_config(machine.folder(), config)?;
     // A unit creates the data directory only in its usual place.
     let data = config.data.as_ref().filter(|_| machine.uses_units());
     for directory in data.into_iter().chain(&config.disks) {
         if is_unused(directory)? {
             durable_file::create_private_folder(directory)?;
-            give_to_server(machine, program, directory, false)?;
+            give_to_server(machine, server, directory, false)?;
         }
     }
     Ok(())
 }
 
 /// Formats the data directory of a metadata server, either as a group of its own or to be added to a group.
-pub(crate) fn format(
-    machine: &Machine,
-    server: &OwnProgram,
-    cluster: ClusterId,
-    member: Member,
-    is_first: bool,
-) -> Result<(), ControlError> {
-    let name = &server.config.name;
-    let list = machine.file(name, "members");
-    let (node, incarnation) = (member.node.to_string(), member.incarnation.clone());
-    Members { member: if is_first { vec![member] } else { Vec::new() } }.write(&list)?;
-    let mut command = Command::new(dev::program("cairn-meta")?);
-    command.arg("format").arg("--config").arg(machine.file(name, "toml")).arg("--members").arg(&list);
-    command.args(["--node-id", &node, "--incarnation", &incarnation, "--cluster", &cluster.to_string()]);
-    run(name, &mut command)?;
+fn format(machine: &Machine, server: &OwnProgram, setup: &Setup, member: &MetadataMember) -> Result<(), ControlError> {
+    let (data, list) = (server.config.data()?, machine.file(&server.instance, "members"));
+    let (node, incarnation) = (member.node.to_string(), member.incarnation.to_string());
+    if !durable_file::read_to_string(&data.join("identity.toml")).is_ok_and(|text| text.contains(&incarnation)) {
+        let founder = Member::new(member.node.0, member.incarnation, &member.name, member.address);
+        Members { member: if setup.token.is_none() { vec![founder] } else { Vec::new() } }.write(&list)?;
+        let mut command = Command::new(dev::program("cairn-meta")?);
+        command.arg("format").arg("--config").arg(machine.file(&server.instance, "toml")).arg("--members").arg(&list);
+        command.args(["--node-id", &node, "--incarnation", &incarnation, "--cluster", &setup.cluster.to_string()]);
+        run(&member.name, &mut command)?;
+    }
     durable_file::remove(&list)?;
-    give_to_server(machine, server, server.config.data()?, true)
+    give_to_server(machine, server, data, true)
 }
 
 /// Gives a path to the user of the units or, without units, to the owner of `--data-dir`.
@@ -107,65 +135,37 @@ fn give_to_server(machine: &Machine, server: &OwnProgram, path: &Path, is_recurs
     give_like(path, reference, is_recursive)
 }
 
-/// Starts programs, now and at every boot. If no units are used, it prints the commands and returns false.
-/// `mount_arguments` follow the configuration in the command of a mount.
-pub(crate) fn start(machine: &Machine, programs: &[&OwnProgram], mount_arguments: &str) -> Result<bool, ControlError> {
-    let started = programs.iter().filter_map(|program| Some((executable(program.role)?, *program)));
+/// Starts the programs, now and at every boot. Those that run already are not disturbed. If no units are used, it prints
+/// the commands and returns false.
+pub(crate) fn start(machine: &Machine, setup: &Setup, programs: &[OwnProgram]) -> Result<bool, ControlError> {
+    let started: Vec<&OwnProgram> = programs.iter().filter(|program| setup.starts(program.role)).collect();
+    if started.is_empty() {
+        return Ok(false);
+    }
     if !machine.uses_units() {
         output::line("Start, and have the machine start:");
-        for (executable, program) in started {
-            let more = if program.role == Role::Mount { format!(" {mount_arguments}") } else { String::new() };
-            let config = machine.file(&program.config.name, "toml");
-            output::line(format!("  {executable} --config {}{more}", ShellPath(&config)));
+        for program in started {
+            let arguments = setup.mount_arguments.as_ref().filter(|_| program.role == Role::Mount);
+            let more = arguments.map(|arguments| format!(" {arguments}")).unwrap_or_default();
+            let (executable, config) = (units::executable(program.role), machine.file(&program.instance, "toml"));
+            output::line(format!("  {} --config {}{more}", executable.unwrap_or_default(), ShellPath(&config)));
         }
         return Ok(false);
     }
     let mut names = Vec::new();
-    for (executable, OwnProgram { config, is_kept, .. }) in started {
-        let unit = format!("{executable}@{}", config.name);
-        let data = config.data.iter().filter(|data| data.parent() != Some(Path::new(UNITS_WRITE)));
-        for (drop_in, paths) in [(units::DATA, data.cloned().collect()), (units::DISKS, config.disks.clone())] {
-            if !is_kept && !Vec::is_empty(&paths) {
-                units::install_drop_in(&unit, drop_in, &units::writable_paths(&paths)?)?;
+    for program in started {
+        let (Some(unit), config) = (program.unit(), &program.config) else { continue };
+        if !program.is_kept {
+            if let Some(data) = config.data.as_deref().filter(|data| data.parent() != Some(Path::new(UNITS_WRITE))) {
+                units::allow_data(&unit, data)?;
+            }
+            if !config.disks.is_empty() {
+                units::allow_disks(&unit, &config.disks)?;
             }
         }
         names.push(unit);
     }
     units::systemctl("enable", &names)?;
-    // A program that joins again may still run with its old key.
-    units::systemctl("restart", &names)?;
+    units::systemctl("start", &names)?;
     Ok(true)
-}
-
-/// Returns the name of a role's program, which is also that of its unit.
-fn executable(role: Role) -> Option<&'static str> {
-    match role {
-        Role::Metadata => Some("cairn-meta"),
-        Role::Chunk => Some("cairn-chunk"),
-        Role::Mount => Some("cairn-mount"),
-        Role::Admin | Role::Guest => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::machine::tests::machine;
-
-    #[test]
-    fn a_chunk_server_takes_over_only_directories_of_its_own_cluster() {
-        for used in ["var/a-chunk/identity.toml", "disk/disk.toml"] {
-            let (directory, cluster) = (tempfile::tempdir().unwrap(), ClusterId::random());
-            let [config, data, disk] = ["etc", "var", "disk"].map(|name| directory.path().join(name));
-            let [config, data, disk] = [&config, &data, &disk].map(|path| path.to_str().unwrap());
-            let machine = machine(&["--name=a", "--config-dir", config, "--data-dir", data, "--disk", disk]);
-            let metadata = "127.0.0.1:7001".parse().unwrap();
-            let programs = [machine.configure(Role::Chunk, [127, 0, 0, 1].into(), &[metadata]).unwrap()];
-            let used = directory.path().join(used);
-            std::fs::create_dir_all(used.parent().unwrap()).unwrap();
-            std::fs::write(&used, format!("cluster = \"{cluster}\"\n")).unwrap();
-            prepare(&machine, &programs, cluster).unwrap();
-            assert!(matches!(prepare(&machine, &programs, ClusterId::random()), Err(ControlError::Unusable { .. })));
-        }
-    }
 }

@@ -1,11 +1,13 @@
 //! `cairnctl join`: makes this machine a part of a cluster, with a token and nothing else. Keys are made here and never
 //! leave. The token is used only after every check that is possible on this machine.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cairn_common::durable_file::{self, Access};
-use cairn_common::identity::{AuthorityPin, MemberKey, TokenSecret};
+use cairn_common::config::NodeConfig;
+use cairn_common::durable_file;
+use cairn_common::identity::{AuthorityPin, JoinToken, MemberKey, TokenSecret};
 use cairn_common::ids::Incarnation;
 use cairn_common::printable::ShellPath;
 use cairn_common::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
@@ -13,15 +15,17 @@ use cairn_common::protocol::joining::{Joined, JoiningReply, JoiningRequest};
 use cairn_common::protocol::{Role, ServiceError};
 use clap::Args;
 
+use crate::connect::connect;
 use crate::error::ControlError;
 use crate::guest::{Guest, WHAT};
+use crate::identity_files::config_file;
+use crate::installation::{self, PlannedProgram, Setup};
 use crate::join_mount::{self, BootMount, MountOptions};
 use crate::machine::{Machine, OwnProgram};
-use crate::members::Member;
+use crate::pending::{NewFile, Pending};
 use crate::progress::Progress;
-use crate::target::configured;
 use crate::token_source::TokenSource;
-use crate::{dev, installation, join_plan, output};
+use crate::{join_plan, output, preflight};
 
 /// Longest wait for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,72 +44,106 @@ pub(crate) struct JoinArguments {
     machine: Machine,
 }
 
-/// Joins.
+/// Joins, or finishes an interrupted attempt.
 pub(crate) async fn run(arguments: &JoinArguments) -> Result<(), ControlError> {
     let (machine, token) = (&arguments.machine, arguments.token.read()?);
-    let guest = Guest::new(&token)?;
-    let address = machine.own_address(token.metadata.first().copied())?;
-    let mount = arguments.mount.mount(machine, address);
-    let prepare = |roles: &[Role]| {
-        let programs = join_plan::programs(machine, &token, roles, address)?;
-        mount.iter().try_for_each(|mount| mount.check(machine, &programs))?;
-        machine.check_options(&programs, mount.is_some())?;
-        if programs.iter().any(|program| program.role == Role::Metadata) {
-            dev::program("cairn-meta")?;
+    let record = format!("join-{}-{}", machine.host()?, token.cluster);
+    let options = machine.options() + &arguments.mount.options();
+    let earlier = Pending::<Setup>::find(machine.folder(), &record, &options)?;
+    let is_repeated = earlier.is_some();
+    if let Some(earlier) = earlier {
+        let is_same_token = earlier.plan().token == Some(token.secret.id());
+        output::line("Continuing an earlier `cairnctl join` that was not finished.");
+        finish(machine, earlier).await?;
+        if is_same_token {
+            return Ok(());
         }
-        installation::prepare(machine, &programs, token.cluster).map(|()| programs)
+    }
+    let (files, setup) = match decide(arguments, &token).await {
+        // The earlier command has installed everything that this token yields.
+        Err(ControlError::AlreadyJoined { .. }) if is_repeated => return Ok(()),
+        decided => decided?,
     };
-    let ask = async |message: JoiningRequest| guest.ask(&message).await;
-    let (mut programs, joined) = obtain_certificates(machine.folder(), token.secret, prepare, ask).await?;
-
-    let mut metadata = joined.metadata.clone();
-    let server = programs.iter().position(|program| program.role == Role::Metadata);
-    metadata
-        .extend(server.and_then(|index| programs[index].config.listen).filter(|own| !joined.metadata.contains(own)));
-    for (program, certificate) in programs.iter_mut().zip(&joined.certificates) {
-        program.config.metadata.clone_from(&metadata);
-        install(machine, program, certificate, &joined)?;
-    }
-    let mut new_member = None;
-    if let (Some(index), Some((node, ..))) = (server, &joined.metadata_server) {
-        let (server, incarnation) = (&programs[index], Incarnation::random());
-        let (name, address) = (server.config.name.clone(), server.config.listen()?);
-        installation::format(machine, server, token.cluster, Member::new(node.0, incarnation, &name, address), false)?;
-        new_member = Some(MetadataMember { node: *node, incarnation, name, address });
-    }
-    start(machine, &programs, mount.as_ref())?;
-    match new_member {
-        Some(new) => enter(&machine.file(&new.name, "toml"), new).await,
-        None => Ok(()),
-    }
+    finish(machine, Pending::begin(machine.folder(), &record, &options, files, setup)?).await
 }
 
-/// Asks which roles the token yields, prepares their programs, and uses the token.
+/// Checks the machine, uses the token, and returns what has to be installed. It changes nothing on this machine.
+async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<NewFile>, Setup), ControlError> {
+    let (machine, guest) = (&arguments.machine, Guest::new(token)?);
+    let address = machine.own_address(token.metadata.first().copied())?;
+    let prepare = |roles: &[Role]| {
+        arguments.mount.check_roles(roles)?;
+        let programs = join_plan::programs(machine, token, roles, address)?;
+        let mount = arguments.mount.plan(machine, &programs, address)?;
+        machine.check_options(&programs, mount.is_some())?;
+        preflight::check(machine, &programs, token.cluster, mount.is_some()).map(|()| (programs, mount))
+    };
+    let ask = async |message: JoiningRequest| match guest.ask(&message).await {
+        // A token that is used up does not tell its roles, and this machine may be the one that has used it.
+        Err(error @ ControlError::Refused { error: ServiceError::Forbidden { .. }, .. }) => {
+            Err(match join_plan::joined_names(machine, token, address) {
+                Some(names) => ControlError::RefusedMember { cause: Box::new(error), names },
+                None => error,
+            })
+        }
+        answer => answer,
+    };
+    let Certified { mut programs, mount, keys, joined } = obtain_certificates(token.secret, prepare, ask).await?;
+    for option in machine.unused_options(&programs) {
+        output::line(format!("Note: {option} is only used for servers, and no server joins here."));
+    }
+
+    let server = programs.iter().find(|program| program.role == Role::Metadata);
+    let member = server.zip(joined.metadata_server.as_ref()).and_then(|(server, (node, ..))| {
+        let (name, address) = (server.config.name.clone(), server.config.listen?);
+        Some(MetadataMember { node: *node, incarnation: Incarnation::random(), name, address })
+    });
+    let own = member.as_ref().map(|member| member.address).filter(|own| !joined.metadata.contains(own));
+    let mut files = Vec::new();
+    for ((program, key), certificate) in programs.iter_mut().zip(&keys).zip(&joined.certificates) {
+        program.config.metadata = joined.metadata.iter().copied().chain(own).collect();
+        files.extend(files_of(machine.folder(), program, key, certificate, &joined)?);
+    }
+    files.extend(mount.as_ref().and_then(BootMount::file));
+    let setup = Setup {
+        cluster: token.cluster,
+        programs: programs.iter().map(PlannedProgram::of).collect(),
+        metadata: joined.metadata,
+        member,
+        token: Some(token.secret.id()),
+        mount_arguments: mount.map(|mount| mount.arguments()),
+    };
+    Ok((files, setup))
+}
+
+/// The programs for which a token was used, each with its key, and the leader's response.
+struct Certified {
+    programs: Vec<OwnProgram>,
+    mount: Option<BootMount>,
+    keys: Vec<MemberKey>,
+    joined: Joined,
+}
+
+/// Asks which roles the token yields, checks their programs, and uses the token.
 async fn obtain_certificates(
-    directory: &Path,
     secret: TokenSecret,
-    prepare: impl Fn(&[Role]) -> Result<Vec<OwnProgram>, ControlError>,
+    prepare: impl Fn(&[Role]) -> Result<(Vec<OwnProgram>, Option<BootMount>), ControlError>,
     ask: impl AsyncFn(JoiningRequest) -> Result<JoiningReply, ControlError>,
-) -> Result<(Vec<OwnProgram>, Joined), ControlError> {
+) -> Result<Certified, ControlError> {
     let look = async || match ask(JoiningRequest::Look { secret }).await? {
         JoiningReply::Terms(terms) => Ok(terms.roles),
         _ => Err(ControlError::UnexpectedAnswer { what: WHAT }),
     };
     let mut roles = look().await?;
     loop {
-        let programs = prepare(&roles)?;
-        let answer = match programs.iter().map(|program| write_key(directory, program)).collect() {
-            Ok(programs) => ask(JoiningRequest::Join { secret, programs }).await,
-            Err(error) => Err(error),
-        };
-        let error = match answer {
-            Ok(JoiningReply::Joined(joined)) => return Ok((programs, *joined)),
+        let (programs, mount) = prepare(&roles)?;
+        let keys = programs.iter().map(|_| MemberKey::generate()).collect::<Result<Vec<_>, _>>()?;
+        let wanted = programs.iter().zip(&keys).map(|(own, key)| (own.role, own.config.name.clone(), key.public()));
+        let error = match ask(JoiningRequest::Join { secret, programs: wanted.collect() }).await {
+            Ok(JoiningReply::Joined(joined)) => return Ok(Certified { programs, mount, keys, joined: *joined }),
             Ok(_) => ControlError::UnexpectedAnswer { what: WHAT },
             Err(error) => error,
         };
-        for program in &programs {
-            durable_file::remove(&directory.join(&program.config.identity.key))?;
-        }
         if !matches!(error, ControlError::Refused { error: ServiceError::Unavailable { .. }, .. }) {
             return Err(error);
         }
@@ -118,65 +156,70 @@ async fn obtain_certificates(
     }
 }
 
-/// Generates a program's key, and returns its part of the request. The key is stored before the token is used, because
-/// the certificate is useless without it.
-fn write_key(directory: &Path, program: &OwnProgram) -> Result<(Role, String, Vec<u8>), ControlError> {
-    let key = MemberKey::generate()?;
-    key.write(&directory.join(&program.config.identity.key))?;
-    Ok((program.role, program.config.name.clone(), key.public()))
-}
-
-/// Writes the files of a program. An existing file of authorities is never changed.
-fn install(machine: &Machine, program: &OwnProgram, certificate: &str, joined: &Joined) -> Result<(), ControlError> {
-    let (directory, config) = (machine.folder(), &program.config);
-    let (file, authorities) = (directory.join(&config.identity.ca), joined.authorities.as_bytes());
-    if !file.exists() {
-        durable_file::write(&file, authorities)?;
+/// Returns the files of a program. An existing configuration or file of authorities is never changed.
+fn files_of(
+    directory: &Path,
+    program: &OwnProgram,
+    key: &MemberKey,
+    certificate: &str,
+    joined: &Joined,
+) -> Result<Vec<NewFile>, ControlError> {
+    let (config, mut files) = (&program.config, Vec::new());
+    let authorities = directory.join(&config.identity.ca);
+    if authorities.exists() {
+        let trusted = AuthorityPin::all_in(&durable_file::read(&authorities).unwrap_or_default());
+        if AuthorityPin::all_in(joined.authorities.as_bytes()).iter().any(|authority| !trusted.contains(authority)) {
+            let file = authorities.display();
+            output::line(format!("{file} lacks one of the cluster's authorities: update it from a server"));
+        }
+    } else {
+        files.push(NewFile::public(&config.identity.ca, &joined.authorities));
     }
-    let trusted = AuthorityPin::all_in(&durable_file::read(&file)?);
-    if AuthorityPin::all_in(authorities).iter().any(|authority| !trusted.contains(authority)) {
-        output::line(format!("{} lacks one of the cluster's authorities: update it from a server", file.display()));
-    }
-    durable_file::write(&directory.join(&config.identity.certificate), certificate.as_bytes())?;
-    if let (Some(files), Some((_, certificate, key))) = (&config.joining, &joined.metadata_server) {
-        durable_file::write_with(&directory.join(&files.key), key.as_bytes(), Access::Owner)?;
-        durable_file::write(&directory.join(&files.certificate), certificate.as_bytes())?;
+    files.push(NewFile::secret(&config.identity.key, key.pem()));
+    files.push(NewFile::public(&config.identity.certificate, certificate));
+    if let (Some(joining), Some((_, certificate, key))) = (&config.joining, &joined.metadata_server) {
+        files.extend([NewFile::secret(&joining.key, key), NewFile::public(&joining.certificate, certificate)]);
     }
     if program.is_kept {
-        output::line(format!("{} has a new certificate, and keeps its configuration", config.name));
+        output::line(format!("{} gets a new certificate, and keeps its configuration", config.name));
+    } else {
+        files.push(config_file(&program.instance, config)?);
     }
-    installation::write(machine, program)
+    Ok(files)
 }
 
-fn start(machine: &Machine, programs: &[OwnProgram], mount: Option<&BootMount<'_>>) -> Result<(), ControlError> {
-    let mut started = Vec::new();
-    for program in programs {
-        let name = program.config.name.as_str();
-        match (program.role, mount) {
-            (Role::Admin, _) => {
-                output::line(format!("Status:  cairnctl status --config {}", ShellPath(&machine.file(name, "toml"))));
-                continue;
-            }
-            (Role::Mount, None) => {
-                join_mount::print_advice(machine, name);
-                continue;
-            }
-            (Role::Mount, Some(mount)) => mount.write(machine, name)?,
-            _ => {}
+async fn finish(machine: &Machine, mut pending: Pending<Setup>) -> Result<(), ControlError> {
+    let outcome = carry_out(machine, &mut pending).await;
+    pending.finish(outcome)
+}
+
+async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), ControlError> {
+    let programs = installation::install(machine, pending)?;
+    let setup = pending.plan();
+    for program in programs.iter().filter(|program| !setup.starts(program.role)) {
+        let config = machine.file(&program.instance, "toml");
+        match program.role {
+            Role::Mount => join_mount::print_advice(machine, &program.instance),
+            _ => output::line(format!("Status:  cairnctl status --config {}", ShellPath(&config))),
         }
-        started.push(program);
     }
-    let mount_arguments = mount.map(BootMount::arguments).unwrap_or_default();
-    if !started.is_empty() && installation::start(machine, &started, &mount_arguments)? {
-        let names: Vec<_> = started.iter().map(|program| program.config.name.as_str()).collect();
+    if installation::start(machine, setup, &programs)? {
+        let started = programs.iter().filter(|program| setup.starts(program.role));
+        let names: Vec<_> = started.map(|program| program.instance.as_str()).collect();
         output::line(format!("{}: started, now and at every start of this machine", names.join(", ")));
     }
-    Ok(())
+    match (programs.iter().find(|program| program.role == Role::Metadata), &setup.member) {
+        (Some(server), Some(new)) => enter(&server.config, &setup.metadata, new.clone()).await,
+        _ => Ok(()),
+    }
 }
 
-/// Takes the new metadata server of this machine into the group, with its own certificate.
-async fn enter(config: &Path, new: MetadataMember) -> Result<(), ControlError> {
-    let (client, begun, what) = (configured(config)?, Instant::now(), "take the metadata server into the group");
+/// Takes the new metadata server of this machine into the group, with its own certificate. A configuration that was kept
+/// may name none of the present metadata servers, so those of the leader's response are asked as well.
+async fn enter(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataMember) -> Result<(), ControlError> {
+    let others = metadata.iter().filter(|server| !config.metadata.contains(server));
+    let client = connect(&config.identity, config.metadata.iter().chain(others).copied().collect())?;
+    let (begun, what) = (Instant::now(), "take the metadata server into the group");
     let mut progress = Progress::new();
     progress.step(format!("{} catches up, and gets a vote", new.name));
     let message = AdminRequest::AddMetadata { new };
@@ -208,11 +251,12 @@ mod tests {
     use crate::token_source::tests::token;
 
     /// Joins a leader that answers the first `Join` with `Unavailable`, and afterwards offers `later_roles`. Returns
-    /// whether that succeeded, the roles of each `Join`, and the files that are left.
-    async fn join_after_refusal(later_roles: &[Role]) -> (bool, Vec<Vec<Role>>, Vec<String>) {
+    /// whether that succeeded, and the roles of each `Join`.
+    async fn join_after_refusal(later_roles: &[Role]) -> (bool, Vec<Vec<Role>>) {
         let (directory, token, joins) = (tempfile::tempdir().unwrap(), token(), RefCell::new(Vec::new()));
         let machine = machine(&["--name=a", "--config-dir", directory.path().to_str().unwrap()]);
-        let prepare = |roles: &[Role]| join_plan::programs(&machine, &token, roles, [127, 0, 0, 1].into());
+        let prepare =
+            |roles: &[Role]| join_plan::programs(&machine, &token, roles, [127, 0, 0, 1].into()).map(|all| (all, None));
         let leader = async |message: JoiningRequest| {
             let is_first = joins.borrow().is_empty();
             let JoiningRequest::Join { programs, .. } = message else {
@@ -228,16 +272,15 @@ mod tests {
             let (authorities, certificates, metadata) = Default::default();
             Ok(JoiningReply::Joined(Box::new(Joined { authorities, certificates, metadata, metadata_server: None })))
         };
-        let has_joined = obtain_certificates(directory.path(), token.secret, prepare, leader).await.is_ok();
-        let files = std::fs::read_dir(directory.path()).unwrap();
-        (has_joined, joins.take(), files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect())
+        let has_joined = obtain_certificates(token.secret, prepare, leader).await.is_ok();
+        (has_joined, joins.take())
     }
 
     #[tokio::test]
     async fn a_machine_that_is_too_late_for_a_metadata_server_joins_as_a_chunk_server() {
         let both = vec![Role::Metadata, Role::Chunk];
-        let expected = (true, vec![both.clone(), vec![Role::Chunk]], vec!["a-chunk.key".to_owned()]);
+        let expected = (true, vec![both.clone(), vec![Role::Chunk]]);
         assert_eq!(join_after_refusal(&[Role::Chunk]).await, expected);
-        assert_eq!(join_after_refusal(&both).await, (false, vec![both], vec![]), "other refusals are not repeated");
+        assert_eq!(join_after_refusal(&both).await, (false, vec![both]), "other refusals are not repeated");
     }
 }

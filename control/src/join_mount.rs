@@ -1,6 +1,7 @@
 //! The mount of `cairnctl join --mount`: its options, and the environment file of its unit.
 
-use std::net::IpAddr;
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use cairn_common::durable_file;
@@ -10,8 +11,9 @@ use clap::Args;
 
 use crate::error::ControlError;
 use crate::machine::{Machine, OwnProgram};
+use crate::pending::NewFile;
 use crate::units::{self, UNITS_READ};
-use crate::{directories, output};
+use crate::{cairn_mounts, directories, output};
 
 /// The options of `cairnctl join` for a mount.
 #[derive(Args)]
@@ -30,46 +32,68 @@ pub(crate) struct MountOptions {
 }
 
 /// A mount that starts with the machine.
-pub(crate) struct BootMount<'a> {
-    point: &'a Path,
+pub(crate) struct BootMount {
+    instance: String,
+    point: PathBuf,
     flags: Vec<String>,
+    /// Its environment file exists, and has these settings.
+    is_kept: bool,
 }
 
 impl MountOptions {
-    /// Returns the mount that the options ask for.
-    pub(crate) fn mount(&self, machine: &Machine, address: IpAddr) -> Option<BootMount<'_>> {
+    /// Returns the options, each after a space, as on a command line.
+    pub(crate) fn options(&self) -> String {
+        let point = self.mount.as_ref().map(|point| format!(" --mount {}", ShellPath(point)));
+        let flags = [self.allow_suid.then_some(" --allow-suid"), self.allow_devices.then_some(" --allow-devices")];
+        point.unwrap_or_default() + &String::from_iter(flags.into_iter().flatten())
+    }
+
+    /// Refuses `--mount` with a token that yields no mount.
+    pub(crate) fn check_roles(&self, roles: &[Role]) -> Result<(), ControlError> {
+        if self.mount.is_none() || roles.contains(&Role::Mount) {
+            return Ok(());
+        }
+        let reason = "the token is not for a mount: leave it out, or use a token `--for mount`".to_owned();
+        Err(ControlError::NoEffect { option: "--mount", reason })
+    }
+
+    /// Returns the mount that the options ask for, or the reason why it cannot be set up.
+    pub(crate) fn plan(
+        &self,
+        machine: &Machine,
+        programs: &[OwnProgram],
+        address: IpAddr,
+    ) -> Result<Option<BootMount>, ControlError> {
+        let program = programs.iter().find(|program| program.role == Role::Mount);
+        let (Some(point), Some(program)) = (&self.mount, program) else { return Ok(None) };
+        let file = machine.file(&program.instance, "env");
+        let (kept, others) = (durable_file::read_to_string(&file).ok(), other_environments(machine.folder(), &file));
+        let metrics = machine.metrics_address(Role::Mount, address);
+        let metrics = metrics.map(|first| metrics_address(first, kept.as_deref(), &others)).transpose()?;
         let flags = [
             (!self.allow_suid).then(|| "--nosuid".to_owned()),
             (!self.allow_devices).then(|| "--nodev".to_owned()),
-            machine.metrics_address(Role::Mount, address).map(|metrics| format!("--metrics={metrics}")),
+            metrics.map(|metrics| format!("--metrics={metrics}")),
         ];
-        Some(BootMount { point: self.mount.as_deref()?, flags: flags.into_iter().flatten().collect() })
+        let (instance, flags) = (program.instance.clone(), flags.into_iter().flatten().collect());
+        let mount = BootMount { instance, point: point.clone(), flags, is_kept: kept.is_some() };
+        match kept {
+            None => check_point(point, &others)?,
+            Some(kept) if kept == mount.environment() => {}
+            Some(_) => {
+                let file = file.display();
+                let reason = format!("{file} is kept and says otherwise: leave the option out, or move the file away");
+                return Err(ControlError::NoEffect { option: "--mount", reason });
+            }
+        }
+        Ok(Some(mount))
     }
 }
 
-impl BootMount<'_> {
-    /// Refuses a mount that cannot be set up for these programs.
-    pub(crate) fn check(&self, machine: &Machine, programs: &[OwnProgram]) -> Result<(), ControlError> {
-        let no_effect = |reason| Err(ControlError::NoEffect { option: "--mount", reason });
-        let Some(program) = programs.iter().find(|program| program.role == Role::Mount) else {
-            return no_effect("the token is not for a mount: leave it out, or use a token `--for mount`".to_owned());
-        };
-        let file = machine.file(&program.config.name, "env");
-        if program.is_kept && durable_file::read_to_string(&file).is_ok_and(|kept| kept != self.environment()) {
-            let file = file.display();
-            return no_effect(format!(
-                "{file} is kept and says otherwise: leave the option out, or move the file away"
-            ));
-        }
-        if self.point.parent().is_none() || self.point.metadata().is_ok_and(|found| !found.is_dir()) {
-            return Err(ControlError::unusable(self.point, "a mount point must be a directory other than the root"));
-        }
-        Ok(())
-    }
-
-    /// Writes the environment file for the unit of this program.
-    pub(crate) fn write(&self, machine: &Machine, name: &str) -> Result<(), ControlError> {
-        Ok(durable_file::write(&machine.file(name, "env"), self.environment().as_bytes())?)
+impl BootMount {
+    /// Returns the environment file for its unit, unless that exists.
+    pub(crate) fn file(&self) -> Option<NewFile> {
+        (!self.is_kept).then(|| NewFile::public(format!("{}.env", self.instance), self.environment()))
     }
 
     /// Returns the same settings as arguments of `cairn-mount`, for a shell.
@@ -77,13 +101,61 @@ impl BootMount<'_> {
         // An IPv6 address has brackets.
         let flags =
             self.flags.iter().map(|flag| if flag.contains('[') { format!("'{flag}' ") } else { format!("{flag} ") });
-        format!("{}{}", String::from_iter(flags), ShellPath(self.point))
+        format!("{}{}", String::from_iter(flags), ShellPath(&self.point))
     }
 
     fn environment(&self) -> String {
-        units::variable("MOUNT_POINT", &self.point.to_string_lossy())
-            + &units::variable("OPTIONS", &self.flags.join(" "))
+        point_line(&self.point) + &units::variable("OPTIONS", &self.flags.join(" "))
     }
+}
+
+fn point_line(point: &Path) -> String {
+    units::variable("MOUNT_POINT", &point.to_string_lossy())
+}
+
+/// Returns the environment files of the machine's other mounts, each with its text.
+fn other_environments(directory: &Path, own: &Path) -> Vec<(PathBuf, String)> {
+    let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = files.filter(|file| file != own && file.extension().is_some_and(|ending| ending == "env"));
+    files.filter_map(|file| durable_file::read_to_string(&file).ok().map(|text| (file, text))).collect()
+}
+
+/// Returns the address that a mount has for its metrics, or else the first from `first` on that nothing else uses.
+fn metrics_address(
+    first: SocketAddr,
+    kept: Option<&str>,
+    others: &[(PathBuf, String)],
+) -> Result<SocketAddr, ControlError> {
+    let names = |text: &str, port: u16| {
+        text.split([' ', '"', '\n']).any(|word| word.rsplit_once(':').is_some_and(|(_, end)| end.parse() == Ok(port)))
+    };
+    let mut candidates = (first.port()..=u16::MAX).map(|port| SocketAddr::new(first.ip(), port));
+    if let Some(kept) = kept {
+        return Ok(candidates.find(|address| names(kept, address.port())).unwrap_or(first));
+    }
+    let is_free = |address: &SocketAddr| {
+        !others.iter().any(|(_, text)| names(text, address.port()))
+            && !TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+    };
+    let (wanted, low) = (1, first.port());
+    candidates.find(is_free).ok_or(ControlError::NoPorts { host: first.ip(), wanted, low, high: u16::MAX })
+}
+
+/// Refuses a directory on which a new mount would fail, or would hide something.
+fn check_point(point: &Path, others: &[(PathBuf, String)]) -> Result<(), ControlError> {
+    // Release 0.2.0 wrote the path without quotes.
+    let lines = [point_line(point).trim_end().to_owned(), format!("MOUNT_POINT={}", point.display())];
+    if let Some((file, _)) =
+        others.iter().find(|(_, text)| text.lines().any(|line| lines.iter().any(|own| own == line)))
+    {
+        let reason = format!("it is the mount point in {}: give another directory to --mount", file.display());
+        return Err(ControlError::unusable(point, reason));
+    }
+    if point.parent().is_none() || point.metadata().is_ok_and(|found| !found.is_dir()) {
+        return Err(ControlError::unusable(point, "a mount point must be a directory other than the root"));
+    }
+    cairn_mounts::check_local(point)?;
+    directories::check_unused(point)
 }
 
 /// Says how to mount after a `join` without `--mount`.
@@ -94,4 +166,26 @@ pub(crate) fn print_advice(machine: &Machine, name: &str) {
     let is_found_by_name = machine.folder() == Path::new(UNITS_READ);
     let source = if is_found_by_name { name.into() } else { machine.file(name, "toml") };
     output::line(format!("Mount with:  mount -t cairn -o nosuid,nodev {}:/ /mnt/cairn", ShellPath(&source)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn further_mounts_get_their_own_directory_and_port() {
+        // This address is reserved for documentation, so no port of it is in use here.
+        let first: SocketAddr = "192.0.2.1:9201".parse().unwrap();
+        let released = "MOUNT_POINT=/nonexistent/a\nOPTIONS=--metrics=192.0.2.1:9201\n";
+        let others = [(PathBuf::from("a.env"), released.to_owned())];
+        assert_eq!(metrics_address(first, None, &[]).unwrap(), first);
+        assert_eq!(metrics_address(first, None, &others).unwrap().port(), 9202);
+        assert_eq!(metrics_address(first, Some("OPTIONS=\"--metrics=192.0.2.1:9207\""), &others).unwrap().port(), 9207);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let used = listener.local_addr().unwrap();
+        assert!(metrics_address(used, None, &[]).unwrap().port() > used.port());
+
+        assert!(check_point(Path::new("/nonexistent/a"), &others).unwrap_err().to_string().contains("a.env"));
+        check_point(Path::new("/nonexistent/ab"), &others).unwrap();
+    }
 }

@@ -4,39 +4,85 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use cairn_common::identity::{AuthorityPin, JoinToken, ShownCertificate};
+use cairn_common::printable::ShellPath;
 use cairn_common::protocol::Role;
 use cairn_common::{config, durable_file};
 
+use crate::directories::is_unused;
 use crate::error::ControlError;
-use crate::identity_files::joining_files;
+use crate::identity_files::{identity_config, joining_files};
 use crate::machine::{Machine, OwnProgram};
 
+/// The number of characters of a cluster's identifier that distinguish its files from those of another cluster.
+const SHORT_ID: usize = 8;
+
 /// Returns the programs for the roles that a token yields. It leaves out those that this machine has in the cluster
-/// already, unless none would remain.
+/// already, and fails if none remains.
 pub(crate) fn programs(
     machine: &Machine,
     token: &JoinToken,
     roles: &[Role],
     address: IpAddr,
 ) -> Result<Vec<OwnProgram>, ControlError> {
-    let is_member = |role: &Role| {
-        let certificate = machine.name(*role).map(|name| ShownCertificate::read(&machine.file(&name, "pem")));
-        matches!(certificate, Ok(Ok(certificate)) if certificate.cluster == token.cluster)
-    };
-    let missing: Vec<Role> = roles.iter().copied().filter(|role| !is_member(role)).collect();
-    let roles = if missing.is_empty() { roles } else { &missing };
-    roles.iter().map(|role| program(machine, token, *role, address)).collect()
+    let all = roles.iter().map(|role| program(machine, token, *role, address)).collect::<Result<Vec<_>, _>>()?;
+    let (joined, missing): (Vec<_>, Vec<_>) = all.into_iter().partition(|program| has_joined(program, token));
+    if !missing.is_empty() {
+        return Ok(missing);
+    }
+    let advice = joined.iter().map(|program| format!("\n{}", how_to_join_again(program))).collect();
+    Err(ControlError::AlreadyJoined { names: names(&joined), advice })
+}
+
+/// Returns the names of the programs that this machine has in the token's cluster, if there are any.
+pub(crate) fn joined_names(machine: &Machine, token: &JoinToken, address: IpAddr) -> Option<String> {
+    let all =
+        [Role::Metadata, Role::Chunk, Role::Mount, Role::Admin].map(|role| program(machine, token, role, address));
+    let joined: Vec<_> = all.into_iter().flatten().filter(|program| has_joined(program, token)).collect();
+    (!joined.is_empty()).then(|| names(&joined))
+}
+
+fn names(programs: &[OwnProgram]) -> String {
+    programs.iter().map(|program| program.config.name.as_str()).collect::<Vec<_>>().join(" and ")
+}
+
+/// A metadata server without data has to join again, whatever certificate it has.
+fn has_joined(program: &OwnProgram, token: &JoinToken) -> bool {
+    let has_no_data = || program.config.data.as_deref().is_some_and(|data| is_unused(data).unwrap_or(false));
+    program.is_kept
+        && is_of_cluster(&program.config.identity.certificate, token)
+        && !(program.role == Role::Metadata && has_no_data())
+}
+
+fn is_of_cluster(certificate: &Path, token: &JoinToken) -> bool {
+    ShownCertificate::read(certificate).is_ok_and(|certificate| certificate.cluster == token.cluster)
+}
+
+fn how_to_join_again(program: &OwnProgram) -> String {
+    let (name, identity) = (&program.config.name, &program.config.identity);
+    match program.config.data.as_deref().filter(|_| program.role == Role::Metadata) {
+        Some(data) => format!(
+            "If {name} is no longer in the metadata group, for example after a restore: stop it, move {} away, and run \
+             this command again.",
+            ShellPath(data)
+        ),
+        None => format!(
+            "Only if {name} needs a new key: revoke its certificate, delete {} and {}, and run this command again.",
+            ShellPath(&identity.certificate),
+            ShellPath(&identity.key)
+        ),
+    }
 }
 
 fn program(machine: &Machine, token: &JoinToken, role: Role, address: IpAddr) -> Result<OwnProgram, ControlError> {
     let name = machine.name(role)?;
-    let file = machine.file(&name, "toml");
+    let instance = instance(machine, token, role, &name);
+    let file = machine.file(&instance, "toml");
     if file.exists() {
         let config = config::load(&file)?;
         if config.name != name || has_authority(&config.identity.ca, token)? != Some(true) {
             let reason = format!(
-                "it does not configure {name} for the token's cluster, or {} is missing or outdated. To add another \
-                 cluster, give --name. To replace this configuration, move it away",
+                "it does not configure {name} for the token's cluster, or {} is missing or outdated. To add a server of \
+                 another cluster, give --name and --address. To replace this configuration, move it away",
                 config.identity.ca.display()
             );
             return Err(ControlError::unusable(file, reason));
@@ -44,13 +90,28 @@ fn program(machine: &Machine, token: &JoinToken, role: Role, address: IpAddr) ->
         if role == Role::Metadata {
             config.data().and(config.listen())?;
         }
-        return Ok(OwnProgram { role, config, is_kept: true });
+        return Ok(OwnProgram { role, instance, config, is_kept: true });
     }
     let mut program = machine.configure(role, address, &token.metadata)?;
     let suffix = suffix(machine.folder(), token)?;
+    program.config.identity = identity_config(&instance, &[]).identity;
     program.config.identity.ca = format!("ca{suffix}.pem").into();
     program.config.joining = (role == Role::Metadata).then(|| joining_files(&suffix));
-    Ok(program)
+    Ok(OwnProgram { instance, ..program })
+}
+
+/// Returns the name of a program's files. A mount or an administrator whose usual files belong to another cluster gets
+/// files with the cluster's identifier. A server would need its own ports and data directory as well.
+fn instance(machine: &Machine, token: &JoinToken, role: Role, name: &str) -> String {
+    let further = format!("{name}-{}", &token.cluster.to_string()[..SHORT_ID]);
+    let exists = |instance: &str| ["toml", "pem"].iter().any(|ending| machine.file(instance, ending).exists());
+    let is_own = || {
+        is_of_cluster(&machine.file(name, "pem"), token)
+            || config::load(&machine.file(name, "toml"))
+                .is_ok_and(|config| matches!(has_authority(&config.identity.ca, token), Ok(Some(true))))
+    };
+    let is_further = matches!(role, Role::Mount | Role::Admin) && (exists(&further) || (exists(name) && !is_own()));
+    if is_further { further } else { name.to_owned() }
 }
 
 /// Returns what is appended to the names of the authorities' files. The first cluster of a machine has `ca.pem`, and each
@@ -82,7 +143,6 @@ mod tests {
     use cairn_common::identity::ClusterAuthority;
 
     use super::*;
-    use crate::identity_files::write_config;
     use crate::machine::tests::machine;
     use crate::token_source::tests::token;
 
@@ -107,7 +167,7 @@ mod tests {
         std::fs::write(directory.path().join(&other.identity.ca), &second.1).unwrap();
         assert!(matches!(plan(&third), Err(ControlError::Unusable { .. })));
 
-        write_config(directory.path(), &own).unwrap();
+        std::fs::write(directory.path().join("a-meta.toml"), own.to_toml().unwrap()).unwrap();
         assert!(plan(&first).unwrap().is_kept);
         assert!(matches!(plan(&second), Err(ControlError::Unusable { .. })));
     }

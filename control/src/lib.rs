@@ -5,7 +5,10 @@
 
 mod admin_client;
 mod backup_output;
+mod cairn_mounts;
 mod certificates;
+mod chunk_requests;
+mod chunk_restart;
 mod cluster;
 mod command_line;
 mod connect;
@@ -35,8 +38,12 @@ mod meta;
 mod metadata_group;
 mod node;
 mod output;
+mod pending;
+mod preflight;
 mod progress;
+mod repair;
 mod replicas;
+mod server_address;
 mod status;
 mod system;
 mod target;
@@ -77,6 +84,8 @@ enum Command {
     Token(tokens::TokenCommand),
     /// Show leader, servers, data and sessions of a cluster, and what is wrong with it.
     Status(status::StatusArguments),
+    /// Repair the copies on chunk servers that are down now, instead of waiting 10 minutes for their return.
+    Repair(repair::RepairArguments),
     /// Servers of a cluster.
     #[command(subcommand)]
     Node(node::NodeCommand),
@@ -160,6 +169,7 @@ async fn carry_out(command: Command) -> Result<ExitCode, ControlError> {
         Command::Status(arguments) => return status::run(&arguments).await,
         Command::Node(command) => return node::run(&command).await,
         Command::Disk(command) => drain::run(&command).await,
+        Command::Repair(arguments) => repair::run(&arguments).await,
         Command::Replicas(command) => replicas::run(&command).await,
         Command::Dev(command) => dev::run(command).await,
         Command::Cluster(command) => cluster::run(command).await,

@@ -1,27 +1,29 @@
 //! `cairnctl disk add` and `remove`, on the machine of a chunk server. What an administrator has written into the
 //! configuration stays as it is, comments included.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use cairn_common::config::{self, NodeConfig};
 use cairn_common::durable_file;
+use cairn_common::identity::ShownCertificate;
 use cairn_common::locked_storage;
 use cairn_common::protocol::Role;
 use clap::Args;
 use toml_edit::{Array, DocumentMut, value};
 
-use crate::error::{ControlError, FileContext};
+use crate::cairn_mounts::{self, device_of};
+use crate::chunk_restart::{ChunkUnit, RestartOptions};
+use crate::directories::{self, real};
+use crate::error::ControlError;
 use crate::machine::only_config;
 use crate::system::give_like;
-use crate::units::{self, UNITS_READ};
-use crate::{directories, disk_removal, output};
+use crate::units::{self, UNITS_READ, UNITS_WRITE};
+use crate::{disk_removal, output};
 
 /// `cairnctl disk add`
 #[derive(Args)]
 pub(crate) struct AddArguments {
-    /// A folder on each new disk. It must be empty.
+    /// An empty directory on each new disk. For a disk that the server has already, only its unit is brought up to date.
     #[arg(required = true, value_name = "DIR", value_parser = directories::parser())]
     folders: Vec<PathBuf>,
     /// Configuration of the chunk server, if this machine has several.
@@ -30,9 +32,8 @@ pub(crate) struct AddArguments {
     /// Take folders that are on one disk with others of the server, or with the system.
     #[arg(long)]
     same_disk: bool,
-    /// Restart nothing.
-    #[arg(long)]
-    no_start: bool,
+    #[command(flatten)]
+    restart: RestartOptions,
 }
 
 /// `cairnctl disk remove`
@@ -44,33 +45,46 @@ pub(crate) struct RemoveArguments {
     /// Configuration of the chunk server, if this machine has several.
     #[arg(long, value_name = "FILE")]
     server: Option<PathBuf>,
-    /// Restart nothing.
-    #[arg(long)]
-    no_start: bool,
+    #[command(flatten)]
+    restart: RestartOptions,
 }
 
 /// Adds the disks, and has the server use them.
-pub(crate) fn run_add(arguments: &AddArguments) -> Result<(), ControlError> {
+pub(crate) async fn run_add(arguments: &AddArguments) -> Result<(), ControlError> {
     let file = server_file(arguments.server.as_deref())?;
-    let config = config::load(&file)?;
+    let (config, unit) = (load(&file)?, ChunkUnit::of(&file, &arguments.restart)?);
     let mut disks = config.disks()?;
     let known = disks.len();
     for folder in &arguments.folders {
-        if restarts(&file, arguments.no_start) {
-            units::check_visible(folder)?;
+        let folder = directories::configurable(&real(folder))?;
+        if !disks.iter().any(|disk| real(disk) == folder) {
+            if unit.restarts() {
+                units::check_usable(&folder)?;
+            }
+            check(&folder, &disks, &config, arguments.same_disk)?;
+            disks.push(folder);
         }
-        locked_storage::check(folder)?;
-        durable_file::create_folder(folder)?;
-        let folder = directories::configurable(&folder.canonicalize().doing("find", folder.clone())?)?;
-        check(&folder, &disks, &config, arguments.same_disk)?;
-        disks.push(folder);
     }
+    if disks.len() == known && !unit.is_restart_due() {
+        unit.allow_disks(&disks)?;
+        output::line(format!("{} has these disks already, and was not restarted.", config.name));
+        return Ok(());
+    }
+    let text = with_disks(&file, &disks)?;
+    unit.check_restart(&config).await?;
+
+    // The data directory is missing if the server has never run.
+    let owner = Some(config.data()?).filter(|data| data.exists() || !unit.restarts()).unwrap_or(Path::new(UNITS_WRITE));
     for folder in &disks[known..] {
-        give_like(folder, config.data()?, false)?;
+        durable_file::create_folder(folder)?;
+        give_like(folder, owner, false)?;
     }
-    output::line(match change(&file, &config.name, &disks, arguments.no_start)? {
-        true => "It was restarted, and gets more data by itself: `cairnctl status` shows how far it is.",
-        false => "Restart it: it formats the new ones, and gets more data by itself.",
+    // The unit must never start with a disk in its configuration that it may not write to.
+    unit.allow_disks(&disks)?;
+    unit.restart_after(|| write(&file, &text, &config, &disks))?;
+    output::line(match unit.restarts() {
+        true => "It was restarted, and gets more data automatically: `cairnctl status` shows how far it is.",
+        false => "Restart it: it formats the new ones, and gets more data automatically.",
     });
     Ok(())
 }
@@ -78,41 +92,40 @@ pub(crate) fn run_add(arguments: &AddArguments) -> Result<(), ControlError> {
 /// Has the server go on without a disk, if the cluster can.
 pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
     let file = server_file(arguments.server.as_deref())?;
-    let config = config::load(&file)?;
+    let (config, unit) = (load(&file)?, ChunkUnit::of(&file, &arguments.restart)?);
     let mut disks = config.disks()?;
     let refused = |reason| Err(ControlError::Failed { name: arguments.folder.display().to_string(), reason });
-    // A disk that has failed may not be there.
-    let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let Some(place) = disks.iter().position(|disk| real(disk) == real(&arguments.folder)) else {
-        return refused(format!("it is no disk of {}, which has {disks:?}", config.name));
-    };
-    let folder = disks.remove(place);
-    if disks.is_empty() {
-        return refused("it is the last disk: add another one first, or call `cairnctl node drain`".to_owned());
+    match disks.iter().position(|disk| real(disk) == real(&arguments.folder)) {
+        Some(_) if disks.len() == 1 => {
+            return refused("it is the last disk: add another one first, or call `cairnctl node drain`".to_owned());
+        }
+        Some(place) => disk_removal::check(&config, &disks.remove(place)).await?,
+        None if unit.is_restart_due() => {}
+        None => return refused(format!("it is no disk of {}, which has {disks:?}", config.name)),
     }
-    disk_removal::check(&config, &folder).await?;
-    output::line(match change(&file, &config.name, &disks, arguments.no_start)? {
+    let text = with_disks(&file, &disks)?;
+    unit.check_restart(&config).await?;
+    unit.restart_after(|| write(&file, &text, &config, &disks).and_then(|()| unit.allow_disks(&disks)))?;
+    output::line(match unit.restarts() {
         true => "It was restarted: the disk can be unmounted.",
         false => "Restart it: then the disk can be unmounted.",
     });
     Ok(())
 }
 
-/// Gives a server these disks. Answers whether it was restarted.
-fn change(file: &Path, name: &str, disks: &[PathBuf], no_start: bool) -> Result<bool, ControlError> {
-    let drop_in = restarts(file, no_start).then(|| units::writable_paths(disks)).transpose()?;
-    write(file, disks)?;
-    output::line(format!("{name} has {} disk{} now", disks.len(), if disks.len() == 1 { "" } else { "s" }));
-    let Some(drop_in) = drop_in else { return Ok(false) };
-    let unit = format!("cairn-chunk@{name}");
-    units::install_drop_in(&unit, units::DISKS, &drop_in)?;
-    units::systemctl("restart", &[unit])?;
-    Ok(true)
+/// Loads the configuration of a chunk server, and refuses one that cannot be changed or belongs to another program.
+fn load(file: &Path) -> Result<NodeConfig, ControlError> {
+    let config = config::load(file)?;
+    if ShownCertificate::read(&config.identity.certificate).is_ok_and(|shown| shown.key.role != Role::Chunk) {
+        return Err(ControlError::unusable(file, "it does not configure a chunk server: name one that does"));
+    }
+    file.parent().map_or(Ok(()), directories::check_writable).map(|()| config)
 }
 
-/// Returns whether the command restarts the unit of the server with this configuration.
-fn restarts(file: &Path, no_start: bool) -> bool {
-    !no_start && file.parent().is_some_and(units::are_used_for)
+fn write(file: &Path, text: &str, config: &NodeConfig, disks: &[PathBuf]) -> Result<(), ControlError> {
+    durable_file::write(file, text.as_bytes())?;
+    output::line(format!("{} has {} disk{} now", config.name, disks.len(), if disks.len() == 1 { "" } else { "s" }));
+    Ok(())
 }
 
 /// The path is absolute, so that the paths that are read from the file and written back are absolute, too.
@@ -124,13 +137,15 @@ fn server_file(named: Option<&Path>) -> Result<PathBuf, ControlError> {
 fn check(folder: &Path, disks: &[PathBuf], config: &NodeConfig, same_disk: bool) -> Result<(), ControlError> {
     let refused =
         |reason: &str| Err(ControlError::Failed { name: folder.display().to_string(), reason: reason.to_owned() });
-    if disks.iter().any(|disk| disk == folder) {
-        return refused("the server has this disk already");
-    }
+    cairn_mounts::check_local(folder)?;
+    locked_storage::check(folder)?;
     directories::check_unused(folder)?;
-    let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
-    let others = disks.iter().map(PathBuf::as_path).chain([Path::new("/"), config.data()?]);
-    if !same_disk && others.map(device).any(|other| other == device(folder)) {
+    directories::check_writable(folder)?;
+    if disks.iter().any(|disk| folder.starts_with(real(disk))) {
+        return refused("it is inside another disk of the server: name a directory elsewhere");
+    }
+    let mut others = disks.iter().map(PathBuf::as_path).chain([Path::new("/"), config.data()?]);
+    if !same_disk && others.any(|other| device_of(other) == device_of(folder)) {
         return refused(
             "it is on one file system with the system or with another disk of the server, so both fail and fill together. \
              Is the new disk mounted? If it is meant so, add --same-disk",
@@ -139,8 +154,8 @@ fn check(folder: &Path, disks: &[PathBuf], config: &NodeConfig, same_disk: bool)
     Ok(())
 }
 
-/// Writes the list of disks into a configuration.
-fn write(file: &Path, disks: &[PathBuf]) -> Result<(), ControlError> {
+/// Returns the text of a configuration with this list of disks.
+fn with_disks(file: &Path, disks: &[PathBuf]) -> Result<String, ControlError> {
     let text = durable_file::read_to_string(file)?;
     let broken = |reason: String| ControlError::BadFile { path: file.to_owned(), reason };
     let mut document: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| broken(error.to_string()))?;
@@ -149,20 +164,23 @@ fn write(file: &Path, disks: &[PathBuf]) -> Result<(), ControlError> {
         list.push(disk.to_str().ok_or_else(|| broken(format!("{} is not UTF-8", disk.display())))?);
     }
     document["disks"] = value(list);
-    Ok(durable_file::write(file, document.to_string().as_bytes())?)
+    Ok(document.to_string())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
-    fn add(server: &Path, folder: &Path, same_disk: bool) -> Result<(), ControlError> {
+    async fn add(server: &Path, folder: &Path, same_disk: bool) -> Result<(), ControlError> {
         let (folders, server) = (vec![folder.to_owned()], Some(server.to_owned()));
-        run_add(&AddArguments { folders, server, same_disk, no_start: true })
+        run_add(&AddArguments { folders, server, same_disk, restart: RestartOptions { no_start: true, force: false } })
+            .await
     }
 
-    #[test]
-    fn a_disk_is_added_once_and_the_rest_of_the_file_stays() {
+    #[tokio::test]
+    async fn a_disk_is_added_once_and_the_rest_of_the_file_stays() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().canonicalize().unwrap();
         let server = path.join("a-chunk.toml");
@@ -174,17 +192,19 @@ mod tests {
         fs::create_dir(path.join("data")).unwrap();
         fs::write(&server, text).unwrap();
         let new = path.join("new");
-        let refused = add(&server, &new, false).unwrap_err().to_string();
+        let refused = add(&server, &new, false).await.unwrap_err().to_string();
         assert!(refused.contains("--same-disk"), "{refused}");
-        add(&server, &new, true).unwrap();
+        assert!(!new.exists(), "what is refused creates nothing");
+        add(&server, &new, true).await.unwrap();
         let written = fs::read_to_string(&server).unwrap();
         assert!(written.starts_with("# Ours since the flood\n"), "{written}");
         // The first one had no entry, because it is where disks are by themselves.
         assert_eq!(config::load(&server).unwrap().disks().unwrap(), [path.join("data/disk1"), new.clone()]);
-        assert!(add(&server, &new, true).unwrap_err().to_string().contains("already"));
+        add(&server, &new, false).await.expect("it can be repeated");
+        assert!(add(&server, &new.join("inner"), true).await.unwrap_err().to_string().contains("inside"));
         fs::create_dir(path.join("full")).unwrap();
         fs::write(path.join("full/letter"), "dear").unwrap();
-        assert!(add(&server, &path.join("full"), true).unwrap_err().to_string().contains("not empty"));
+        assert!(add(&server, &path.join("full"), true).await.unwrap_err().to_string().contains("not empty"));
         assert_eq!(fs::read_to_string(&server).unwrap(), written, "what is refused changes nothing");
         let only_server = || only_config(&path, Role::Chunk, "--server");
         assert_eq!(only_server().unwrap(), server);

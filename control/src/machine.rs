@@ -4,15 +4,15 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use cairn_common::address;
 use cairn_common::config::{NodeConfig, check_name};
+use cairn_common::printable::ShellPath;
 use cairn_common::protocol::Role;
 use clap::Args;
 
-use crate::directories;
 use crate::error::ControlError;
 use crate::identity_files::identity_config;
 use crate::units::{self, UNITS_READ, UNITS_WRITE};
+use crate::{directories, server_address};
 
 /// Where metadata servers listen.
 const METADATA_PORT: u16 = 7001;
@@ -30,7 +30,7 @@ pub(crate) struct Machine {
     #[arg(long)]
     name: Option<String>,
     /// Address by which others reach its servers, instead of the one that its way to them has.
-    #[arg(long, value_name = "HOST", value_parser = address::machine)]
+    #[arg(long, value_name = "HOST", value_parser = server_address::parse_host)]
     address: Option<IpAddr>,
     /// What fails together with its chunk server, such as the rack. Without this: the machine.
     #[arg(long, value_name = "WORD")]
@@ -39,7 +39,7 @@ pub(crate) struct Machine {
     #[arg(long = "disk", value_name = "DIR", value_parser = directories::parser())]
     disks: Vec<PathBuf>,
     /// Serve metrics and the status page at this machine's address, without a password: on the ports 9001 (metadata
-    /// server), 9101 (chunk server) and 9201 (the mount of --mount).
+    /// server), 9101 (chunk server) and 9201 (the mount of --mount; further mounts get the next free port).
     #[arg(long)]
     metrics: bool,
     /// Folder for configurations and keys.
@@ -56,13 +56,37 @@ pub(crate) struct Machine {
 /// A program of this machine.
 pub(crate) struct OwnProgram {
     pub(crate) role: Role,
+    /// The name of its files and of its unit's instance. It differs from the name in the cluster only if that is in use for
+    /// another cluster.
+    pub(crate) instance: String,
     /// Relative paths in it start at the directory of configurations.
     pub(crate) config: NodeConfig,
     /// The configuration was there before this command, and is not changed.
     pub(crate) is_kept: bool,
 }
 
+impl OwnProgram {
+    /// Returns the unit that runs it.
+    pub(crate) fn unit(&self) -> Option<String> {
+        units::name(self.role, &self.instance)
+    }
+}
+
 impl Machine {
+    /// Returns the options that differ from the defaults, each after a space, as on a command line.
+    pub(crate) fn options(&self) -> String {
+        let path = |option: &str, path: &Path| format!(" {option} {}", ShellPath(path));
+        let options = [
+            self.name.as_ref().map(|name| format!(" --name {name}")),
+            self.address.map(|address| format!(" --address {address}")),
+            self.failure_domain.as_ref().map(|domain| path("--failure-domain", Path::new(domain))),
+            self.metrics.then(|| " --metrics".to_owned()),
+            (self.data_dir != Path::new(UNITS_WRITE)).then(|| path("--data-dir", &self.data_dir)),
+            self.no_start.then(|| " --no-start".to_owned()),
+        ];
+        options.into_iter().flatten().chain(self.disks.iter().map(|disk| path("--disk", disk))).collect()
+    }
+
     /// Where configurations and keys are.
     pub(crate) fn folder(&self) -> &Path {
         &self.config_dir
@@ -73,8 +97,17 @@ impl Machine {
         !self.no_start && units::are_used_for(&self.config_dir)
     }
 
+    /// Returns the name of this machine in the cluster.
+    pub(crate) fn host(&self) -> Result<String, ControlError> {
+        self.name_with("")
+    }
+
     /// Returns the name of this machine's program with a role.
     pub(crate) fn name(&self, role: Role) -> Result<String, ControlError> {
+        self.name_with(&name_ending(role))
+    }
+
+    fn name_with(&self, ending: &str) -> Result<String, ControlError> {
         let host = match &self.name {
             Some(name) => name.clone(),
             None => {
@@ -82,7 +115,7 @@ impl Machine {
                 host.split('.').next().unwrap_or_default().to_owned()
             }
         };
-        let name = format!("{host}{}", name_ending(role));
+        let name = format!("{host}{ending}");
         if check_name(&name).is_err() {
             let rule = "it must have letters, digits, `-`, `_` or `.` only, and not many: give --name";
             return Err(ControlError::BadArgument { what: "the name of this machine", given: host, rule });
@@ -90,15 +123,15 @@ impl Machine {
         Ok(name)
     }
 
-    /// Refuses a program whose certificate or key exists, or whose new configuration would replace one.
-    pub(crate) fn check_new(&self, program: &OwnProgram) -> Result<(), ControlError> {
-        let NodeConfig { name, identity, .. } = &program.config;
-        let files = [&identity.certificate, &identity.key].map(|file| self.config_dir.join(file));
-        let config = (!program.is_kept).then(|| self.file(name, "toml"));
-        match files.into_iter().chain(config).find(|path| path.exists()) {
-            Some(path) => Err(ControlError::IdentityExists { name: name.clone(), path }),
-            None => Ok(()),
+    /// Returns the files that must not exist before a program is installed. A metadata server that keeps its configuration
+    /// replaces its identity: it has an empty data directory, and the leader refuses it while its name is in the group.
+    pub(crate) fn new_files(&self, program: &OwnProgram) -> Vec<PathBuf> {
+        if program.is_kept && program.role == Role::Metadata {
+            return Vec::new();
         }
+        let identity = &program.config.identity;
+        let files = [&identity.certificate, &identity.key].map(|file| self.config_dir.join(file));
+        files.into_iter().chain((!program.is_kept).then(|| self.file(&program.instance, "toml"))).collect()
     }
 
     /// Refuses options that none of these programs would use. `has_mount_point` says whether a mount is started.
@@ -118,6 +151,17 @@ impl Machine {
         programs.iter().filter(|program| program.is_kept).try_for_each(|program| self.check_kept(program))
     }
 
+    /// Returns the options that describe servers if none of these programs is one. They are accepted, because
+    /// provisioning scripts pass the same description of a machine for every role.
+    pub(crate) fn unused_options(&self, programs: &[OwnProgram]) -> Vec<&'static str> {
+        let options = [
+            self.address.filter(|_| !self.metrics).map(|_| "--address"),
+            (self.data_dir != Path::new(UNITS_WRITE)).then_some("--data-dir"),
+        ];
+        let has_server = programs.iter().any(|program| program.config.listen.is_some());
+        options.into_iter().flatten().filter(|_| !has_server).collect()
+    }
+
     /// Refuses options that contradict the configuration that a server keeps.
     fn check_kept(&self, program: &OwnProgram) -> Result<(), ControlError> {
         let kept = &program.config;
@@ -131,7 +175,7 @@ impl Machine {
             ("--metrics", wanted.metrics.is_some() && kept.metrics.is_none()),
         ];
         let Some((option, _)) = options.into_iter().find(|(_, differs)| *differs) else { return Ok(()) };
-        let file = self.file(&kept.name, "toml");
+        let file = self.file(&program.instance, "toml");
         let reason = format!("{} is kept and says otherwise: leave the option out, or edit the file", file.display());
         Err(ControlError::NoEffect { option, reason })
     }
@@ -180,7 +224,7 @@ impl Machine {
         if role == Role::Chunk {
             (config.disks, config.failure_domain) = (self.disks.clone(), self.failure_domain.clone());
         }
-        Ok(OwnProgram { role, config, is_kept: false })
+        Ok(OwnProgram { role, instance: config.name.clone(), config, is_kept: false })
     }
 
     /// Where a program serves its metrics, if it is to.
@@ -232,16 +276,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn programs_are_named_after_their_machine_and_keep_what_is_there() {
+    fn programs_and_their_files_are_named_after_their_machine() {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().to_str().unwrap();
         let own = machine(&["--name", "a", "--config-dir", dir]);
         assert_eq!(own.name(Role::Metadata).unwrap(), "a-meta");
         let chunk = own.configure(Role::Chunk, Ipv4Addr::LOCALHOST.into(), &[]).unwrap();
         assert_eq!(chunk.config.name, "a-chunk");
-        own.check_new(&chunk).unwrap();
-        std::fs::write(folder.path().join("a-chunk.key"), "secret").unwrap();
-        assert!(matches!(own.check_new(&chunk), Err(ControlError::IdentityExists { .. })));
+        let files = ["a-chunk.pem", "a-chunk.key", "a-chunk.toml"].map(|name| folder.path().join(name));
+        assert_eq!(own.new_files(&chunk), files);
         let wrong = machine(&["--name", "a b", "--config-dir", dir]).name(Role::Mount).unwrap_err().to_string();
         assert!(wrong.contains("--name"), "{wrong}");
     }

@@ -127,6 +127,11 @@ fn chunk_servers(status: &ClusterStatus, names: &[String]) -> Vec<ChunkNodeId> {
     runs.map(|server| server.node).collect()
 }
 
+/// Returns the reasons against stopping chunk servers, as sentences.
+pub(crate) fn chunk_objections(without: &Availability, replicas: u8) -> Vec<String> {
+    chunk_reasons(without, replicas).into_iter().map(|reason| reason.text).collect()
+}
+
 /// What would happen to the data.
 fn chunk_reasons(without: &Availability, replicas: u8) -> Vec<Reason> {
     let mut reasons = Vec::new();

@@ -38,10 +38,14 @@ impl Member {
 }
 
 impl Members {
+    /// Returns the text of the file.
+    pub(crate) fn to_toml(&self) -> Result<String, ControlError> {
+        let name = "the list of members".to_owned();
+        toml::to_string(self).map_err(|error| ControlError::Failed { name, reason: error.to_string() })
+    }
+
     /// Writes the list.
     pub(crate) fn write(&self, path: &Path) -> Result<(), ControlError> {
-        let text = toml::to_string(self)
-            .map_err(|e| ControlError::BadFile { path: path.to_owned(), reason: e.to_string() })?;
-        Ok(durable_file::write(path, text.as_bytes())?)
+        Ok(durable_file::write(path, self.to_toml()?.as_bytes())?)
     }
 }

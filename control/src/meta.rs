@@ -6,6 +6,7 @@ use std::process::Command;
 
 use cairn_common::backup_file::BackupWriter;
 use cairn_common::clock::Timestamp;
+use cairn_common::config;
 use cairn_common::ids::BackupId;
 use cairn_common::protocol::admin::{AdminReply, AdminRequest};
 use cairn_common::protocol::backups::BackupStatus;
@@ -16,9 +17,11 @@ use crate::admin_client::{AdminClient, STATUS_WAIT};
 use crate::backup_output::BackupOutput;
 use crate::dev::program;
 use crate::error::{ControlError, FileContext};
-use crate::output;
 use crate::progress::Progress;
+use crate::system::give_like;
 use crate::target::Target;
+use crate::units::{self, UNITS_WRITE};
+use crate::{cairn_mounts, directories, output};
 
 const BACKUP: &str = "back the metadata up";
 const SECONDS_PER_DAY: u64 = 24 * 3600;
@@ -44,7 +47,7 @@ pub(crate) enum MetaCommand {
         /// Its number, as `backups` shows it.
         backup: u64,
     },
-    /// When all metadata servers are lost: begin anew with a backup, on the machine of a new one.
+    /// When all metadata servers are lost: restore a backup on the machine of a new one. Run it as root.
     Restore {
         /// The file of the backup, or `-` for standard input.
         file: PathBuf,
@@ -123,6 +126,13 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
 
 async fn backup(arguments: &BackupArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
+    if let Some(device) = BackupOutput::device(&arguments.file).filter(|device| cairn_mounts::is_cairn(*device))
+        && cairn_mounts::has_session(device, &client.status(STATUS_WAIT).await?.1.sessions)
+    {
+        let reason =
+            "it is on a mount of this cluster, so the backup would be lost with the metadata: write it elsewhere";
+        return Err(ControlError::unusable(&arguments.file, reason));
+    }
     let destination = BackupOutput::open(&arguments.file)?;
     match write(&client, &destination, arguments.keep_days).await {
         Ok(made) if destination.is_standard_output() => eprintln!("wrote the metadata of {made} to standard output"),
@@ -152,13 +162,20 @@ async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32)
     writer.finish().doing("write", path)?;
     destination.finish().await?;
     client.tell(BACKUP, &AdminRequest::EndBackup { backup }).await?;
+    destination.publish()?;
     progress.finish();
     Ok(head.made)
 }
 
-/// Has the metadata server's program do it.
+/// Has the metadata server's program do it, and gives the result to the user of the server. That user may be unable to
+/// read the backup.
 fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(), ControlError> {
     let program = program("cairn-meta")?;
+    let data = config::load(config)?.data()?.to_owned();
+    let owner = match directories::absolute(config)?.parent().is_some_and(units::are_used_for) {
+        true => Path::new(UNITS_WRITE),
+        false => Some(&*data).filter(|data| data.exists()).or(data.parent()).unwrap_or(&data),
+    };
     let mut command = Command::new(&program);
     command.arg("restore").arg("--config").arg(config);
     if let Some(list) = access_list {
@@ -166,6 +183,10 @@ fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(),
     }
     let status = command.arg("--").arg(file).status();
     let status = status.map_err(|source| ControlError::Spawn { name: "cairn-meta".to_owned(), program, source })?;
+    // This also completes an earlier restore that was interrupted just before this step.
+    if data.join("identity.toml").exists() {
+        give_like(&data, owner, true)?;
+    }
     match status.success() {
         true => Ok(()),
         false => Err(ControlError::Failed { name: "cairn-meta restore".to_owned(), reason: status.to_string() }),

@@ -17,9 +17,14 @@ pub(crate) fn give_like(path: &Path, directory: &Path, is_recursive: bool) -> Re
 
 /// Runs a program. If it fails, the error contains its standard error.
 pub(crate) fn run(name: &str, command: &mut Command) -> Result<(), ControlError> {
+    output_of(name, command).map(drop)
+}
+
+/// Runs a program in the same way, and returns its standard output.
+pub(crate) fn output_of(name: &str, command: &mut Command) -> Result<String, ControlError> {
     let output = command.output().doing("run", command.get_program().to_owned())?;
     if output.status.success() {
-        return Ok(());
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     Err(ControlError::Failed { name: name.to_owned(), reason: format!("{}: {said}", output.status) })

@@ -1,53 +1,138 @@
 //! The systemd units in `deploy/systemd`: the drop-ins and environment files that adapt them, and `systemctl`.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cairn_common::durable_file;
+use cairn_common::printable::ShellPath;
+use cairn_common::protocol::Role;
 
-use crate::directories::configurable;
+use crate::directories::{configurable, real};
 use crate::error::ControlError;
-use crate::system::run;
+use crate::system::{output_of, run};
 
 /// The directory in which the units look for configurations.
 pub(crate) const UNITS_READ: &str = "/etc/cairn";
 /// The directory in which servers may write without a drop-in. It belongs to the user that they run as.
 pub(crate) const UNITS_WRITE: &str = "/var/lib/cairn";
 /// The drop-in with the disks of a chunk server.
-pub(crate) const DISKS: &str = "disks.conf";
+const DISKS: &str = "disks.conf";
 /// The drop-in with the data directory of a server.
-pub(crate) const DATA: &str = "data.conf";
+const DATA: &str = "data.conf";
 /// This exists if systemd runs the machine.
 const SYSTEMD: &str = "/run/systemd/system";
 const DROP_INS: &str = "/etc/systemd/system";
-/// `ProtectHome=` and `PrivateTmp=` hide these directories from servers, in spite of `ReadWritePaths=`.
-const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+/// The units hide these temporary directories from servers, in spite of `ReadWritePaths=`.
+const HIDDEN: [&str; 3] = ["/run/user", "/tmp", "/var/tmp"];
+/// `ProtectHome=yes` hides these directories, unless a drop-in overrides it.
+const HOMES: [&str; 2] = ["/home", "/root"];
 
 /// Returns whether units run the programs whose configurations are in this directory.
 pub(crate) fn are_used_for(directory: &Path) -> bool {
     directory == Path::new(UNITS_READ) && Path::new(SYSTEMD).exists()
 }
 
-/// Refuses a directory that the unit of a server cannot see.
-pub(crate) fn check_visible(directory: &Path) -> Result<(), ControlError> {
-    let real = directory.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default();
-    match HIDDEN.iter().find(|hidden| directory.starts_with(hidden) || real.starts_with(hidden)) {
-        None => Ok(()),
-        Some(hidden) => Err(ControlError::unusable(
-            directory,
-            format!("the units hide {hidden} from servers: name a directory elsewhere, or add --no-start"),
-        )),
+/// Returns the name of a role's program, which is also that of its template.
+pub(crate) fn executable(role: Role) -> Option<&'static str> {
+    match role {
+        Role::Metadata => Some("cairn-meta"),
+        Role::Chunk => Some("cairn-chunk"),
+        Role::Mount => Some("cairn-mount"),
+        Role::Admin | Role::Guest => None,
     }
 }
 
-/// Returns a drop-in that lets a server write to these directories.
-pub(crate) fn writable_paths(directories: &[PathBuf]) -> Result<String, ControlError> {
+/// Returns the unit that runs the configuration `INSTANCE.toml`.
+pub(crate) fn name(role: Role, instance: &str) -> Option<String> {
+    executable(role).map(|template| format!("{template}@{instance}"))
+}
+
+/// Refuses a unit whose template is missing.
+pub(crate) fn check_installed(unit: &str) -> Result<(), ControlError> {
+    systemctl("cat", &[unit.to_owned()]).map_err(|error| ControlError::Failed {
+        name: unit.to_owned(),
+        reason: format!("this unit cannot be used ({error}). Install its package, or add --no-start"),
+    })
+}
+
+/// Returns whether a unit has finished starting and still runs.
+pub(crate) fn is_active(unit: &str) -> Result<bool, ControlError> {
+    let state = output_of("systemctl", Command::new("systemctl").args(["show", "--value", "-p", "ActiveState", unit]))?;
+    Ok(state.trim() == "active")
+}
+
+/// Refuses a directory that a server could not reach under its unit. The directory need not exist.
+pub(crate) fn check_usable(directory: &Path) -> Result<(), ControlError> {
+    if let Some(hidden) = HIDDEN.iter().find(|hidden| is_below(directory, hidden)) {
+        let reason = format!("the units hide {hidden} from servers: name a directory elsewhere, or add --no-start");
+        return Err(ControlError::unusable(directory, reason));
+    }
+    let above = directory.ancestors().skip(1).find(|path| path.exists());
+    let (Some(above), Ok(home)) = (above, Path::new(UNITS_WRITE).metadata()) else { return Ok(()) };
+    let mut command = Command::new("setpriv");
+    command.args([format!("--reuid={}", home.uid()), format!("--regid={}", home.gid())]);
+    // A missing program or user is no evidence against the directory; `test` fails without a message.
+    let tested = command.args(["--init-groups", "test", "-x"]).arg(above).output();
+    if tested.is_ok_and(|output| !output.status.success() && output.stderr.is_empty()) {
+        let reason = format!(
+            "the user of the servers may not enter {}: give it search permission for that directory and those above \
+             it (`chmod o+x`), or name a directory elsewhere",
+            ShellPath(above)
+        );
+        return Err(ControlError::unusable(directory, reason));
+    }
+    Ok(())
+}
+
+fn is_below(directory: &Path, ancestor: &str) -> bool {
+    directory.starts_with(ancestor) || real(directory).starts_with(ancestor)
+}
+
+/// Lets the unit of a server write to its data directory, without which it does not start.
+pub(crate) fn allow_data(unit: &str, data: &Path) -> Result<(), ControlError> {
+    install_drop_in(unit, DATA, &writable_paths(&[data.to_owned()], "")?)
+}
+
+/// Lets the unit of a chunk server write to its disks. It also starts if some of them are missing.
+pub(crate) fn allow_disks(unit: &str, disks: &[PathBuf]) -> Result<(), ControlError> {
+    let fstab = std::fs::read("/etc/fstab").unwrap_or_default();
+    let text = start_after_mounts(disks, &String::from_utf8_lossy(&fstab)) + &writable_paths(disks, "-")?;
+    install_drop_in(unit, DISKS, &text)
+}
+
+/// Returns the section that lets a server write to these directories. With the prefix `-` they may be missing.
+fn writable_paths(directories: &[PathBuf], prefix: &str) -> Result<String, ControlError> {
     let mut text = "[Service]\n".to_owned();
+    if directories.iter().any(|directory| HOMES.iter().any(|home| is_below(directory, home))) {
+        text += "ProtectHome=read-only\n";
+    }
     for directory in directories {
-        let quoted = quote(&configurable(directory)?.to_string_lossy(), &['\\', '"']);
+        let quoted = quote(&format!("{prefix}{}", configurable(directory)?.display()), &['\\', '"']);
         text += &format!("ReadWritePaths={}\n", quoted.replace('%', "%%"));
     }
     Ok(text)
+}
+
+/// Returns the section that starts a server after the attempts to mount its disks. Services do not otherwise wait for a
+/// file system with `nofail`. One with `_netdev` is left out, because servers start before remote file systems.
+fn start_after_mounts(disks: &[PathBuf], fstab: &str) -> String {
+    let mut text = "[Unit]\n".to_owned();
+    for line in fstab.lines().filter(|line| !line.trim_start().starts_with('#')) {
+        let [_, point, _, options, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else { continue };
+        let (point, has) = (point.replace("\\040", " "), |wanted| options.split(',').any(|option| option == wanted));
+        let name = point.trim_matches('/');
+        if has("nofail") && !has("_netdev") && !name.is_empty() && disks.iter().any(|disk| is_below(disk, &point)) {
+            let escape = |(index, byte): (usize, u8)| match byte {
+                b'/' => "-".to_owned(),
+                b'.' if index > 0 => ".".to_owned(),
+                _ if byte.is_ascii_alphanumeric() || matches!(byte, b':' | b'_') => char::from(byte).to_string(),
+                _ => format!("\\x{byte:02x}"),
+            };
+            text += &format!("After={}.mount\n", name.bytes().enumerate().map(escape).collect::<String>());
+        }
+    }
+    text
 }
 
 /// Returns a line of an environment file. The value must not contain control characters.
@@ -61,7 +146,7 @@ fn quote(text: &str, escaped: &[char]) -> String {
 }
 
 /// Installs a drop-in of a unit such as `cairn-chunk@a-chunk`.
-pub(crate) fn install_drop_in(unit: &str, name: &str, text: &str) -> Result<(), ControlError> {
+fn install_drop_in(unit: &str, name: &str, text: &str) -> Result<(), ControlError> {
     let directory = Path::new(DROP_INS).join(format!("{unit}.service.d"));
     durable_file::create_folder(&directory)?;
     durable_file::write(&directory.join(name), text.as_bytes())?;
@@ -81,12 +166,12 @@ mod tests {
     fn paths_are_escaped_for_systemd() {
         let paths = ["/mnt/my disk", "/mnt/100%n", r#"/mnt/it's "$a"\"#].map(PathBuf::from);
         let expected = r#"[Service]
-ReadWritePaths="/mnt/my disk"
-ReadWritePaths="/mnt/100%%n"
-ReadWritePaths="/mnt/it's \"$a\"\\"
+ReadWritePaths="-/mnt/my disk"
+ReadWritePaths="-/mnt/100%%n"
+ReadWritePaths="-/mnt/it's \"$a\"\\"
 "#;
-        assert_eq!(writable_paths(&paths).unwrap(), expected);
-        assert!(writable_paths(&["/mnt/a\nUser=root".into()]).is_err());
+        assert_eq!(writable_paths(&paths, "-").unwrap(), expected);
+        assert!(writable_paths(&["/mnt/a\nUser=root".into()], "").is_err());
         assert_eq!(variable("A", r#"/a\b "$c" `5%'"#).trim_end(), r#"A="/a\\b \"\$c\" \`5%'""#);
     }
 
@@ -97,7 +182,17 @@ ReadWritePaths="/mnt/it's \"$a\"\\"
             let text = std::fs::read_to_string(file).unwrap();
             assert!(text.contains("\nProtectHome=yes\n") && text.contains("\nPrivateTmp=yes\n"), "update HIDDEN");
         }
-        assert!(check_visible(Path::new("/home/a/disk")).unwrap_err().to_string().contains("hide /home"));
-        check_visible(Path::new("/homework/disk")).unwrap();
+        assert!(check_usable(Path::new("/var/tmp/disk")).unwrap_err().to_string().contains("hide /var/tmp"));
+        check_usable(Path::new("/tmpfs/disk")).unwrap();
+        let shows_homes = |path: &str| writable_paths(&[path.into()], "").unwrap().contains("ProtectHome=read-only");
+        assert!(shows_homes("/home/a/disk") && !shows_homes("/homework/disk"));
+    }
+
+    #[test]
+    fn a_server_starts_after_the_optional_mounts_of_its_disks() {
+        let fstab = "/dev/a / ext4 nofail\n/dev/b /srv/disk-1\\040b/ xfs noatime,nofail 0 2\n/dev/c /srv/c xfs defaults\n\
+                     #/dev/d /srv/d xfs nofail\n/dev/e /srv/e xfs nofail,_netdev\n/dev/f /srv/other xfs nofail\n";
+        let disks = ["disk-1 b/cairn", "c", "d", "e"].map(|name| Path::new("/srv").join(name));
+        assert_eq!(start_after_mounts(&disks, fstab), "[Unit]\nAfter=srv-disk\\x2d1\\x20b.mount\n");
     }
 }

@@ -113,5 +113,6 @@ fn short(reply: &ChunkControlReply) -> &'static str {
         ChunkControlReply::HeardFrom { .. } => "HeardFrom",
         ChunkControlReply::Revocations { .. } => "Revocations",
         ChunkControlReply::Removable => "Removable",
+        ChunkControlReply::WithoutSender { .. } => "WithoutSender",
     }
 }

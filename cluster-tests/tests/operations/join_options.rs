@@ -116,6 +116,7 @@ fn what_would_be_ignored_or_cannot_work_is_refused_before_the_token_is_used() {
         let error = failed(&run(machines.command(2, &["join", token]).args(options)));
         assert!(error.contains(cause), "{cause}: {error}");
     }
+    assert!(!machines.path("m2/etc").exists() && !Path::new(disk).exists(), "a refusal creates nothing");
     assert_eq!(succeeded(&machines.administrator(&["token", "list"])).matches("1 left").count(), 3);
 
     let directory = machines.path("m2").canonicalize().expect("it exists");
@@ -139,7 +140,7 @@ fn a_machine_joins_again_and_joins_a_second_cluster() {
     fs::write(&config, &edited).expect("write");
     let token = machines.token(&["--for", "server"]);
     let join = |machines: &Machines, token: &str| run(&mut machines.command(1, &["join", token]));
-    assert!(failed(&join(&machines, &token)).contains("move its certificate and key away"));
+    assert!(failed(&join(&machines, &token)).contains("has already joined the cluster as m1-meta and m1-chunk"));
     machines.stop(&config);
     for ending in ["pem", "key"] {
         fs::remove_file(config.with_extension(ending)).expect("remove");

@@ -1,69 +1,67 @@
-//! `cairnctl cluster create`, `join` and `disk add` on a machine that systemd runs, with the shipped units, a strict umask
-//! and paths that need escaping.
+//! `cairnctl cluster create`, `join` and `disk add` on a machine that systemd runs: paths that need escaping, mistakes that
+//! are refused, and the mounts of two clusters.
 
-use std::fs;
-use std::path::Path;
+use cairn_cluster_tests::harness::{own_loopback, wait_for};
 
-use cairn_cluster_tests::harness::{BootedMachine, OwnFiles, own_loopback, program, wait_for};
+use crate::installed_machine::InstalledMachine;
+use crate::machines::{BOUND, Machines};
 
-use crate::machines::BOUND;
-
-/// Does what the packages do, in directories that only this machine sees. `$1` is the directory of the programs.
-const INSTALL: &str = r#"
-mount --bind "$1" /usr/local/bin
-for directory in /var/lib /srv /mnt /home; do mount -t tmpfs -o mode=755 tmpfs $directory; done
-getent passwd cairn || useradd --system cairn
-rm -rf /etc/cairn
-install -d -o cairn -g cairn -m 700 /var/lib/cairn
-"#;
 /// Every character that has a meaning in a unit, an environment file or a shell.
 const NAME: &str = r#"it's "100%n" \t $HOME ${A} `b` #;é\"#;
+const WRITE: &str = r#"dd if=/dev/urandom of="/mnt/$1/file" bs=100k count=1 conv=fsync"#;
 
 #[test]
-fn units_get_paths_as_they_were_given() {
-    let files = OwnFiles::with_helpers();
-    for unit in ["cairn-meta@.service", "cairn-chunk@.service", "cairn-mount@.service"] {
-        let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd").join(unit);
-        fs::copy(shipped, Path::new("/etc/systemd/system").join(unit)).expect("copy");
-    }
-    let machine = BootedMachine::start(&files);
-    let run = |script: &str, argument: &str| {
-        machine.run(&[
-            "sh",
-            "-ec",
-            &format!("PATH=/usr/local/bin:/usr/sbin:$PATH; umask 077; {script}"),
-            "sh",
-            argument,
-        ])
-    };
-    let must = |script: &str, argument: &str| {
-        let (code, said) = run(script, argument);
-        assert_eq!(code, 0, "{script}: {said}\n{}", machine.run(&["journalctl", "-n", "40", "-u", "cairn-*"]).1);
-        said
-    };
-    must(INSTALL, program("cairnctl").parent().and_then(Path::to_str).expect("a directory"));
-
-    let create = format!("cairnctl cluster create --name a --address {} --replicas 1", own_loopback());
-    let (_, said) = run(&format!("{create} --disk /home/$1"), "disk");
-    assert!(said.contains("the units hide /home"), "{said}");
-    must(&format!(r#"cd /srv; {create} --data-dir "data/$1" --disk "disks/$1""#), NAME);
-    must(r#"cd /srv; cairnctl disk add --same-disk "more/$1""#, NAME);
-    // On a busy machine, the leader may not answer while it computes partition tables.
-    let soon = |script: &str| wait_for(script, BOUND, || (run(script, NAME).0 == 0).then_some(()));
-    soon("cairnctl status --check && cairnctl token create --for mount --uses 2 >/srv/token");
-    let join = r#"cd /mnt; cairnctl join --name a --mount "$1" </srv/token"#;
-    must(join, NAME);
-    let options = must(r#"findmnt -n -o OPTIONS --mountpoint "/mnt/$1""#, NAME);
+fn units_get_paths_as_they_were_given_and_mount_two_clusters() {
+    let (machine, address) = (InstalledMachine::start(NAME), own_loopback());
+    let create = format!("cairnctl cluster create --name a --address {address} --replicas 1");
+    machine.must("echo 127.0.1.1 own-name >>/etc/hosts; mkdir /home/private");
+    machine.refuses("cairnctl cluster create --address own-name", "resolves to the loopback address 127.0.1.1");
+    machine.refuses("cairnctl cluster create --address 192.0.2.77", "cannot listen at 192.0.2.77");
+    machine.refuses(&format!("{create} --disk /srv/good --disk /var/tmp/disk"), "the units hide /var/tmp");
+    machine.refuses(&format!("{create} --disk /home/private/disk"), "may not enter /home/private");
+    machine.must(&format!(r#"cd /srv; {create} --data-dir "data/$1" --disk "/home/disks/$1""#));
+    machine.refuses(&create, "belongs to a cluster already");
+    let said = machine.soon(r#"cd /srv; cairnctl disk add --same-disk "more/$1""#);
+    assert!(said.contains("the only chunk server") && said.contains("It was restarted"), "{said}");
+    machine.soon("cairnctl status --check && cairnctl token create --for mount --uses 2 >/srv/token");
+    let join = format!(r#"cd /mnt; cairnctl join --name a --address {address} --metrics --mount "$1" </srv/token"#);
+    machine.must(&join);
+    let options = machine.must(r#"findmnt -n -o OPTIONS --mountpoint "/mnt/$1""#);
     assert!(options.contains("nosuid,nodev"), "{options}");
-    let write = r#"dd if=/dev/urandom of="/mnt/$1/file" bs=100k count=1 conv=fsync"#;
-    soon(write);
-    must(r#"ls "/srv/data/$1/a-meta/identity.toml" "/srv/disks/$1/disk.toml" "/srv/more/$1/disk.toml""#, NAME);
+    machine.soon(WRITE);
+    machine.must(r#"ls "/srv/data/$1/a-meta/identity.toml" "/home/disks/$1/disk.toml" "/srv/more/$1/disk.toml""#);
 
-    soon("cairnctl certificate revoke --role mount --name a-mount");
-    must("rm /etc/cairn/a-mount.pem /etc/cairn/a-mount.key", "");
-    let (_, said) = run(&format!("{join} --allow-suid"), NAME);
-    assert!(said.contains("a-mount.env is kept"), "{said}");
-    must(join, NAME);
-    must(write, NAME);
+    machine.refuses(&join, "has already joined the cluster as a-mount");
+    machine.refuses(r#"cairnctl disk add "/mnt/$1/disk""#, "it is on a Cairn mount");
+    machine.refuses(r#"cairnctl meta backup "/mnt/$1/backup""#, "on a mount of this cluster");
+    machine.refuses(r#"cairnctl meta backup - >>"/mnt/$1/file""#, "on a mount of this cluster");
+    assert_eq!(machine.must(r#"ls -A "/mnt/$1""#), "file\n");
+
+    machine.soon("cairnctl certificate revoke --role mount --name a-mount");
+    machine.must("rm /etc/cairn/a-mount.pem /etc/cairn/a-mount.key");
+    machine.refuses(&format!("{join} --allow-suid"), "a-mount.env is kept");
+    machine.must(&join);
+    machine.must(WRITE);
+
+    mounts_a_second_cluster(&machine, &format!("cairnctl join --name a --address {address} --metrics"));
     machine.power_off();
+}
+
+fn mounts_a_second_cluster(machine: &InstalledMachine, join: &str) {
+    let second = Machines::with_cluster(1);
+    wait_for("a healthy cluster", BOUND, || {
+        second.administrator(&["status", "--check"]).status.success().then_some(())
+    });
+    let join = format!("{join} {}", second.token(&["--for", "mount"]));
+    machine.must("cd /etc/cairn; sha256sum ca.pem a-*.pem a-*.key a-*.toml a-*.env >/srv/sums");
+    machine.refuses(&format!(r#"{join} --mount "/mnt/$1""#), "it is the mount point in /etc/cairn/a-mount.env");
+    let said = machine.must(&format!("{join} --mount /mnt/second"));
+    assert!(said.contains("a-mount-"), "{said}");
+    machine.must("cd /etc/cairn; sha256sum -c /srv/sums; grep :9201 a-mount.env; grep :9202 a-mount-*.env");
+    assert_eq!(machine.must("ls -A /mnt/second"), "");
+
+    // Another cluster is a valid place for a backup. Both mounts start again with their own files.
+    machine.must("cairnctl meta backup /mnt/second/backup");
+    machine.must(r#"systemctl restart 'cairn-mount@*'; test -s /mnt/second/backup; test -s "/mnt/$1/file""#);
+    machine.must("systemctl stop 'cairn-mount@*'");
 }

@@ -21,8 +21,13 @@ impl MemberKey {
         self.0.subject_public_key_info()
     }
 
+    /// Returns the private key as PEM. It is secret.
+    pub fn pem(&self) -> String {
+        self.0.serialize_pem()
+    }
+
     /// Writes it durably, with mode 0600.
     pub fn write(&self, path: &Path) -> Result<(), IdentityError> {
-        Ok(durable_file::write_with(path, self.0.serialize_pem().as_bytes(), Access::Owner)?)
+        Ok(durable_file::write_with(path, self.pem().as_bytes(), Access::Owner)?)
     }
 }

@@ -8,6 +8,7 @@ use crate::block::BlockId;
 use crate::identity::Revocation;
 use crate::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, TableEpoch};
 use crate::partition_table::{PartitionTable, WholeTable};
+use crate::protocol::availability::Availability;
 use crate::protocol::{Versioned, WireVersion};
 
 /// A request of a chunk server. Answered by [`ChunkControlReply`] or a `ServiceError`.
@@ -41,6 +42,9 @@ pub enum ChunkControlRequest {
     },
     /// Whether the cluster needs a disk of the sender no more; `Invalid` says why it does. Answer: `Removable`.
     MayRemoveDisk(DiskUuid),
+    // From here on: cairn/3.
+    /// Asks what would happen if the sender were stopped. Answer: `WithoutSender`.
+    MayStop,
 }
 
 /// A chunk server as it introduces itself.
@@ -165,6 +169,14 @@ pub enum ChunkControlReply {
     WholeTable(Box<WholeTable>),
     /// The disk may go.
     Removable,
+    // From here on: cairn/3.
+    /// What would happen if the sender were stopped.
+    WithoutSender {
+        /// The replicas of the default pool.
+        replicas: u8,
+        /// The sender's partitions without it. None means that the cluster has no other chunk server.
+        availability: Option<Availability>,
+    },
 }
 
 impl Versioned for ChunkControlRequest {
@@ -174,6 +186,7 @@ impl Versioned for ChunkControlRequest {
             Self::HeartbeatFrom { .. } | Self::Revocations | Self::WholeTable { .. } | Self::MayRemoveDisk(_) => {
                 WireVersion::V2
             }
+            Self::MayStop => WireVersion::V3,
         }
     }
 }

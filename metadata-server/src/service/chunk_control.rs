@@ -1,23 +1,27 @@
 //! `Service::ChunkControl`: what chunk servers report, and the work that they get. Only the leader
 //! answers.
 
+use std::sync::Arc;
+
 use cairn_common::ids::{RequestId, TableEpoch};
 use cairn_common::partition_table::PartitionTable;
 use cairn_common::protocol::ServiceError;
+use cairn_common::protocol::admin::NodeState;
+use cairn_common::protocol::availability::Availability;
 use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Heartbeat, Registration};
 use cairn_common::transport::{Incoming, PeerIdentity};
 
-use super::admission;
 use super::metadata::newer_table;
+use super::{admission, status};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
-use crate::leader::{access_lists, drain, repair};
+use crate::leader::{access_lists, availability, drain, repair};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::{access, cluster};
 
 /// Answers one request of a chunk server.
 pub(super) async fn handle(
-    context: &Context,
+    context: &Arc<Context>,
     current: &CurrentLeader,
     peer: &PeerIdentity,
     incoming: &Incoming,
@@ -59,6 +63,7 @@ pub(super) async fn handle(
             drain::check_disk_removal(context, &leader, &peer.name, uuid).await?;
             Ok(ChunkControlReply::Removable)
         }
+        ChunkControlRequest::MayStop => without(context, &leader, &peer.name).await,
         ChunkControlRequest::Revocations => {
             let view = context.group.view();
             let count = access::revocation_count(&*view).map_err(broken)?;
@@ -72,6 +77,22 @@ pub(super) async fn handle(
             None => ChunkControlReply::Table(None),
         }),
     }
+}
+
+/// Reports what would happen if the chunk server with this name were stopped.
+async fn without(context: &Arc<Context>, leader: &Leader, name: &str) -> Result<ChunkControlReply, ServiceError> {
+    let status = status::cluster_status(context, leader).await?;
+    let own = status.chunk.iter().filter(|server| server.name == name && server.state != NodeState::Down);
+    let own: Vec<_> = own.map(|server| server.node).collect();
+    let availability = if status.chunk.iter().all(|server| server.name == name) {
+        None
+    } else if own.is_empty() {
+        // Nothing depends on a server that is down.
+        Some(Availability { is_complete: true, ..Availability::default() })
+    } else {
+        Some(availability::report(context, leader, &own).await?)
+    };
+    Ok(ChunkControlReply::WithoutSender { replicas: status.replicas, availability })
 }
 
 fn table(context: &Context, leader: &Leader, known: TableEpoch) -> Result<Option<PartitionTable>, ServiceError> {
@@ -141,8 +162,10 @@ async fn heard(
     let mine = |list: Vec<_>| list.into_iter().filter(|(_, disk)| own.contains(disk)).collect::<Vec<_>>();
     // Both are replicated before the answer: the server does not say them again.
     if !damaged.is_empty() {
-        tracing::warn!(request = request.0, server = peer.name, blocks = damaged.len(), "reports damaged blocks");
-        repair::record_findings(context, request, mine(damaged)).await?;
+        let blocks = repair::record_findings(context, request, mine(damaged)).await?;
+        if blocks > 0 {
+            tracing::warn!(request = request.0, server = peer.name, blocks, "reports damaged blocks");
+        }
     }
     if !repaired.is_empty() {
         repair::record_reported(context, leader, request, mine(repaired)).await?;

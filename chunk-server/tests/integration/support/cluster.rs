@@ -104,7 +104,7 @@ impl RequestHandler for Leader {
                 let tasks = state.tasks.iter().filter(mine).cloned().collect();
                 ChunkControlReply::Heard { table: TableEpoch(state.epoch), tasks, register: false }
             }
-            ChunkControlRequest::MayRemoveDisk(_) => panic!("only cairnctl asks this"),
+            ChunkControlRequest::MayRemoveDisk(_) | ChunkControlRequest::MayStop => panic!("only cairnctl asks this"),
             ChunkControlRequest::Revocations => ChunkControlReply::Revocations { count: 0, revoked: Vec::new() },
             ChunkControlRequest::PartitionTable { known } | ChunkControlRequest::WholeTable { known } => {
                 state.table_requests += 1;

@@ -1,0 +1,39 @@
+//! Finds out whether a path is on a Cairn mount, where a cluster must keep neither its own data nor its backups.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use cairn_common::backing_device::BackingDevice;
+use cairn_common::protocol::admin::SessionStatus;
+use rustix::fs::{major, minor};
+
+use crate::error::ControlError;
+
+/// Returns the device of a path or, if the path does not exist, of its nearest existing ancestor. All subvolumes of a
+/// btrfs file system have the same one.
+pub(crate) fn device_of(path: &Path) -> Option<u64> {
+    path.ancestors().find_map(|path| BackingDevice::of(path).ok()).map(|found| found.number())
+}
+
+/// Returns whether a device is a mount of any cluster.
+pub(crate) fn is_cairn(device: u64) -> bool {
+    let (table, number) = (std::fs::read("/proc/self/mountinfo"), format!("{}:{}", major(device), minor(device)));
+    String::from_utf8_lossy(&table.unwrap_or_default())
+        .lines()
+        .any(|line| line.split(' ').nth(2) == Some(&*number) && line.contains(" - fuse.cairn "))
+}
+
+/// Refuses a directory on a mount of any cluster.
+pub(crate) fn check_local(directory: &Path) -> Result<(), ControlError> {
+    match device_of(directory).is_some_and(is_cairn) {
+        true => Err(ControlError::unusable(directory, "it is on a Cairn mount: name a directory on a local disk")),
+        false => Ok(()),
+    }
+}
+
+/// Returns whether a device is the mount of one of these sessions. A session is called `HOST:MOUNT_POINT (NAME)`.
+pub(crate) fn has_session(device: u64, sessions: &[SessionStatus]) -> bool {
+    let host = format!("{}:", rustix::system::uname().nodename().to_string_lossy());
+    let mut points = sessions.iter().filter_map(|session| session.client.strip_prefix(&host)?.rsplit_once(" ("));
+    points.any(|(point, _)| Path::new(point).metadata().is_ok_and(|found| found.dev() == device))
+}

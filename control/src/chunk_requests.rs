@@ -1,0 +1,48 @@
+//! Requests to the leader with the identity of a chunk server, so that its machine needs no administrator's key.
+
+use std::time::Duration;
+
+use cairn_common::client::{KnownServers, RENEWED};
+use cairn_common::config::NodeConfig;
+use cairn_common::identity::Identity;
+use cairn_common::ids::RequestId;
+use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_common::protocol::{Service, ServiceError};
+use cairn_common::transport::quic::QuicTransport;
+use cairn_common::transport::{TransportError, request};
+use futures::stream::{FuturesUnordered, StreamExt};
+
+use crate::admin_client::reason;
+use crate::error::ControlError;
+
+/// The leader may have to count copies first.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Sends a request to all metadata servers, and returns the leader's response. If nobody answers and a server is too old
+/// for the request, the error is [`ControlError::OldLeader`].
+pub(crate) async fn ask(
+    config: &NodeConfig,
+    what: &'static str,
+    message: &ChunkControlRequest,
+) -> Result<ChunkControlReply, ControlError> {
+    let renewed = config.data()?.join(RENEWED);
+    let transport = &QuicTransport::new(&Identity::load_renewed(&config.identity, &renewed)?)?;
+    let ask = |address| async move {
+        let id = RequestId::random();
+        (address, request(transport, address, Service::ChunkControl, id, TIMEOUT, message, Vec::new()).await)
+    };
+    let servers = KnownServers::kept_beside(&renewed, config.metadata.clone()).list();
+    let mut waiting = servers.into_iter().map(ask).collect::<FuturesUnordered<_>>();
+    let (mut tried, mut too_old) = (Vec::new(), None);
+    while let Some((address, answer)) = waiting.next().await {
+        match answer {
+            Ok((reply, _)) => return Ok(reply),
+            Err(TransportError::Refused { error: error @ ServiceError::Invalid { .. }, .. }) => {
+                return Err(ControlError::Refused { address, what, error });
+            }
+            Err(TransportError::TooOld { .. }) => too_old = Some(ControlError::OldLeader { address, what }),
+            Err(error) => tried.push((address, reason(&error))),
+        }
+    }
+    Err(too_old.unwrap_or(ControlError::NoAnswer { what, tried }))
+}

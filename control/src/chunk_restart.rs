@@ -1,0 +1,102 @@
+//! Restarts the chunk server of this machine for `disk add` and `disk remove`, if the cluster can do without it.
+
+use std::path::{Path, PathBuf};
+
+use cairn_common::config::NodeConfig;
+use cairn_common::durable_file;
+use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use clap::Args;
+
+use crate::error::ControlError;
+use crate::{chunk_requests, may_stop, output, units};
+
+const WHAT: &str = "say whether the server may be restarted";
+
+/// The options of a command that restarts a chunk server.
+#[derive(Args)]
+pub(crate) struct RestartOptions {
+    /// Restart nothing.
+    #[arg(long)]
+    pub(crate) no_start: bool,
+    /// Restart the server even if `cairnctl node may-stop` would say no, or cannot be asked.
+    #[arg(long, conflicts_with = "no_start")]
+    pub(crate) force: bool,
+}
+
+/// The unit of a chunk server, and what a command may do with it.
+pub(crate) struct ChunkUnit {
+    /// This is `None` if systemd does not run the server.
+    name: Option<String>,
+    restarts: bool,
+    is_forced: bool,
+    /// This file exists from a change of the configuration until the restart.
+    marker: PathBuf,
+}
+
+impl ChunkUnit {
+    /// Finds the unit of the server with this configuration file.
+    pub(crate) fn of(file: &Path, options: &RestartOptions) -> Result<Self, ControlError> {
+        let instance = file.file_stem().filter(|_| file.parent().is_some_and(units::are_used_for));
+        let name = instance.map(|instance| format!("cairn-chunk@{}", instance.to_string_lossy()));
+        if options.force && name.is_none() {
+            return Err(ControlError::unusable(file, "no unit runs this server, so --force would have no effect"));
+        }
+        let restarts = name.is_some() && !options.no_start;
+        Ok(Self { name, restarts, is_forced: options.force, marker: file.with_extension("restart") })
+    }
+
+    /// Returns whether the command restarts the server.
+    pub(crate) fn restarts(&self) -> bool {
+        self.restarts
+    }
+
+    /// Returns whether an earlier command was interrupted before it had restarted the server.
+    pub(crate) fn is_restart_due(&self) -> bool {
+        self.marker.exists()
+    }
+
+    /// Refuses a restart that the cluster cannot tolerate now. It changes nothing.
+    pub(crate) async fn check_restart(&self, config: &NodeConfig) -> Result<(), ControlError> {
+        let Some(unit) = self.name.as_ref().filter(|_| self.restarts) else { return Ok(()) };
+        units::check_installed(unit)?;
+        if self.is_forced || !units::is_active(unit)? {
+            return Ok(());
+        }
+        let name = &config.name;
+        let reasons = match chunk_requests::ask(config, WHAT, &ChunkControlRequest::MayStop).await {
+            Ok(ChunkControlReply::WithoutSender { replicas, availability: Some(without) }) => {
+                may_stop::chunk_objections(&without, replicas)
+            }
+            // Waiting would never change the answer.
+            Ok(ChunkControlReply::WithoutSender { availability: None, .. }) => {
+                output::line(format!("{name} is the only chunk server, so reads and writes wait until it is back."));
+                Vec::new()
+            }
+            Err(ControlError::OldLeader { .. }) => {
+                output::line(format!(
+                    "Warning: the metadata servers are too old to say whether {name} may be stopped."
+                ));
+                Vec::new()
+            }
+            Ok(_) => return Err(ControlError::UnexpectedAnswer { what: WHAT }),
+            Err(error) => vec![error.to_string()],
+        };
+        if reasons.is_empty() { Ok(()) } else { Err(ControlError::MayNotStop { name: name.clone(), reasons }) }
+    }
+
+    /// Lets the unit write to these disks from its next start on.
+    pub(crate) fn allow_disks(&self, disks: &[PathBuf]) -> Result<(), ControlError> {
+        self.name.as_ref().map_or(Ok(()), |unit| units::allow_disks(unit, disks))
+    }
+
+    /// Carries out a change of the configuration and, if the options allow it, restarts the server.
+    pub(crate) fn restart_after(&self, change: impl FnOnce() -> Result<(), ControlError>) -> Result<(), ControlError> {
+        if !self.restarts {
+            return change();
+        }
+        durable_file::write(&self.marker, b"")?;
+        change()?;
+        units::systemctl("restart", self.name.as_slice())?;
+        Ok(durable_file::remove(&self.marker)?)
+    }
+}

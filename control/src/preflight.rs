@@ -1,0 +1,128 @@
+//! Checks everything that could make `cluster create` or `join` fail on this machine. It changes nothing.
+
+use std::net::{TcpListener, UdpSocket};
+use std::path::Path;
+
+use cairn_common::config::NodeConfig;
+use cairn_common::ids::ClusterId;
+use cairn_common::locked_storage;
+use cairn_common::protocol::Role;
+
+use crate::directories::{check_unused, check_writable, cluster_in, is_unused};
+use crate::error::ControlError;
+use crate::machine::{Machine, OwnProgram};
+use crate::{cairn_mounts, dev, pending, units};
+
+/// Refuses programs that could not be installed or started. `has_mount_point` says whether a mount is started.
+pub(crate) fn check(
+    machine: &Machine,
+    programs: &[OwnProgram],
+    cluster: ClusterId,
+    has_mount_point: bool,
+) -> Result<(), ControlError> {
+    pending::check_absent(programs.iter().flat_map(|program| machine.new_files(program)).collect())?;
+    cairn_mounts::check_local(machine.folder())?;
+    for program in programs {
+        let config = &program.config;
+        config.check(&machine.file(&program.instance, "toml"))?;
+        if program.role == Role::Metadata {
+            dev::program("cairn-meta")?;
+        }
+        if let Some(data) = &config.data {
+            check_storage(machine, program, data, cluster)?;
+        }
+        if !program.is_kept {
+            check_addresses(machine, config)?;
+        }
+        if machine.uses_units() && (program.role != Role::Mount || has_mount_point) {
+            program.unit().iter().try_for_each(|unit| units::check_installed(unit))?;
+        }
+    }
+    check_writable(machine.folder())
+}
+
+fn check_storage(machine: &Machine, server: &OwnProgram, data: &Path, cluster: ClusterId) -> Result<(), ControlError> {
+    cairn_mounts::check_local(data)?;
+    locked_storage::check(data)?;
+    if server.role == Role::Metadata && !is_unused(data)? {
+        return Err(ControlError::unusable(data, "a new metadata server needs it empty: move its content away"));
+    }
+    if cluster_in(&data.join("identity.toml")).is_some_and(|owner| owner != cluster) {
+        return Err(ControlError::unusable(data, "it has data of another cluster: give --name or --data-dir"));
+    }
+    if server.role == Role::Metadata || machine.uses_units() {
+        check_writable(data)?;
+    }
+    if server.is_kept {
+        return Ok(());
+    }
+    let disks = &server.config.disks;
+    for disk in disks {
+        cairn_mounts::check_local(disk)?;
+        locked_storage::check(disk)?;
+        // A chunk server that joins again keeps its disks.
+        if cluster_in(&disk.join("disk.toml")) != Some(cluster) {
+            check_unused(disk)?;
+        }
+        check_writable(disk)?;
+    }
+    if machine.uses_units() {
+        disks.iter().try_for_each(|disk| units::check_usable(disk))?;
+        units::check_usable(data)?;
+    }
+    Ok(())
+}
+
+fn check_addresses(machine: &Machine, config: &NodeConfig) -> Result<(), ControlError> {
+    let Some(listen) = config.listen else { return Ok(()) };
+    let refuse = |reason: String| ControlError::Failed { name: config.name.clone(), reason };
+    if listen.ip().is_loopback() && !config.metadata.iter().any(|server| server.ip().is_loopback()) {
+        return Err(refuse(format!("the cluster cannot reach the loopback address {listen}: give another --address")));
+    }
+    // Programs that are not started now may be meant for an address that the machine gets later.
+    if !machine.uses_units() {
+        return Ok(());
+    }
+    let remedy = "give another --address (`ip address` lists them), or stop the program that uses the port";
+    UdpSocket::bind(listen).map_err(|error| refuse(format!("it cannot listen at {listen}: {error}; {remedy}")))?;
+    if let Some(metrics) = config.metrics {
+        TcpListener::bind(metrics)
+            .map_err(|error| refuse(format!("it cannot serve metrics at {metrics}: {error}; {remedy}")))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::tests::machine;
+
+    #[test]
+    fn a_chunk_server_takes_over_only_directories_of_its_own_cluster() {
+        for used in ["var/a-chunk/identity.toml", "disk/disk.toml"] {
+            let (directory, cluster) = (tempfile::tempdir().unwrap(), ClusterId::random());
+            let [config, data, disk] = ["etc", "var", "disk"].map(|name| directory.path().join(name));
+            let [config, data, disk] = [&config, &data, &disk].map(|path| path.to_str().unwrap());
+            let machine = machine(&["--name=a", "--config-dir", config, "--data-dir", data, "--disk", disk]);
+            let metadata = "127.0.0.1:7001".parse().unwrap();
+            let programs = [machine.configure(Role::Chunk, [127, 0, 0, 1].into(), &[metadata]).unwrap()];
+            let used = directory.path().join(used);
+            std::fs::create_dir_all(used.parent().unwrap()).unwrap();
+            std::fs::write(&used, format!("cluster = \"{cluster}\"\n")).unwrap();
+            check(&machine, &programs, cluster, false).unwrap();
+            let refused = check(&machine, &programs, ClusterId::random(), false);
+            assert!(matches!(refused, Err(ControlError::Unusable { .. })));
+            assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "nothing is created");
+        }
+    }
+
+    #[test]
+    fn a_server_at_a_loopback_address_cannot_join_other_machines() {
+        let (machine, metadata) = (machine(&["--name=a", "--no-start"]), ["192.0.2.1:7001".parse().unwrap()]);
+        let check = |address: [u8; 4]| {
+            check_addresses(&machine, &machine.configure(Role::Chunk, address.into(), &metadata).unwrap().config)
+        };
+        check([192, 0, 2, 2]).unwrap();
+        assert!(check([127, 0, 1, 1]).unwrap_err().to_string().contains("loopback"));
+    }
+}

@@ -1,0 +1,52 @@
+//! Parses the address of a new server, and refuses one at which other machines could never reach it.
+
+use std::net::{IpAddr, SocketAddr};
+
+use cairn_common::address;
+
+/// Parses a host without a port.
+pub(crate) fn parse_host(text: &str) -> Result<IpAddr, String> {
+    address::machine(text).and_then(|address| check(text, address).map(|()| address))
+}
+
+/// Parses `HOST:PORT`.
+pub(crate) fn parse(text: &str) -> Result<SocketAddr, String> {
+    let address = address::one(text)?;
+    let host = text.rsplit_once(':').map_or(text, |(host, _)| host).trim_matches(['[', ']']);
+    if address.port() == 0 {
+        return Err("a server needs a fixed port, such as 7001".to_owned());
+    }
+    check(host, address.ip()).map(|()| address)
+}
+
+/// A loopback address is accepted only if it is asked for. Debian resolves the machine's own name to 127.0.1.1.
+fn check(host: &str, address: IpAddr) -> Result<(), String> {
+    if address.is_unspecified() || address.is_multicast() {
+        return Err(format!("{address} is not the address of a machine: give one that `ip address` lists"));
+    }
+    if address.is_loopback() && host.parse::<IpAddr>().is_err() && !host.eq_ignore_ascii_case("localhost") {
+        return Err(format!(
+            "{host} resolves to the loopback address {address} (see /etc/hosts), which other machines cannot reach: \
+             give an address that `ip address` lists, or 127.0.0.1 for a cluster on this machine only"
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loopback_address_must_be_asked_for() {
+        assert!(check("one", [127, 0, 1, 1].into()).unwrap_err().contains("/etc/hosts"));
+        check("one", [192, 0, 2, 1].into()).unwrap();
+        for accepted in ["127.0.0.1", "127.0.1.1", "::1", "localhost", "192.0.2.1"] {
+            parse_host(accepted).unwrap();
+        }
+        parse("[::1]:7001").unwrap();
+        for refused in ["0.0.0.0:7001", "[::]:7001", "224.0.0.1:7001", "192.0.2.1:0"] {
+            parse(refused).unwrap_err();
+        }
+    }
+}

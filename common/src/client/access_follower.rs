@@ -144,9 +144,14 @@ impl Follower {
             if page.more {
                 continue;
             }
+            let in_force = self.gate.list().version();
+            if page.version.lineage < in_force.lineage {
+                return Asked::Elsewhere(None);
+            }
             // Only the leader may take the version back, as it does after a backup was restored.
-            if page.is_current || page.version.changes > self.gate.list().version().changes {
-                self.gate.install(Arc::new(AccessList::new(page.version.changes, page.policy, entries)));
+            if page.is_current || page.version.changes > in_force.changes {
+                let list = AccessList::new(page.version.changes, page.policy, entries);
+                self.gate.install(Arc::new(list.with_lineage(page.version.lineage)));
             }
             return if page.is_current { Asked::Current } else { Asked::Elsewhere(None) };
         }
@@ -165,6 +170,8 @@ impl Follower {
                 Err(TransportError::TooOld { .. }) => AccessList::default(),
                 Ok(_) | Err(_) => return false,
             };
+        // Earlier releases do not report their lineage.
+        let list = list.with_lineage(self.gate.list().version().lineage);
         if list.version() != self.gate.list().version() {
             self.gate.install(Arc::new(list));
         }

@@ -16,6 +16,8 @@ pub const ACCESS_FILE: &str = "access-list.json";
 #[derive(Serialize, Deserialize)]
 struct Stored {
     cluster: ClusterId,
+    #[serde(default)]
+    lineage: u64,
     changes: u64,
     policy: RecordPolicy,
     entries: Vec<AccessEntry>,
@@ -27,7 +29,14 @@ impl AccessList {
     /// Writes the list durably.
     pub fn write(&self, cluster: ClusterId, file: &Path) -> Result<(), IdentityError> {
         let (version, policy, entries) = (self.version(), self.policy(), self.entries().to_vec());
-        let stored = Stored { cluster, changes: version.changes, policy, entries, digest: version.digest };
+        let stored = Stored {
+            cluster,
+            lineage: version.lineage,
+            changes: version.changes,
+            policy,
+            entries,
+            digest: version.digest,
+        };
         let json = serde_json::to_vec(&stored).map_err(|error| unusable(file, error.to_string()))?;
         durable_file::write_with(file, &json, Access::Owner).map_err(|error| unusable(file, error.to_string()))
     }
@@ -39,7 +48,7 @@ impl AccessList {
         if stored.cluster != cluster {
             return Err(unusable(file, format!("it belongs to cluster {}, not to {cluster}", stored.cluster)));
         }
-        let list = Self::new(stored.changes, stored.policy, stored.entries);
+        let list = Self::new(stored.changes, stored.policy, stored.entries).with_lineage(stored.lineage);
         match list.version().digest == stored.digest {
             true => Ok(list),
             false => Err(unusable(file, "its checksum is wrong".to_owned())),
@@ -67,7 +76,7 @@ mod tests {
         let key = NamedKey { role: Role::Mount, name: "laptop".into(), key: KeyId(u128::MAX) };
         let record = KeyRecord { key, is_revoked: true, since: Timestamp::default() };
         let entries = vec![AccessEntry::Key(record), AccessEntry::Grant("laptop".into(), Some(Grant::ALL))];
-        let list = AccessList::new(3, RecordPolicy::Required, entries);
+        let list = AccessList::new(3, RecordPolicy::Required, entries).with_lineage(2);
         list.write(cluster, &file).unwrap();
         let read = AccessList::read(cluster, &file).unwrap();
         assert_eq!((read.version(), read.entries()), (list.version(), list.entries()));

@@ -56,7 +56,14 @@ impl AccessList {
         }
         let mut digest = [0; 8];
         digest.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
-        Self { version: AccessVersion { changes, digest: u64::from_be_bytes(digest) }, entries, ..list }
+        Self { version: AccessVersion { lineage: 0, changes, digest: u64::from_be_bytes(digest) }, entries, ..list }
+    }
+
+    /// Sets [`AccessVersion::lineage`].
+    #[must_use]
+    pub fn with_lineage(mut self, lineage: u64) -> Self {
+        self.version.lineage = lineage;
+        self
     }
 
     fn index(&mut self, entry: &AccessEntry) {
@@ -130,7 +137,7 @@ impl AccessList {
             AccessEntry::Key(record) => is_server(record.key.role),
             AccessEntry::Grant(..) | AccessEntry::ChunkServer(_) => false,
         });
-        Self::new(self.version.changes, self.policy, entries.cloned().collect())
+        Self::new(self.version.changes, self.policy, entries.cloned().collect()).with_lineage(self.version.lineage)
     }
 
     /// Returns at most `limit` entries, starting at the index `from`.

@@ -73,6 +73,8 @@ impl AccessEntry {
 /// Identifies the content of a list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessVersion {
+    /// Grows with each restore or recovery of the metadata servers. A group of an earlier lineage was superseded.
+    pub lineage: u64,
     /// From feature level 6 on, this grows with each change of a key, a revocation or a grant.
     pub changes: u64,
     /// A hash of the policy and the entries.

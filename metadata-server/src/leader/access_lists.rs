@@ -19,11 +19,11 @@ const INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) fn refresh(context: &Context, is_leader: bool) -> Result<Lists, ServiceError> {
     let held = &context.access_lists;
     let mut counters = held.counters.lock();
-    let view = context.group.view();
+    let (lineage, view) = (context.group.lineage(), context.group.view());
     let now = access_list::change_counters(&*view).map_err(broken)?;
     let mut has_changed = false;
-    if now.is_none() || now != *counters {
-        let whole = access_list::list(&*view).map_err(broken)?;
+    if now.is_none() || now != *counters || lineage != held.lists.borrow().whole.version().lineage {
+        let whole = access_list::list(&*view).map_err(broken)?.with_lineage(lineage);
         *counters = now;
         has_changed = whole.version() != held.lists.borrow().whole.version();
         if has_changed {

@@ -14,6 +14,7 @@ use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 
 use super::context::{Context, broken, read_state, unexpected};
+use super::second_group::SecondGroup;
 use crate::namespace::backups;
 use crate::namespace::command::{Action, Outcome};
 use crate::storage::ReadView;
@@ -104,11 +105,11 @@ pub(crate) async fn end(
 
 /// Forgets backups when their time is over, or when nobody has finished them, and gives up the blocks that only they
 /// needed. For as long as this server leads.
-pub(crate) async fn forget_old(context: &Arc<Context>, being_read: &Backups) {
+pub(crate) async fn forget_old(context: &Arc<Context>, being_read: &Backups, group: &SecondGroup) {
     // Blocks were looked at since these were the backups, and those that were complete.
     let mut settled = None;
     loop {
-        if let Err(error) = look(context, being_read, &mut settled).await {
+        if let Err(error) = look(context, being_read, group, &mut settled).await {
             tracing::warn!(%error, "old backups of the metadata cannot be forgotten yet; tries again");
         }
         tokio::time::sleep(INTERVAL).await;
@@ -118,6 +119,7 @@ pub(crate) async fn forget_old(context: &Arc<Context>, being_read: &Backups) {
 async fn look(
     context: &Arc<Context>,
     being_read: &Backups,
+    group: &SecondGroup,
     settled: &mut Option<Vec<(BackupId, bool)>>,
 ) -> Result<(), ServiceError> {
     let (now, time) = (context.clock.monotonic(), context.group.clock().now());
@@ -131,7 +133,8 @@ async fn look(
     for status in all {
         // Another leader may have begun it a moment ago, and its reader begins again.
         let is_given_up = !status.is_complete && !read.contains(&status.backup) && status.made.plus(PATIENCE) < time;
-        if status.until < time || is_given_up {
+        // If this group was superseded, its backup may be what the cluster was restored from.
+        if (status.until < time && group.is_confirmed()) || is_given_up {
             tracing::info!(backup = %status.backup, made = %status.made, "keeps no blocks for a backup any more");
             context.propose(Action::ForgetBackup { backup: status.backup }).await?;
         } else {

@@ -13,14 +13,14 @@ use super::state::State;
 use super::{backups, cluster, ops, read, tokens};
 use crate::storage::{StorageError, Transaction};
 
-/// Numbers that may have been given out since the backup, at most.
+/// The most numbers that one group may have given out.
 const GIVEN_SINCE: u64 = 1 << 32;
 /// The same for servers and disks, whose numbers have fewer bits.
 const SERVERS_SINCE: u64 = 10_000;
 
 /// Nobody has anything open any more, and no number is given out that somebody may have got after the backup. Answers a
-/// number for the first member.
-pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp) -> Result<MetadataNodeId, StorageError> {
+/// number for the first member. `lineages` is the number of groups that have run since the backup was made.
+pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp, lineages: u64) -> Result<MetadataNodeId, StorageError> {
     let state = &mut State::new(tx, now, tunables().removals_per_command)?;
     for session in cluster::sessions(state.view())? {
         ops::end_session(state, session.session)?;
@@ -44,12 +44,12 @@ pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp) -> Result<MetadataNo
         (Counter::LastDisk, SERVERS_SINCE),
     ] {
         let last = read::counter(state.view(), counter, 0)?;
-        state.set_counter(counter, last.saturating_add(given));
+        state.set_counter(counter, last.saturating_add(given.saturating_mul(lineages)));
     }
     // Blocks may have been condemned since, and their replicas deleted.
     let Generation(newest) = watermark(state.view())?.generation;
     for counter in [Counter::Generation, Counter::GenerationFloor] {
-        state.set_counter(counter, newest.saturating_add(GIVEN_SINCE));
+        state.set_counter(counter, newest.saturating_add(GIVEN_SINCE.saturating_mul(lineages)));
     }
     ops::allocate_metadata_node(state)
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use cairn_common::clock::Clock;
 use cairn_common::protocol::ServiceError;
 
-use super::handle::RaftHandle;
 use super::options::GroupTimings;
 
 /// Opens some time after the start.
@@ -18,10 +17,9 @@ pub(super) struct Ballot {
 }
 
 impl Ballot {
-    /// Counts from now. A server that never took part in a vote has promised nothing.
-    pub(super) fn new(raft: &RaftHandle, clock: Arc<dyn Clock>, timings: &GroupTimings) -> Arc<Self> {
-        let has_voted = raft.metrics().current_term > 0;
-        let opens = clock.monotonic() + if has_voted { timings.election_min } else { Duration::ZERO };
+    /// Counts from now. A server without a past has promised nothing.
+    pub(super) fn new(has_past: bool, clock: Arc<dyn Clock>, timings: &GroupTimings) -> Arc<Self> {
+        let opens = clock.monotonic() + if has_past { timings.election_min } else { Duration::ZERO };
         Arc::new(Self { clock, opens })
     }
 

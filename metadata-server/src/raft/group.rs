@@ -18,7 +18,7 @@ use openraft::storage::RaftLogStorage;
 use openraft::{Config, Raft, ServerState, SnapshotPolicy};
 use parking_lot::Mutex;
 use rocksdb::Cache;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::acquaintances::Acquaintances;
 use super::admission::{Admission, Agreement, Introduction, Past};
@@ -40,7 +40,7 @@ use super::state_store::{self, StateStore};
 use super::status::{self, GroupStatus};
 use super::types::TypeConfig;
 use super::watcher::Watched;
-use super::{handover, last_stamp, maintenance, membership, new_address, watcher};
+use super::{handover, last_stamp, lineage, maintenance, membership, new_address, readiness, watcher};
 use crate::namespace::command::{Action, Outcome};
 use crate::storage::{ReadView, RocksEngine};
 
@@ -99,6 +99,9 @@ impl MetadataGroup {
         let (data, cache_bytes) = (options.data.clone(), options.timings.cache_bytes);
         let (store, mut log) = cairn_common::blocking::run(move || {
             let open = RocksEngine::opener(Cache::new_hyper_clock_cache(cache_bytes, 0));
+            if let Some(reason) = lineage::superseded(&data).map_err(|e| io_error("checking the data folder", e))? {
+                return Err(GroupError::Refused(reason));
+            }
             state_store::refuse_lost(&data).map_err(|e| io_error("checking the data folder", e))?;
             let store = StateStore::open(&data, open).map_err(|e| io_error("opening the state", e))?;
             let log = RaftLog::open(&data.join("log")).map_err(|e| io_error("opening the raft log", e))?;
@@ -135,6 +138,7 @@ impl MetadataGroup {
             acquaintances: acquaintances.clone(),
             late_permille: AtomicU32::new(0),
             published: OnceLock::new(),
+            refused: Notify::new(),
         });
         let config = Arc::new(config(cluster.to_string(), &timings)?);
         let fatal = |e: String| GroupError::Raft(e);
@@ -143,13 +147,14 @@ impl MetadataGroup {
             .map_err(|e| fatal(e.to_string()))?;
         network.published.get_or_init(|| raft.metrics());
         let handle = RaftHandle::new(raft, member, cluster);
+        // This comes first: openraft publishes empty metrics until it has started, and it answers only after that.
+        let has_past = handle.has_past().await.map_err(|e| fatal(e.to_string()))?;
         tokio::spawn(new_address::announce(handle.clone(), network.clone(), servers.clone()));
-        let ballot = Ballot::new(&handle, machine_clock.clone(), &timings);
+        let ballot = Ballot::new(has_past, machine_clock.clone(), &timings);
         let (failure, _) = watch::channel(None);
-        let past = handle.has_past().await.map_err(|e| fatal(e.to_string()))?;
-        let past = if past { Past::Some } else { Past::Empty };
+        let past = if has_past { Past::Some } else { Past::Empty };
         let (raft, shared, first) = (handle.clone(), network.clone(), initial_members);
-        let gate = Introduction { raft, network: shared, first, servers, failure: failure.clone() }.start(past);
+        let gate = Introduction { raft, network: shared, first, servers, data, failure: failure.clone() }.start(past);
         let agreement = Arc::new(Agreement::new(handle.clone(), failure.clone()));
         let admission = Admission { gate, ballot, acquaintances: acquaintances.clone(), agreement };
         let watched = watcher::watch(&handle, failure);
@@ -206,6 +211,11 @@ impl MetadataGroup {
         status::of(&self.raft, self.store.engine().durable_index())
     }
 
+    /// Returns the [lineage] of the entries that this server has applied.
+    pub fn lineage(&self) -> u64 {
+        lineage::of(self.raft.raft().metrics().borrow_watched().last_applied.map_or(0, |last| last.leader_id.term))
+    }
+
     /// The term, while this server leads and has applied an entry of that term (so its state holds
     /// all that earlier leaders acknowledged); None otherwise.
     pub fn leadership(&self) -> watch::Receiver<Option<u64>> {
@@ -221,6 +231,15 @@ impl MetadataGroup {
     /// Whether it stopped because this server has lost what it promised: trying again does not help.
     pub fn is_refused(&self) -> bool {
         self.admission.gate.is_refused()
+    }
+
+    /// Checks that this server leads a majority, or follows a leader and has caught up. The error says why not.
+    pub async fn readiness(&self) -> Result<(), String> {
+        let group = self.status();
+        match group.leads {
+            true => readiness::of_leader(&group, self.watched.leadership.borrow().is_some()),
+            false => readiness::of_follower(&self.raft, &self.timings).await,
+        }
     }
 
     /// Asks the threads of the group whether they go on.

@@ -13,6 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::metrics::RaftMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
+use tokio::sync::Notify;
 
 use super::acquaintances::Acquaintances;
 use super::records::Recorded;
@@ -29,6 +30,8 @@ pub(super) struct Network {
     pub(super) late_permille: AtomicU32,
     /// What Raft publishes, once it runs.
     pub(super) published: OnceLock<WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>>,
+    /// Notified when another server has refused a message, which may mean that this one was superseded.
+    pub(super) refused: Notify,
 }
 
 /// The way to one member.
@@ -54,8 +57,11 @@ impl Link {
         };
         let (address, transport) = (self.target.address, &*self.network.transport);
         let id = RequestId::random();
-        let (reply, _) = request(transport, address, Service::Raft, id, timeout, &envelope, payload).await?;
-        Ok(reply)
+        let response = request(transport, address, Service::Raft, id, timeout, &envelope, payload).await;
+        if matches!(response, Err(TransportError::Refused { error: ServiceError::Forbidden { .. }, .. })) {
+            self.network.refused.notify_one();
+        }
+        response.map(|(reply, _)| reply)
     }
 
     /// Goes where the member is now: openraft keeps its links when an address changes.

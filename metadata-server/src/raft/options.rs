@@ -40,7 +40,8 @@ pub struct GroupOptions {
 /// Timings and sizes of a group. The same on every member.
 #[derive(Clone, Debug)]
 pub struct GroupTimings {
-    /// A leader sends heartbeats this often.
+    /// A leader sends heartbeats this often. openraft also uses it as their timeout, so it must be longer than a round
+    /// trip between the members.
     pub heartbeat: Duration,
     /// A follower that hears nothing for `election_max` (the lease of the leader) plus a random time
     /// between this and `election_max` asks for an election.
@@ -64,7 +65,7 @@ pub struct GroupTimings {
 impl Default for GroupTimings {
     fn default() -> Self {
         Self {
-            heartbeat: Duration::from_millis(100),
+            heartbeat: Duration::from_millis(200),
             election_min: Duration::from_millis(300),
             election_max: Duration::from_millis(500),
             propose_timeout: Duration::from_secs(10),
@@ -91,7 +92,7 @@ pub enum GroupError {
         /// The error.
         source: std::io::Error,
     },
-    /// This server has lost what it promised, and must be replaced.
+    /// This server has lost what it promised or was superseded, and must be replaced.
     #[error("{0}")]
     Refused(String),
     /// The consensus library refuses to start.

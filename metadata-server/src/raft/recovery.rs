@@ -9,11 +9,12 @@ use cairn_common::clock::Timestamp;
 use cairn_common::protocol::admin::MetadataMember;
 use openraft::Membership;
 use openraft::entry::RaftEntry;
-use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
+use openraft::vote::RaftLeaderId;
 
 use super::log::RaftLog;
-use super::types::{Entry, LogId, Member};
-use super::{last_stamp, state_store};
+use super::types::{Entry, LeaderId, LogId, Member, Vote};
+use super::{last_stamp, lineage, state_store};
 
 /// The end of a server's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,13 +33,16 @@ pub async fn look(data: &Path) -> io::Result<LogEnd> {
     end_of(&mut open(data)?).await.map(|(end, _)| end)
 }
 
-/// Makes a stopped server the only member of its group. At its next start it leads by itself, and all entries of its log
+/// Makes a stopped server the only member of a new lineage. At its next start it leads by itself, and all entries of its log
 /// count.
 pub async fn go_on_alone(data: &Path, member: MetadataMember) -> io::Result<LogEnd> {
     let mut log = open(data)?;
     let (end, last) = end_of(&mut log).await?;
+    let voted = log.get_log_reader().await.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
+    let term = lineage::first_term_after(lineage::of(voted.max(end.term)));
+    log.save_vote(&Vote::new(term, member.node.0)).await?;
+    let next = LogId { leader_id: LeaderId::new(term, member.node.0).to_committed(), index: last.index + 1 };
     // The newest configuration in a log is in force, whether it is committed or not.
-    let next = LogId { index: last.index + 1, ..last };
     let entry = Entry::new_membership(next, alone(member)?);
     log.blocking_append([entry]).await.map_err(io::Error::other)?;
     Ok(end)

@@ -16,12 +16,12 @@ use openraft::storage::RaftLogStorage;
 use openraft::vote::RaftLeaderId;
 use rocksdb::Cache;
 
-use super::NodeIdentity;
 use super::log::RaftLog;
 use super::node_identity::{self, IdentityError};
 use super::recovery::alone;
 use super::state_store::{self, Applied, StateStore};
 use super::types::{LeaderId, LogId, StoredMembership, Vote};
+use super::{NodeIdentity, lineage};
 use crate::namespace::{self, feature_level};
 use crate::storage::engine::Changes;
 use crate::storage::{RocksEngine, StorageError, Transaction};
@@ -32,8 +32,6 @@ const RESTORING_FILE: &str = "RESTORING";
 const PARTS: [&str; 4] = ["state", "log", "snapshots", state_store::CREATED_FILE];
 /// Block cache, in bytes.
 const CACHE_BYTES: usize = 64 << 20;
-/// Terms that leaders may have had since the backup, at most.
-const TERMS_SINCE: u64 = 1 << 20;
 
 /// Why a backup is not restored.
 #[derive(Debug, thiserror::Error)]
@@ -79,8 +77,10 @@ pub async fn restore(
     }
     make_room(data)?;
     let engine = StateStore::open(data, RocksEngine::opener(Cache::new_lru_cache(CACHE_BYTES)))?.engine();
-    // The new group goes on behind all that the old one has said.
-    let (term, index) = (head.position.0 + TERMS_SINCE, head.position.1 + 1);
+    // The access list shows whether the cluster was restored or recovered since this backup was made.
+    let of_backup = lineage::of(head.position.0);
+    let latest = access_list.map_or(0, |list| list.version().lineage).max(of_backup);
+    let (term, index) = (lineage::first_term_after(latest), head.position.1 + 1);
     let last = Some(LogId { leader_id: LeaderId::new(term, 0).to_committed(), index });
     let mut applied = Applied { last, membership: StoredMembership::default(), time: head.made };
     while let Some(records) = backup.records().map_err(RestoreError::Backup)? {
@@ -96,7 +96,7 @@ pub async fn restore(
         }
         namespace::restored::update_access(&mut tx, head.made, list)?;
     }
-    let node = namespace::restored::begin_anew(&mut tx, head.made)?;
+    let node = namespace::restored::begin_anew(&mut tx, head.made, latest - of_backup + 1)?;
     let changes = tx.into_changes();
     let incarnation = Incarnation::random();
     applied.membership = StoredMembership::new(last, alone(MetadataMember { node, incarnation, name, address })?);

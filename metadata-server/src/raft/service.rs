@@ -20,7 +20,7 @@ use super::state_machine::describe;
 use super::types::Vote;
 use super::wire::{Acquaintance, Envelope, MemberIncarnation, RaftReply, RaftRequest, decode_entries};
 use super::{MetadataGroup, handover};
-use super::{metrics, new_address};
+use super::{lineage, metrics, new_address};
 
 /// Refusals are logged no more often: a server in the place of a lost one gets that one's heartbeats until it is replaced.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -63,6 +63,13 @@ impl RaftService {
             )),
             Some(known) if known.name != peer.name => {
                 refuse(format!("{} speaks for metadata server {}, which is {}", peer.name, from.node, known.name))
+            }
+            // The survivor of a recovery has its former identity. Its term must not spread to the servers that were given up.
+            None if request
+                .term()
+                .is_some_and(|term| lineage::of(term) < lineage::of(self.raft.metrics().current_term)) =>
+            {
+                refuse(format!("metadata server {} belongs to a group that was superseded", from.node))
             }
             _ => Ok(()),
         }

@@ -120,6 +120,22 @@ pub enum RaftRequest {
     Moved(SocketAddr),
 }
 
+impl RaftRequest {
+    /// Returns the sender's term, if the request carries it.
+    pub(super) fn term(&self) -> Option<u64> {
+        match self {
+            Self::Append { vote, .. } | Self::SnapshotInstall { vote, .. } => Some(vote.term),
+            Self::Vote(candidacy) | Self::PreVote(candidacy) => Some(candidacy.vote.term),
+            Self::TransferLeader(handover) => Some(handover.from.term),
+            Self::SnapshotBegin { .. }
+            | Self::SnapshotPiece { .. }
+            | Self::Introduce
+            | Self::Fitness
+            | Self::Moved(_) => None,
+        }
+    }
+}
+
 /// Answer to a [`RaftRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum RaftReply {

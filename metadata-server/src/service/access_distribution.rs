@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_common::identity::AccessList;
 use cairn_common::protocol::access_list::{AccessPage, AccessVersion};
 use cairn_common::protocol::{Role, ServiceError};
+use cairn_common::transport::PeerIdentity;
 use cairn_common::tunables::tunables;
 
 use crate::leader::access_lists;
@@ -18,10 +19,11 @@ use crate::leader::leadership::CurrentLeader;
 pub(super) async fn page(
     context: &Context,
     current: &CurrentLeader,
-    role: Role,
+    peer: &PeerIdentity,
     (known, from): (AccessVersion, u64),
     wait: Duration,
 ) -> Result<Option<AccessPage>, ServiceError> {
+    let role = peer.role;
     let part = |lists: &Lists| -> Arc<AccessList> {
         if role == Role::Mount { lists.of_servers.clone() } else { lists.whole.clone() }
     };
@@ -40,9 +42,12 @@ pub(super) async fn page(
             return if is_newer { Ok(Some(page(&list, false))) } else { Err(redirect) };
         }
     };
+    if role == Role::Chunk {
+        leader.second_group.note_lineage(&peer.name, known.lineage > context.group.lineage());
+    }
     // The number of changes also grows with those that do not concern a mount.
     let differs = |list: &AccessList| match role {
-        Role::Mount => list.version().digest != known.digest,
+        Role::Mount => (list.version().lineage, list.version().digest) != (known.lineage, known.digest),
         _ => list.version() != known,
     };
     if from == 0 {

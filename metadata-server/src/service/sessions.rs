@@ -32,6 +32,10 @@ pub(super) async fn open(
     peer: &PeerIdentity,
     client: String,
 ) -> Result<MetadataReply, ServiceError> {
+    // Without certificates there are no access lists, which carry the lineage.
+    if context.certificates.get().is_some() {
+        leader.second_group.wait_for_first_lineage().await;
+    }
     leader.second_group.check()?;
     // People see it in lists and logs.
     let mut client = Printable(&client).to_string();

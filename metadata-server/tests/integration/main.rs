@@ -2,7 +2,10 @@
 
 mod placement;
 mod raft_group;
+mod raft_lineage;
 mod raft_past;
+mod raft_readiness;
 mod raft_support;
+mod raft_timing;
 mod service;
 mod slow_machine;

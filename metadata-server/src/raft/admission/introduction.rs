@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,7 @@ use tokio::sync::watch;
 use super::Gate;
 use super::rules::{Answer, Verdict, judge};
 use crate::raft::handle::RaftHandle;
+use crate::raft::lineage;
 use crate::raft::link::Network;
 use crate::raft::records::{Members, MembersAt};
 use crate::raft::wire::{Acquaintance, Envelope, MemberIncarnation, RaftReply, RaftRequest};
@@ -46,12 +48,14 @@ pub(in crate::raft) struct Introduction {
     pub(in crate::raft) first: Vec<MetadataMember>,
     /// Where metadata servers are, by configuration.
     pub(in crate::raft) servers: Vec<SocketAddr>,
+    /// The data directory.
+    pub(in crate::raft) data: PathBuf,
     /// Gets the reason why the server must end.
     pub(in crate::raft) failure: watch::Sender<Option<String>>,
 }
 
 impl Introduction {
-    /// Starts to ask; the task ends when all is said. The gate is open from the beginning for a server with
+    /// Starts to ask; the task ends with the runtime. The gate is open from the beginning for a server with
     /// a past, and for one that is to be taken in and knows nobody to ask.
     pub(in crate::raft) fn start(self, past: Past) -> Arc<Gate> {
         let knows_nobody = self.first.is_empty() && self.contacts(&BTreeMap::new()).is_empty();
@@ -63,6 +67,7 @@ impl Introduction {
                 Past::Empty if self.first.is_empty() => self.join(&task).await,
                 Past::Empty => self.found(&task).await,
             }
+            self.watch_for_successor(&task).await;
         });
         gate
     }
@@ -142,6 +147,9 @@ impl Introduction {
         let (mut answers, begun) = (BTreeMap::new(), Instant::now());
         while begun.elapsed() < PATIENCE {
             let asked = self.ask(&mut answers).await;
+            if self.stop_if_superseded(gate, &answers).await {
+                return;
+            }
             // Asked for after the answers: what was acknowledged since the start is in the log by now.
             let Ok(last) = self.raft.last_index().await else { return };
             let ahead = answers.values().find(|said| said.held.is_some_and(|held| held > last.unwrap_or(0)));
@@ -164,6 +172,40 @@ impl Introduction {
         }
     }
 
+    /// Asks the others again whenever one of them has refused a message.
+    async fn watch_for_successor(&self, gate: &Gate) {
+        while !gate.is_refused() {
+            self.network.refused.notified().await;
+            let mut answers = BTreeMap::new();
+            // The responses that have arrived count even if one server refuses to respond.
+            let _ = self.ask(&mut answers).await;
+            self.stop_if_superseded(gate, &answers).await;
+            tokio::time::sleep(PAUSE * 10).await;
+        }
+    }
+
+    /// Stops this server permanently if another one belongs to a group of a later lineage that does not include it.
+    async fn stop_if_superseded(&self, gate: &Gate, answers: &BTreeMap<u64, Acquaintance>) -> bool {
+        let (metrics, own) = (self.raft.metrics(), self.raft.member());
+        // A server that has no term yet is waiting to be added.
+        let is_later = |term| metrics.current_term > 0 && lineage::of(term) > lineage::of(metrics.current_term);
+        let successor = answers.values().find(|said| {
+            let MembersAt { at, members } = &said.members;
+            at.is_some_and(|at| is_later(at.term)) && !members.nodes.values().any(|m| m.incarnation == own.incarnation)
+        });
+        let Some(MetadataMember { name, address, .. }) = successor.map(|said| &said.member) else { return false };
+        gate.refuse_at_once();
+        self.raft.raft().runtime_config().elect(false);
+        let reason = lineage::superseded_message(&self.data, &format!("{name} at {address}"));
+        tracing::error!("{reason}");
+        let (data, text) = (self.data.clone(), reason.clone());
+        if let Ok(Err(error)) = cairn_common::blocking::run(move || lineage::mark_superseded(&data, &text)).await {
+            tracing::error!(%error, "cannot record that this server was superseded");
+        }
+        self.failure.send_replace(Some(reason));
+        true
+    }
+
     /// Asks all who have not answered. Returns how many still have not; an error if one will have nothing to
     /// do with this server.
     async fn ask(&self, answers: &mut BTreeMap<u64, Acquaintance>) -> Result<usize, String> {
@@ -172,13 +214,9 @@ impl Introduction {
             self.contacts(answers).into_iter().filter(|address| !known.contains(address)).collect();
         let asked = contacts.len();
         let said = join_all(contacts.into_iter().map(|address| self.ask_one(address))).await;
-        let before = answers.len();
-        for said in said {
-            if let Some(said) = said? {
-                answers.insert(said.member.node.0, said);
-            }
-        }
-        Ok(asked.saturating_sub(answers.len() - before))
+        let (before, refusal) = (answers.len(), said.iter().find_map(|said| said.as_ref().err().cloned()));
+        answers.extend(said.into_iter().flatten().flatten().map(|said| (said.member.node.0, said)));
+        refusal.map_or(Ok(asked.saturating_sub(answers.len() - before)), Err)
     }
 
     /// Where others may be.

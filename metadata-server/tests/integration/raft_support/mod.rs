@@ -46,6 +46,7 @@ struct Gate {
     own: SocketAddr,
     cuts: Arc<Cuts>,
     apart: Arc<Mutex<Option<Duration>>>,
+    delay: Arc<Mutex<Duration>>,
 }
 
 #[async_trait]
@@ -53,6 +54,13 @@ impl Transport for Gate {
     async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
         if self.cuts.0.lock().contains(&(self.own, address)) {
             return Err(TransportError::Unreachable { address, reason: "cut by the test".into() });
+        }
+        let (delay, timeout) = (*self.delay.lock(), call.timeout);
+        if !delay.is_zero() {
+            tokio::time::sleep(delay.min(timeout)).await;
+        }
+        if delay >= timeout {
+            return Err(TransportError::NoAnswer { address, reason: "delayed by the test".into() });
         }
         let answer = self.inner.call(address, call).await;
         if self.cuts.0.lock().contains(&(address, self.own)) {
@@ -107,7 +115,11 @@ pub(crate) struct Cluster {
     pub cuts: Arc<Cuts>,
     /// How far servers believe to be from each other.
     pub apart: Arc<Mutex<Option<Duration>>>,
+    /// The time that is added to each request.
+    pub delay: Arc<Mutex<Duration>>,
     pub clock: Arc<TestClock>,
+    /// The member that applies no command for now.
+    pub stalled: Arc<Mutex<Option<MetadataNodeId>>>,
     authority: ClusterAuthority,
     pub members: Vec<MetadataMember>,
     pub nodes: Vec<Option<Node>>,
@@ -133,7 +145,9 @@ impl Cluster {
             timings,
             cuts: Arc::default(),
             apart: Arc::default(),
+            delay: Arc::default(),
             clock: Arc::default(),
+            stalled: Arc::default(),
             authority: ClusterAuthority::generate(cluster).unwrap(),
             members: Vec::new(),
             nodes: Vec::new(),
@@ -169,8 +183,8 @@ impl Cluster {
         let serve = || QuicServer::serve_with(member.address, &identity, slot.clone(), tuning()).ok();
         let server = within("the address to be free", serve).await;
         let inner = QuicTransport::with_tuning(&identity, tuning()).unwrap();
-        let transport =
-            Arc::new(Gate { inner, own: member.address, cuts: self.cuts.clone(), apart: self.apart.clone() });
+        let (cuts, apart, delay) = (self.cuts.clone(), self.apart.clone(), self.delay.clone());
+        let transport = Arc::new(Gate { inner, own: member.address, cuts, apart, delay });
         let options = self.options(member.clone(), data.clone(), initial, transport);
         let group = MetadataGroup::start(options).await.unwrap();
         let _ = slot.0.set(RaftService::new(group.clone()));
@@ -184,6 +198,14 @@ impl Cluster {
         initial_members: Vec<MetadataMember>,
         transport: Arc<dyn Transport>,
     ) -> GroupOptions {
+        let (stalled, node) = (self.stalled.clone(), member.node);
+        let logic = move |tx: &mut Transaction<'_>, command: &Command| {
+            let begun = Instant::now();
+            while *stalled.lock() == Some(node) && begun.elapsed() < LIMIT {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            logic(tx, command)
+        };
         GroupOptions {
             data,
             cluster: self.cluster,

@@ -1,0 +1,62 @@
+//! The lineage of a group counts how often the cluster was started again from a backup or from one surviving server.
+//!
+//! The servers that were given up may come back with their data and elect a leader of their own. Each restore and each
+//! recovery therefore starts in the next range of terms, and a group gives way to any group of a later range. The lineage
+//! needs no record, and a group that reaches the next range through elections outranks only its own former leaders.
+
+use std::io;
+use std::path::Path;
+
+use cairn_common::durable_file;
+use cairn_common::printable::ShellPath;
+
+/// The number of terms in a lineage.
+const TERMS: u64 = 1 << 20;
+/// The file in a data directory that keeps a superseded server from starting. It contains the reason.
+const SUPERSEDED_FILE: &str = "SUPERSEDED";
+
+/// Returns the lineage that a term belongs to.
+pub fn of(term: u64) -> u64 {
+    term / TERMS
+}
+
+/// Returns the first term of the lineage that follows this one.
+pub(super) fn first_term_after(lineage: u64) -> u64 {
+    lineage.saturating_add(1).saturating_mul(TERMS)
+}
+
+/// Returns what a server says when the metadata server `successor` belongs to a later lineage.
+pub(super) fn superseded_message(data: &Path, successor: &str) -> String {
+    format!(
+        "this metadata server was superseded: the cluster was restored or recovered without it, and {successor} belongs \
+         to the new group. Its data is unchanged, but it must not run. Disable its unit, or move {} away and add the \
+         server again (\"After a restore or a recovery\" in docs/operations.md)",
+        ShellPath(data)
+    )
+}
+
+/// Keeps the server from starting again, also while its successor is down.
+pub(super) fn mark_superseded(data: &Path, reason: &str) -> io::Result<()> {
+    durable_file::write(&data.join(SUPERSEDED_FILE), reason.as_bytes()).map_err(io::Error::other)
+}
+
+/// Returns the reason if the server with this data directory was superseded.
+pub(super) fn superseded(data: &Path) -> io::Result<Option<String>> {
+    match durable_file::read_to_string(&data.join(SUPERSEDED_FILE)) {
+        Ok(reason) => Ok(Some(reason)),
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) => Err(io::Error::other(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_lineage_starts_after_every_term_of_the_former_one() {
+        assert_eq!([0, TERMS - 1, TERMS].map(of), [0, 0, 1]);
+        assert_eq!(of(first_term_after(3) - 1), 3);
+        assert_eq!(of(first_term_after(3)), 4);
+    }
+}

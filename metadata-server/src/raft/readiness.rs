@@ -1,0 +1,45 @@
+//! Decides whether this member takes part in a working group: it leads a majority, or it is in contact with a leader and
+//! has applied what that leader has committed.
+
+use std::time::Duration;
+
+use openraft::{Instant, RaftState};
+
+use super::handle::RaftHandle;
+use super::options::GroupTimings;
+use super::status::{GroupStatus, MemberRole};
+use super::types::TypeConfig;
+
+/// A leader that has been silent for this many election timeouts is out of contact.
+const SILENT_ELECTIONS: u32 = 3;
+/// A follower of a busy leader is always slightly behind. It has caught up if it applies within this time what was
+/// committed when the check began.
+const CATCH_UP: Duration = Duration::from_secs(1);
+
+/// Checks a member that leads. `is_serving` tells whether it has applied an entry of its own term.
+pub(super) fn of_leader(group: &GroupStatus, is_serving: bool) -> Result<(), String> {
+    let voters: Vec<_> = group.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
+    let heard = voters.iter().filter(|member| group.hears(member)).count();
+    if heard <= voters.len() / 2 {
+        return Err(format!("this server leads without a majority: {heard} of {} voters respond", voters.len()));
+    }
+    is_serving.then_some(()).ok_or_else(|| "this server was elected and is still applying the log".to_owned())
+}
+
+/// Checks a member that does not lead.
+pub(super) async fn of_follower(raft: &RaftHandle, timings: &GroupTimings) -> Result<(), String> {
+    let timeout = timings.election_max * SILENT_ELECTIONS;
+    // Every request of a leader renews the vote. The leader's commit index is unknown after a restart.
+    let leader_commit = move |state: &RaftState<TypeConfig>| {
+        let is_recent = state.vote_last_modified().is_some_and(|heard| heard.elapsed() <= timeout);
+        state.cluster_committed().filter(|_| is_recent && state.vote_ref().committed).map(|entry| entry.index)
+    };
+    let committed = raft.raft().with_raft_state(leader_commit).await;
+    let committed = committed.map_err(|error| format!("the metadata group has stopped on this server: {error}"))?;
+    let committed = committed.ok_or("this server is not in contact with a leader")?;
+    let caught_up = raft.raft().wait(Some(CATCH_UP)).applied_index_at_least(Some(committed), "readiness").await;
+    caught_up.map(drop).map_err(|_| {
+        let applied = raft.metrics().last_applied.map_or(0, |entry| entry.index);
+        format!("this server is catching up: it has applied entry {applied} of {committed}")
+    })
+}

@@ -1,0 +1,33 @@
+//! When the leader stops keeping the blocks of a backup.
+
+use std::time::Duration;
+
+use cairn_common::protocol::access_list::AccessVersion;
+use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use cairn_common::protocol::joining::{JoiningReply, JoiningRequest};
+use cairn_common::protocol::{Role, Service};
+use cairn_meta::namespace::feature_level::BACKUPS_LEVEL;
+
+use super::support::{Cluster, quick};
+
+/// A group that was superseded must not delete the blocks that the restored cluster needs.
+#[tokio::test(start_paused = true)]
+async fn a_backup_expires_only_while_the_chunk_servers_follow_this_group() {
+    let mut cluster = Cluster::start_paused(1, quick()).await;
+    cluster.raise_to(BACKUPS_LEVEL).await;
+    let (admin, chunk_server) = (cluster.client(Role::Admin, "admin"), cluster.client(Role::Chunk, "c1"));
+    let begun = admin.admin(AdminRequest::BeginBackup { keep_s: 10 }).await.unwrap();
+    let AdminReply::BackupBegun(head) = begun else { panic!("{begun:?}") };
+    admin.admin(AdminRequest::EndBackup { backup: head.backup }).await.unwrap();
+    for (shown, kept) in [(None, 1), (Some(1), 1), (Some(0), 0)] {
+        if let Some(lineage) = shown {
+            let known = AccessVersion { lineage, ..AccessVersion::default() };
+            let message = JoiningRequest::AccessList { known, from: 0, wait_ms: 0 };
+            let _: JoiningReply = chunk_server.ask(cluster.address(0), Service::Joining, &message).await.unwrap();
+        }
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        let listed = admin.admin(AdminRequest::Backups).await.unwrap();
+        assert!(matches!(&listed, AdminReply::Backups(backups, _) if backups.len() == kept), "{shown:?}: {listed:?}");
+    }
+    cluster.stop().await;
+}

@@ -5,7 +5,7 @@
 mod pull;
 pub mod traffic;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +35,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// A block that nobody has is tried for ever: the log has one line in this time, with the number of all.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The first failure of a task is remembered for this long. The leader repeats a task every few seconds.
+const FIRST_FAILURE_LIFETIME: Duration = Duration::from_secs(60);
+
 /// Carries repair tasks out.
 pub struct Replicator {
     transport: Arc<dyn Transport>,
@@ -52,6 +55,26 @@ pub struct Replicator {
 struct FailureLog {
     last: Option<Instant>,
     failures: u64,
+    /// When tasks first failed. There are at most [`MAX_TASKS`].
+    first_failures: HashMap<(BlockId, DiskId), Instant>,
+}
+
+impl FailureLog {
+    /// Records a failure, and returns whether the task has failed before. A single failure is normal: the block may have
+    /// been deleted while the task waited, and then the leader does not repeat the task.
+    fn has_failed_before(&mut self, task: (BlockId, DiskId), now: Instant) -> bool {
+        let is_recent = |at: &Instant| now.duration_since(*at) < FIRST_FAILURE_LIFETIME;
+        if self.first_failures.get(&task).is_some_and(is_recent) {
+            return true;
+        }
+        if self.first_failures.len() >= MAX_TASKS {
+            self.first_failures.retain(|_, at| is_recent(at));
+        }
+        if self.first_failures.len() < MAX_TASKS {
+            self.first_failures.insert(task, now);
+        }
+        false
+    }
 }
 
 impl Replicator {
@@ -117,6 +140,9 @@ impl Replicator {
 
     fn log_failure(&self, task: &RepairTask, error: &pull::PullError) {
         let mut failure_log = self.failure_log.lock();
+        if !failure_log.has_failed_before((task.block, task.disk), Instant::now()) {
+            return tracing::debug!(block = %task.block, disk = %task.disk, %error, "a repair task has failed once");
+        }
         failure_log.failures += 1;
         if failure_log.last.is_some_and(|last| last.elapsed() < FAILURE_LOG_INTERVAL) {
             return;
@@ -125,6 +151,26 @@ impl Replicator {
             block = %task.block, disk = %task.disk, %error, failures = failure_log.failures,
             "cannot repair; it will be tried again"
         );
-        *failure_log = FailureLog { last: Some(Instant::now()), failures: 0 };
+        (failure_log.last, failure_log.failures) = (Some(Instant::now()), 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_common::block::BlockHash;
+    use cairn_common::ids::PoolId;
+
+    use super::*;
+
+    #[test]
+    fn only_a_repeated_failure_counts_also_among_many() {
+        let task = |number: usize| (BlockId { pool: PoolId::DEFAULT, hash: BlockHash([0; 32]) }, DiskId(number as u32));
+        let (mut log, start) = (FailureLog::default(), Instant::now());
+        assert!((0..=MAX_TASKS).all(|number| !log.has_failed_before(task(number), start)));
+        assert_eq!(log.first_failures.len(), MAX_TASKS);
+        let expiry = start + FIRST_FAILURE_LIFETIME;
+        assert!(log.has_failed_before(task(0), expiry - RETRY_AFTER));
+        assert!(!log.has_failed_before(task(0), expiry));
+        assert!(log.has_failed_before(task(0), expiry), "expired entries make room");
     }
 }

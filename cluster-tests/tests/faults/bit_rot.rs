@@ -59,6 +59,8 @@ fn flipped_bytes_are_read_around_shown_and_repaired() {
     for (path, bytes) in &files {
         check(path, bytes, "at the end", &mut rng);
     }
+    let has_warned = cluster.servers().iter().any(|name| cluster.log(name).contains("reports damaged blocks"));
+    assert!(has_warned, "the leader logs real damage");
 }
 
 /// Reads files while only the damaged server responds. The reads must then meet the damage, and repair cannot remove it

@@ -103,9 +103,9 @@ impl ChunkClient {
             if left.is_zero() {
                 return Err(ClientError::TimedOut { what: "read a block", waited, tried });
             }
-            tracing::warn!(%request, %block, tried, "no replica has answered yet");
             // Owners that have all answered will say the same later: only another table can help.
             if !all_bad {
+                tracing::warn!(%request, %block, tried, "no replica has answered yet");
                 tokio::time::sleep(back_off.min(left)).await;
             }
             back_off = (back_off * 2).min(BACK_OFF.1);
@@ -254,7 +254,11 @@ async fn read_replica(
         _ => return Err(Miss::Unsure(say("an answer to another request"))),
     };
     match got {
-        GotRange::Missing => bad("block is missing"),
+        GotRange::Missing => {
+            // This is normal for a block that was just written or deleted. The leader can tell, and warns if it is not.
+            shared.report_damage(block, disk);
+            Err(Miss::Bad(say("block is missing")))
+        }
         GotRange::Damaged => bad("block is damaged"),
         GotRange::NoDisk => Err(Miss::Unsure(say("disk is not there"))),
         GotRange::Found { data_offset, data_bytes, proof_bytes, .. } => {

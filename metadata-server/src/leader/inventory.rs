@@ -190,10 +190,9 @@ async fn compare(
         })
         .await?;
         rounds.note_orphans(disk, orphans, context.clock.monotonic());
-        missed += missing.len();
         is_complete &= missing.len() < room;
         let damaged = missing.into_iter().map(|block| (block, disk)).collect();
-        repair::record_findings(context, RequestId::random(), damaged).await?;
+        missed += repair::record_findings(context, RequestId::random(), damaged).await?;
         if upto.is_none() {
             break;
         }

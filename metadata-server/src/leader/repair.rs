@@ -37,7 +37,17 @@ pub(crate) fn tasks(
     let table = context.partition_table()?;
     let (now, timings) = (context.clock.monotonic(), &context.options.timings);
     let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
-    Ok(leader.repair.hand_out(disks, &Outlook { table: &table, live, retry: timings.repair_retry, now }))
+    let due = leader.repair.hand_out(disks, &Outlook { table: &table, live, retry: timings.repair_retry, now });
+    // A block that is deleted leaves the queue without a report. No server could ever finish its task.
+    let (view, mut tasks, mut withdrawn) = (context.group.view(), Vec::with_capacity(due.len()), Vec::new());
+    for task in due {
+        match condemned::wanted(&*view, &task.block, task.disk).map_err(broken)? {
+            Some(_) => tasks.push(task),
+            None => withdrawn.push((task.block, task.disk)),
+        }
+    }
+    leader.repair.finished(&withdrawn);
+    Ok(tasks)
 }
 
 /// What a mount could not read. Only what files refer to counts: nobody could ever repair the rest.
@@ -57,16 +67,22 @@ pub(crate) async fn record_damage(
         }
         damaged = used;
     }
-    record_findings(context, request, damaged).await
+    let blocks = record_findings(context, request, damaged).await?;
+    if blocks > 0 {
+        tracing::warn!(request = request.0, blocks, "a client reports damaged blocks");
+    }
+    Ok(())
 }
 
-/// Puts replicas into the queue: those that the table wants where they are said to lack.
+/// Puts replicas into the queue: those that the table wants where they are said to lack. Returns how many of them are
+/// new damage: a file refers to them, and they were not in the queue. The others occur in a healthy cluster, when a block is
+/// read just after it was deleted, or before its last copy is written.
 pub(crate) async fn record_findings(
     context: &Context,
     request: RequestId,
     damaged: Vec<(BlockId, DiskId)>,
-) -> Result<(), ServiceError> {
-    let table = context.partition_table()?;
+) -> Result<usize, ServiceError> {
+    let (table, mut new) = (context.partition_table()?, 0);
     let damaged = {
         let view = context.group.view();
         let mut wanted = Vec::with_capacity(damaged.len());
@@ -75,6 +91,8 @@ pub(crate) async fn record_findings(
             // A repair of a deleted block asks its owners for it, and each says that it lacks the block: without end, if
             // that were repaired, too.
             if is_owned && !condemned::is_deleted(&*view, &block).map_err(broken)? {
+                let is_queued = condemned::wanted(&*view, &block, disk).map_err(broken)?.is_some();
+                new += usize::from(!is_queued && condemned::is_referenced(&*view, &block).map_err(broken)?);
                 wanted.push((block, disk));
             }
         }
@@ -83,7 +101,7 @@ pub(crate) async fn record_findings(
     for batch in damaged.chunks(PER_PROPOSAL) {
         context.group.propose(request, Action::RecordDamage { damaged: batch.to_vec() }).await?;
     }
-    Ok(())
+    Ok(new)
 }
 
 /// What a chunk server reports as whole again. Where blocks are deleted, a replica counts only if it is new enough.

@@ -112,7 +112,7 @@ impl RepairTasks {
         tasks
     }
 
-    /// Replicas that are whole again.
+    /// Replicas that are whole again, or no longer needed.
     pub(crate) fn finished(&self, repaired: &[(BlockId, DiskId)]) {
         let mut state = self.state.lock();
         for (block, disk) in repaired {

@@ -1,13 +1,15 @@
 //! Blocks that no file refers to go from every chunk server; commits count no replica that may be deleted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::chunk_control::{ChunkServer, block, commit, patient, stored, table};
 use super::support::{Cluster, Mount, until};
 use cairn_common::block::BlockId;
 use cairn_common::ids::{Generation, InodeId};
-use cairn_common::protocol::FsError;
+use cairn_common::protocol::admin::{AdminReply, AdminRequest};
 use cairn_common::protocol::metadata::{AttributeChanges, MetadataReply, MetadataRequest, Mutation};
+use cairn_common::protocol::{FsError, Role, ServiceError};
 use cairn_meta::namespace::feature_level::BLOCK_GC_LEVEL;
 use cairn_meta::service::ServiceTimings;
 
@@ -95,6 +97,39 @@ async fn the_inventory_finds_what_is_too_much_and_what_is_missing() {
     until_gone(&servers, block(1)).await;
     assert_eq!(servers[2].tasks().await[0].block, block(0));
     assert_eq!(copies(&servers, block(0)), 2);
+    cluster.stop().await;
+}
+
+/// A task that is repeated after the deletion could never succeed, and its sources would report the block as damaged.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_repair_task_of_a_deleted_block_is_withdrawn() {
+    let (mut cluster, mount, servers) = start(ServiceTimings { repair_retry: Duration::ZERO, ..patient() }).await;
+    let (a, b) = (mount.create("a", None).await, mount.create("b", None).await);
+    for (inode, number) in [(a, 0), (b, 1)] {
+        put(&servers[..2], block(number));
+        mount.mutate(stored(commit(inode, 0, block(number), vec![servers[2].disk]), 1)).await.unwrap();
+    }
+    let until_tasks_are = async |expected: &[BlockId]| {
+        until("the expected tasks", || async {
+            let blocks: BTreeSet<BlockId> = servers[2].tasks().await.iter().map(|task| task.block).collect();
+            (blocks == expected.iter().copied().collect()).then_some(())
+        })
+        .await;
+    };
+    until_tasks_are(&[block(0), block(1)]).await;
+    mount.mutate(truncate(a)).await.unwrap();
+    until_gone(&servers, block(0)).await;
+    until_tasks_are(&[block(1)]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_metadata_servers_may_see_what_repair_waits_for_but_not_start_it() {
+    let (mut cluster, _mount, _servers) = start(patient()).await;
+    let member = cluster.client(Role::Metadata, "meta1");
+    assert!(matches!(member.admin(AdminRequest::RepairOutlook).await, Ok(AdminReply::RepairOutlook(_))));
+    let refused = member.admin(AdminRequest::StartRepair { servers: Vec::new() }).await;
+    assert!(matches!(refused, Err(ServiceError::Forbidden { .. })), "{refused:?}");
     cluster.stop().await;
 }
 

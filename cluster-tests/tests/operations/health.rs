@@ -95,7 +95,12 @@ fn status_and_may_stop_say_what_servers_mean_to_the_cluster() {
 #[test]
 fn every_member_says_which_program_it_runs() {
     let cluster = DevCluster::start();
-    wait_for("the versions of all servers and of the mount", Duration::from_secs(30), || {
+    // A client reports its program before its mount is ready.
+    cluster.add_mount();
+    let status: Value = serde_json::from_str(&cluster.administer(&["dev", "status", "--json"])).expect("JSON");
+    let sessions = status["sessions"].as_array().expect("a list");
+    assert!(sessions.iter().all(|session| session["program"].is_object()), "{status}");
+    wait_for("the versions of all servers and of the mounts", Duration::from_secs(30), || {
         let output = cairnctl(&cluster, &["status", "--json"]);
         let status: Value = serde_json::from_slice(&output.stdout).ok()?;
         let members = [status["nodes"].as_array()?.as_slice(), status["sessions"].as_array()?.as_slice()].concat();
@@ -107,6 +112,6 @@ fn every_member_says_which_program_it_runs() {
                 && program["feature_level"].is_u64() == is_metadata
                 && member["data_free_bytes"].is_u64() == is_metadata
         };
-        (members.len() == 7 && members.iter().all(is_known)).then_some(())
+        (members.len() == 8 && members.iter().all(is_known)).then_some(())
     });
 }

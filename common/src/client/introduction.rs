@@ -3,20 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::MissedTickBehavior;
+
 use super::error::ClientError;
 use super::session::Session;
 use crate::ids::RequestId;
 use crate::protocol::metadata::MetadataRequest;
 use crate::protocol::programs::Program;
 
-/// Calls of programs come first.
+/// How often the client checks for a new leader.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Tells it as long as the session lasts. Each leadership has a lease generation of its own, also at the same address.
 pub(super) async fn tell(session: Arc<Session>) {
     let mut told = None;
+    // The first tick is immediate, so that the status shows the version as soon as the file system is mounted.
+    let mut ticks = tokio::time::interval(PAUSE);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        tokio::time::sleep(PAUSE).await;
+        ticks.tick().await;
         let generation = Some(session.leases.checked_in());
         if told == generation {
             continue;

@@ -30,27 +30,27 @@ pub(crate) struct StatusArguments {
 
 /// Prints the state of the cluster.
 pub(crate) async fn run(arguments: &StatusArguments) -> Result<ExitCode, ControlError> {
-    let client = arguments.target.client()?;
+    let (client, target) = (arguments.target.client()?, &arguments.target);
     if arguments.check {
-        let health = check(&client).await?;
+        let health = check(&client, target).await?;
         output::show(&health, arguments.json);
         return Ok(health.exit_code());
     }
-    output::show(&Assessed::of(&report(&client).await?), arguments.json);
+    output::show(&Assessed::of(&report(&client, target).await?), arguments.json);
     Ok(ExitCode::SUCCESS)
 }
 
-async fn report(client: &AdminClient) -> Result<Report, ControlError> {
+async fn report(client: &AdminClient, target: &Target) -> Result<Report, ControlError> {
     let (leader, status) = client.status(STATUS_WAIT).await?;
     let details = client.details(leader, STATUS_WAIT).await;
-    Ok(Report::of(&status, &details))
+    Ok(Report { target: target.to_string(), ..Report::of(&status, &details) })
 }
 
 /// What is wrong. A leader that has just begun is given time to hear from everybody.
-async fn check(client: &AdminClient) -> Result<Health, ControlError> {
+async fn check(client: &AdminClient, target: &Target) -> Result<Health, ControlError> {
     let begun = Instant::now();
     loop {
-        let report = match report(client).await {
+        let report = match report(client, target).await {
             Err(error @ ControlError::NoAnswer { .. }) => leaderless(client, error).await?,
             other => other?,
         };

@@ -159,6 +159,8 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
     wait_for("the leader to say that the disks are full", BOUND, || {
         cluster.status().write_reserve.is_some_and(|reserve| reserve.full).then_some(())
     });
+    let status = cluster.administer(&["status"]);
+    assert!(status.contains(" of chunk") && status.contains(" full: writes are slow"), "no disk is named: {status}");
     assert!(available(&mounts[0]) < 2 << 20, "{} bytes are available on full disks", available(&mounts[0]));
     let source = cluster.outside().join("source");
     fs::write(&source, vec![7; 700_000]).expect("source");
@@ -175,4 +177,44 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
         "nothing is lost"
     );
     drop(written);
+}
+
+/// Another program fills one of three disks, and each block has one replica. A block's hash selects its disk, so the
+/// cluster can accept all writes again only when that disk has no partitions.
+#[test]
+fn one_full_disk_stops_buffering_only_while_it_is_needed_and_has_no_reserve() {
+    const MIB: u64 = 1 << 20;
+    let cluster = DevCluster::with_shape(Shape { meta: 1, replicas: 1, disk_mib: Some(DISK_MIB), ..Shape::STANDARD });
+    let budget_becomes = |what: &str, expected: std::ops::RangeInclusive<u64>| {
+        let budget = || cluster.counter("meta1", "cairn_write_reserve_budget_bytes", "") as u64;
+        wait_for(what, BOUND, || expected.contains(&budget()).then_some(()));
+    };
+    let disk = cluster.data().join("chunk3");
+    let leave_free = |mib: u64| {
+        let other = File::create(disk.join(format!("other{mib}"))).expect("create");
+        let bytes = available(&disk) - mib * MIB;
+        rustix::fs::fallocate(&other, rustix::fs::FallocateFlags::empty(), 0, bytes).expect("fallocate");
+    };
+    let mut rng = Seed::new("one full disk").rng(0);
+    let mut write = |name: String| {
+        let (path, mut bytes) = (cluster.mount(1).join(name), vec![0; 100_000]);
+        rng.fill(&mut bytes[..]);
+        fs::write(&path, &bytes).expect("write");
+        File::open(&path).expect("open").sync_all().expect("fsync");
+        (path, bytes)
+    };
+    let mut files: Vec<_> = (0..40).map(|number| write(format!("before{number}"))).collect();
+    budget_becomes("half of the reserve as the budget", 20 * MIB..=20 * MIB);
+    leave_free(36);
+    budget_becomes("a budget from the rest of the reserve", 7 * MIB..=9 * MIB);
+    leave_free(10);
+    budget_becomes("no budget", 0..=0);
+
+    cluster.administer(&["node", "drain", "--wait", "chunk3"]);
+    budget_becomes("the budget of the other disks", 20 * MIB..=20 * MIB);
+    files.extend((0..40).map(|number| write(format!("after{number}"))));
+    let other = cluster.add_mount();
+    for (path, bytes) in files {
+        assert!(fs::read(other.join(path.file_name().expect("a name"))).expect("read") == bytes, "{path:?}");
+    }
 }

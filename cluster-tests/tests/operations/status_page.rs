@@ -44,7 +44,9 @@ fn every_metadata_server_shows_the_cluster() {
     }
     cluster.kill9("chunk2");
     wait_for("the page to say what is wrong", Duration::from_secs(60), || {
-        seen(&cluster, &follower).contains("the chunk server chunk2 is down").then_some(())
+        seen(&cluster, &follower)
+            .contains("chunk2 is down, and the copies there are missing; other servers cannot take over")
+            .then_some(())
     });
     let others = cluster.servers().into_iter().filter(|name| name.starts_with("meta") && *name != follower);
     cluster.kill9_all(&others.collect::<Vec<_>>());

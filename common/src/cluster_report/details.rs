@@ -7,6 +7,7 @@ use crate::protocol::block_report::SpaceReport;
 use crate::protocol::certificates::CertificateStatus;
 use crate::protocol::programs::Member;
 use crate::protocol::redundancy::Redundancy;
+use crate::protocol::repair::RepairOutlook;
 use crate::protocol::slow_disks::SlowDisk;
 use crate::protocol::weights::WeightStatus;
 
@@ -29,13 +30,15 @@ pub struct Details {
     pub weights: Option<Vec<WeightStatus>>,
     /// Revoked servers, and whether keys need a record.
     pub access: Option<AccessStatus>,
+    /// What the repair of missing copies waits for.
+    pub repair: Option<RepairOutlook>,
 }
 
 impl Details {
     /// Has all of it asked at once, by who knows the leader; None: there was no answer.
     pub async fn ask<F: Future<Output = Option<AdminReply>>>(ask: impl Fn(AdminRequest) -> F) -> Self {
         let all = AdminRequest::Availability { without: Vec::new() };
-        let (redundancy, certificates, space, slow_disks, availability, members, weights, access) = tokio::join!(
+        let (redundancy, certificates, space, slow_disks, availability, members, weights, access, repair) = tokio::join!(
             ask(AdminRequest::Redundancy),
             ask(AdminRequest::Certificates),
             ask(AdminRequest::Space),
@@ -43,7 +46,8 @@ impl Details {
             ask(all),
             ask(AdminRequest::Members),
             ask(AdminRequest::Weights),
-            ask(AdminRequest::AccessStatus)
+            ask(AdminRequest::AccessStatus),
+            ask(AdminRequest::RepairOutlook)
         );
         Self {
             redundancy: match redundancy {
@@ -76,6 +80,10 @@ impl Details {
             },
             access: match access {
                 Some(AdminReply::AccessStatus(access)) => Some(access),
+                _ => None,
+            },
+            repair: match repair {
+                Some(AdminReply::RepairOutlook(outlook)) => Some(outlook),
                 _ => None,
             },
         }

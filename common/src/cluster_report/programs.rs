@@ -10,6 +10,9 @@ use serde::Serialize;
 
 use crate::cluster_report::text::some_of;
 
+/// Servers that are down and clients of release 0.1.0 report no program. Other clients need a second after an election.
+const UNKNOWN: &str = "not reported";
+
 /// A program.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct ProgramView {
@@ -75,7 +78,7 @@ impl fmt::Display for Programs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, (program, names)) in self.0.iter().rev().enumerate() {
             let title = if index == 0 { "programs" } else { "" };
-            let program = program.as_ref().map_or_else(|| "not known (older, or down)".to_owned(), ToString::to_string);
+            let program = program.as_ref().map_or_else(|| UNKNOWN.to_owned(), ToString::to_string);
             writeln!(f, "{title:10}{program}: {}", some_of(names))?;
         }
         Ok(())
@@ -118,7 +121,7 @@ mod tests {
         let programs = Programs::of(&members);
         assert_eq!(programs.different(), ["0.1.0 with cairn/1 on chunk2", "0.2.0 with cairn/2 on meta1, chunk1"]);
         let text = "programs  0.2.0, cairn/2, feature levels up to 4: meta1\n          0.2.0, cairn/2: chunk1\n          \
-                    0.1.0, cairn/1: chunk2\n          not known (older, or down): chunk3\n";
+                    0.1.0, cairn/1: chunk2\n          not reported: chunk3\n";
         assert_eq!(programs.to_string(), text);
     }
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use crate::limits::MAX_BLOCK_BYTES;
 use crate::printable::Printable;
 use crate::protocol::admin::{ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus};
 use crate::protocol::availability::Availability;
@@ -18,6 +19,7 @@ use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::details::Details;
 use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::programs::{ProgramView, Programs};
+use crate::cluster_report::repair::RepairView;
 use crate::cluster_report::slow_disks::SlowDiskView;
 use crate::cluster_report::space::SpaceView;
 use crate::cluster_report::text::bytes;
@@ -45,6 +47,8 @@ pub struct Report {
     pub under_replicated: Option<u64>,
     /// How many copies blocks have; null if the leader is too old to say it.
     pub copies: Option<CopiesView>,
+    /// When missing copies are made again; null if the leader is too old to say it.
+    pub repair: Option<RepairView>,
     /// Whether files can be written; null if the leader is too old to say it.
     pub availability: Option<AvailabilityView>,
     /// When certificates end; null if the leader is too old to say it.
@@ -67,6 +71,9 @@ pub struct Report {
     /// Who runs which program.
     #[serde(skip)]
     pub programs: Programs,
+    /// The option that selects this cluster in a suggested command, such as `--data DIR`. It may be empty.
+    #[serde(skip)]
+    pub target: String,
     /// Why the leader's part is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
@@ -143,6 +150,8 @@ pub struct DiskView {
     pub capacity_bytes: u64,
     /// What is free of it.
     pub free_bytes: u64,
+    /// It works, but has no room for another block of the largest size.
+    pub full: bool,
     /// Blocks on it.
     pub blocks: u64,
     /// Blocks found damaged and not repaired yet.
@@ -208,6 +217,10 @@ impl Report {
             nodes.iter_mut().filter(is_it).for_each(|node| node.weigh(weight));
         }
         let leader = status.metadata.iter().find(|server| server.member.node == status.leader);
+        let repairable = match &details.redundancy {
+            Some(redundancy) => redundancy.blocks_by_copies.iter().skip(1).sum(),
+            None => status.under_replicated_blocks,
+        };
         Self {
             cluster: Some(status.cluster.to_string()),
             leader: leader.map(|server| server.member.name.clone()),
@@ -219,6 +232,7 @@ impl Report {
             replicas: Some(status.replicas),
             under_replicated: Some(status.under_replicated_blocks),
             copies: details.redundancy.as_ref().map(CopiesView::of),
+            repair: details.repair.as_ref().map(|outlook| RepairView::of(outlook, repairable)),
             availability: details.availability.as_ref().map(AvailabilityView::of),
             certificates: details.certificates.as_ref().map(|known| known.iter().map(CertificateView::of).collect()),
             access: details.access.as_ref().map(AccessView::of),
@@ -229,6 +243,7 @@ impl Report {
             mounts: None,
             sessions,
             programs: Programs::of(details.members.as_deref().unwrap_or_default()),
+            target: String::new(),
             problem: None,
         }
     }
@@ -246,6 +261,12 @@ impl Report {
             None => NodeReport::unknown(address.to_string(), "metadata", None, address),
         });
         Self { nodes: nodes.collect(), problem: Some(problem), ..Self::default() }
+    }
+
+    /// Returns a `cairnctl` command for this cluster, in backticks.
+    pub(super) fn command(&self, arguments: &str) -> String {
+        let space = if self.target.is_empty() { "" } else { " " };
+        format!("`cairnctl {arguments}{space}{}`", self.target)
     }
 
     /// Only the servers, as text: `node list`.
@@ -277,6 +298,9 @@ impl Report {
                     0 => {}
                     damaged => write!(f, ", {damaged} damaged")?,
                 }
+                if node.is_down() {
+                    write!(f, " at its last report")?;
+                }
             }
             if let Some(drain) = &node.drain {
                 write!(f, "  {drain}")?;
@@ -286,6 +310,9 @@ impl Report {
             writeln!(f)?;
             for (disk, failure) in node.disks.iter().filter_map(|d| Some((d.disk, d.failure.as_ref()?))) {
                 writeln!(f, "  {:width$}  disk {disk} failed: {}", "", Printable(failure))?;
+            }
+            for disk in node.full_disks() {
+                writeln!(f, "  {:width$}  disk {} is full", "", disk.disk)?;
             }
             for (disk, drain) in node.disks.iter().filter_map(|d| Some((d.disk, d.drain.as_ref()?))) {
                 writeln!(f, "  {:width$}  disk {disk}: {drain}", "")?;
@@ -392,6 +419,16 @@ impl NodeReport {
         }
     }
 
+    /// Returns whether the leader does not hear from it.
+    pub(super) fn is_down(&self) -> bool {
+        matches!(self.state, "down" | "lost" | "starting")
+    }
+
+    /// Returns its full disks. What a server reported before it went down is ignored.
+    pub(super) fn full_disks(&self) -> impl Iterator<Item = &DiskView> {
+        self.disks.iter().filter(|disk| disk.full && !self.is_down())
+    }
+
     /// Takes in what was said of its weight, or of a disk's.
     fn weigh(&mut self, weight: &WeightStatus) {
         match &weight.of {
@@ -418,6 +455,7 @@ impl NodeReport {
             disk: disk.disk.0,
             capacity_bytes: disk.capacity_bytes,
             free_bytes: disk.free_bytes,
+            full: disk.failure.is_none() && disk.free_bytes < MAX_BLOCK_BYTES as u64,
             blocks: disk.blocks,
             damaged_blocks: disk.damaged_blocks,
             failure: disk.failure.clone(),
@@ -450,6 +488,37 @@ impl SessionReport {
 mod tests {
     use super::*;
     use crate::cluster_report::text::json_text;
+    use crate::ids::{ChunkNodeId, DiskId};
+    use crate::protocol::chunk_control::DiskReport;
+
+    #[test]
+    fn a_disk_is_full_when_the_largest_block_does_not_fit() {
+        let is_full = |free_bytes, failure: Option<&str>| {
+            let disk = DiskReport {
+                disk: DiskId(1),
+                capacity_bytes: 1 << 30,
+                free_bytes,
+                reserve_bytes: 0,
+                room_bytes: free_bytes,
+                file_system: 0,
+                blocks: 0,
+                damaged_blocks: 0,
+                failure: failure.map(str::to_owned),
+            };
+            let status = ChunkStatus {
+                node: ChunkNodeId(1),
+                name: "chunk1".to_owned(),
+                address: SocketAddr::from(([127, 0, 0, 1], 7101)),
+                failure_domain: String::new(),
+                state: NodeState::Up,
+                silent_ms: None,
+                disks: vec![disk],
+            };
+            NodeReport::chunk(&status).disks[0].full
+        };
+        let largest = MAX_BLOCK_BYTES as u64;
+        assert_eq!([is_full(largest - 1, None), is_full(largest, None), is_full(0, Some("EIO"))], [true, false, false]);
+    }
 
     #[test]
     fn a_dead_cluster_has_a_null_leader_in_json() {

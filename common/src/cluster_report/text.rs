@@ -19,6 +19,16 @@ pub fn bytes(count: u64) -> String {
     format!("{value:.1} PiB")
 }
 
+/// A number with its noun, such as "1 block" or "2 blocks".
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// A waiting time for people. From two minutes on, it is rounded to minutes.
+pub(super) fn duration(seconds: u64) -> String {
+    if seconds < 120 { counted(seconds, "second") } else { counted(seconds.saturating_add(30) / 60, "minute") }
+}
+
 /// Names for a sentence: a few of them, and how many more there are.
 pub fn some_of(names: &[String]) -> String {
     let shown = names.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
@@ -37,6 +47,12 @@ pub fn json_text(value: &impl Serialize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn waiting_times_are_readable() {
+        let expected = ["1 second", "119 seconds", "2 minutes", "8 minutes", "9 minutes"];
+        assert_eq!([1, 119, 120, 509, 510].map(duration), expected);
+    }
 
     #[test]
     fn sizes_are_readable() {

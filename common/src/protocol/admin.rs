@@ -25,6 +25,7 @@ use crate::protocol::joining::TokenStatus;
 use crate::protocol::locks::{HeldLock, LockRequest};
 use crate::protocol::programs::{DataRoom, Member, Program};
 use crate::protocol::redundancy::Redundancy;
+use crate::protocol::repair::RepairOutlook;
 use crate::protocol::slow_disks::SlowDisk;
 use crate::protocol::weights::{Weighed, WeightStatus};
 use crate::protocol::write_reserve::ReserveStatus;
@@ -226,6 +227,14 @@ pub enum AdminRequest {
     RequireKeyRecords,
     /// Asks which servers are revoked, and for the policy of the access list (leader only). Answer: `AccessStatus`.
     AccessStatus,
+    /// Asks what the repair of missing copies waits for (leader only). Answer: `RepairOutlook`.
+    RepairOutlook,
+    /// Stops waiting for chunk servers that are down, so that other servers take over their partitions (leader only).
+    /// Answer: `RepairStarted`; `Invalid` if a named server is unknown or up, or if too few others are up.
+    StartRepair {
+        /// Their names. An empty list means all that are down.
+        servers: Vec<String>,
+    },
 }
 
 impl Versioned for AdminRequest {
@@ -263,9 +272,12 @@ impl Versioned for AdminRequest {
             | Self::SetReplicas { .. }
             | Self::Replicas
             | Self::ForgetBackup { .. } => WireVersion::V2,
-            Self::Identities { .. } | Self::AdmitKey { .. } | Self::RequireKeyRecords | Self::AccessStatus => {
-                WireVersion::V3
-            }
+            Self::Identities { .. }
+            | Self::AdmitKey { .. }
+            | Self::RequireKeyRecords
+            | Self::RepairOutlook
+            | Self::StartRepair { .. }
+            | Self::AccessStatus => WireVersion::V3,
             _ => WireVersion::V1,
         }
     }
@@ -594,4 +606,8 @@ pub enum AdminReply {
     Identities(Identities),
     /// What is notable about the access list.
     AccessStatus(AccessStatus),
+    /// What the repair of missing copies waits for.
+    RepairOutlook(RepairOutlook),
+    /// The names of the chunk servers whose partitions now go to others.
+    RepairStarted(Vec<String>),
 }

@@ -23,6 +23,7 @@ pub mod metadata;
 mod mutation;
 pub mod programs;
 pub mod redundancy;
+pub mod repair;
 pub mod slow_disks;
 mod unnested;
 mod version;

@@ -14,6 +14,7 @@ use super::settings::{MountEntry, Settings};
 use crate::error::ControlError;
 use crate::output;
 use cairn_common::cluster_report::{Assessed, MountReport, NodeReport, Report};
+use cairn_common::printable::ShellPath;
 
 /// A server that does not answer within this time is not waited for.
 const ANSWER_WAIT: Duration = Duration::from_millis(1800);
@@ -56,6 +57,7 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
         let name = format!("{} (node {})", old.name, old.node.unwrap_or_default());
         report.nodes.push(NodeReport { name, state: "lost", ..old });
     }
+    report.target = format!("--data {}", ShellPath(layout.dir()));
     report.mounts = Some(settings.mount.iter().map(|mount| mount_report(layout, mount)).collect());
     Ok(report)
 }

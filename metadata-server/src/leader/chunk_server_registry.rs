@@ -46,6 +46,8 @@ pub(crate) struct Server {
     registered: Option<Duration>,
     /// When this leader took it in; counts for a server that it never heard.
     pub(crate) since: Duration,
+    /// An administrator has ended the wait for its return. Its next message clears this.
+    is_given_up: bool,
     /// Its disks as last reported.
     pub(crate) reports: Vec<DiskReport>,
     /// How long syncs of its disks take, in microseconds.
@@ -63,6 +65,11 @@ impl Server {
         now.saturating_sub(self.heard().unwrap_or(self.since))
     }
 
+    /// Returns how much longer it keeps its partitions if it stays silent, or None if the wait is over.
+    pub(crate) fn wait_left(&self, lost: Duration, now: Duration) -> Option<Duration> {
+        lost.checked_sub(self.silence(now)).filter(|_| !self.is_given_up)
+    }
+
     /// Whether it has reported lately that the disk works.
     fn vouches_for(&self, disk: DiskId, timeout: Duration, now: Duration) -> bool {
         let works = |report: &DiskReport| report.disk == disk && report.failure.is_none();
@@ -70,7 +77,7 @@ impl Server {
     }
 
     /// Its disks that it did not report as failed, each with its capacity.
-    fn working(&self) -> impl Iterator<Item = (DiskId, u64)> {
+    pub(crate) fn working(&self) -> impl Iterator<Item = (DiskId, u64)> {
         let failed = |disk: DiskId| self.reports.iter().any(|report| report.disk == disk && report.failure.is_some());
         self.record
             .disks
@@ -123,6 +130,7 @@ impl ChunkServerRegistry {
                     seen: None,
                     registered: None,
                     since: now,
+                    is_given_up: false,
                     reports: Vec::new(),
                     sync_micros: Vec::new(),
                 },
@@ -144,6 +152,17 @@ impl ChunkServerRegistry {
         state.retired.insert(node);
     }
 
+    /// Ends the wait for a server that has been silent for longer than `timeout`: placement treats it as lost until it
+    /// reports again. Returns false if the server is unknown or not silent.
+    pub(crate) fn give_up(&self, node: ChunkNodeId, timeout: Duration, now: Duration) -> bool {
+        let mut state = self.state.lock();
+        let Some(server) = state.servers.get_mut(&node).filter(|server| server.silence(now) > timeout) else {
+            return false;
+        };
+        server.is_given_up = true;
+        true
+    }
+
     /// A server registers: it is taken in with the next update, retired or not.
     pub(crate) fn readmit(&self, node: ChunkNodeId) {
         self.state.lock().retired.remove(&node);
@@ -155,6 +174,7 @@ impl ChunkServerRegistry {
         if let Some(server) = state.servers.get_mut(&node) {
             server.registered = Some(now);
             server.seen = None;
+            server.is_given_up = false;
             server.reports.clear();
         }
         state.retire_others(node);
@@ -174,6 +194,7 @@ impl ChunkServerRegistry {
             return false;
         };
         let is_first = server.seen.replace(now).is_none();
+        server.is_given_up = false;
         server.reports = reports;
         server.reports.retain(|report| server.record.disks.iter().any(|(disk, _, _)| *disk == report.disk));
         if is_first {
@@ -280,34 +301,26 @@ impl ChunkServerRegistry {
         space
     }
 
-    /// Reserves of the disks whose server reported within `timeout` and which have not failed, and how many
-    /// others the table names. None while a server with partitions that may live has not reported to this
-    /// leader yet.
+    /// Reserves of the disks whose server reported within `timeout` and which have not failed. None while a
+    /// server with partitions that may live has not reported to this leader yet.
     pub(crate) fn reserves(
         &self,
         timeout: Duration,
         is_named: impl Fn(DiskId) -> bool,
         now: Duration,
-    ) -> Option<(Vec<DiskReserve>, usize)> {
+    ) -> Option<BTreeMap<DiskId, DiskReserve>> {
         if self.is_learning(timeout, &is_named, now) {
             return None;
         }
         let state = self.state.lock();
-        let (mut live, mut silent) = (Vec::new(), 0);
+        let mut live = BTreeMap::new();
         for server in state.servers.values() {
-            for (disk, _, _) in &server.record.disks {
-                let report = server.reports.iter().find(|report| report.disk == *disk);
-                match report.filter(|_| server.vouches_for(*disk, timeout, now)) {
-                    Some(report) => live.push(DiskReserve {
-                        reserve: report.reserve_bytes,
-                        room: report.room_bytes,
-                        file_system: report.file_system,
-                    }),
-                    None => silent += usize::from(is_named(*disk)),
-                }
+            for report in server.reports.iter().filter(|report| server.vouches_for(report.disk, timeout, now)) {
+                let (reserve, room, file_system) = (report.reserve_bytes, report.room_bytes, report.file_system);
+                live.insert(report.disk, DiskReserve { reserve, room, file_system });
             }
         }
-        Some((live, silent))
+        Some(live)
     }
 
     /// Whether all servers with partitions have reported since then, but for those that are taken for down.
@@ -325,8 +338,8 @@ impl ChunkServerRegistry {
     }
 
     /// Disks that partitions may be on; `is_named`: the table names the disk. Failed ones are left out, and
-    /// servers that were silent for longer than `lost`, as long as `replicas` other nodes remain. A disk that
-    /// nobody vouched for within `timeout` keeps what the table gives it and gains nothing.
+    /// servers that were given up or silent for longer than `lost`, as long as `replicas` other nodes remain. A disk
+    /// that nobody vouched for within `timeout` keeps what the table gives it and gains nothing.
     pub(crate) fn placement_disks(
         &self,
         replicas: u8,
@@ -347,7 +360,7 @@ impl ChunkServerRegistry {
             });
             let disks: Vec<_> = disks.filter(|disk| disk.gains || is_named(disk.disk)).collect();
             if !disks.is_empty() {
-                candidates.push((server.silence(now) > lost, disks));
+                candidates.push((server.wait_left(lost, now).is_none(), disks));
             }
         }
         let drop_lost = candidates.iter().filter(|(is_lost, _)| !is_lost).count() >= usize::from(replicas);
@@ -451,6 +464,19 @@ mod tests {
     }
 
     #[test]
+    fn a_server_is_given_up_only_while_it_is_silent() {
+        let registry = ChunkServerRegistry::default();
+        registry.update(vec![record(1, "a"), record(2, "b")], SECOND);
+        assert!(hear(&registry, 1, 1) && hear(&registry, 2, 4));
+        let give_up = |second: u32| registry.give_up(ChunkNodeId(1), SECOND * 3, SECOND * second);
+        assert!(!give_up(4) && give_up(5));
+        assert_eq!(placed(&registry, 1, &[10, 20], 5), [(20, true)]);
+        assert_eq!(placed(&registry, 2, &[10, 20], 5), [(10, false), (20, true)], "too few would remain");
+        assert!(hear(&registry, 1, 6) && hear(&registry, 2, 20));
+        assert_eq!(placed(&registry, 1, &[10, 20], 20), [(10, false), (20, true)], "its next absence is waited for");
+    }
+
+    #[test]
     fn another_leader_does_not_bring_back_who_was_lost() {
         let registry = ChunkServerRegistry::default();
         registry.update(vec![record(1, "a"), record(2, "b"), record(3, "c"), record(4, "d")], SECOND);
@@ -494,7 +520,7 @@ mod tests {
         assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(20)]));
         assert_eq!(registry.live_disks(SECOND, SECOND), BTreeSet::from([DiskId(20)]));
         assert_eq!(registry.space(), (1000, 500));
-        let silent = |named: &[u32]| registry.reserves(SECOND, |disk| named.contains(&disk.0), SECOND).unwrap().1;
-        assert_eq!((silent(&[10, 20]), silent(&[20])), (1, 0), "it counts as long as it has partitions");
+        let reserves = registry.reserves(SECOND, |_| true, SECOND).unwrap();
+        assert_eq!(reserves.into_keys().collect::<Vec<_>>(), [DiskId(20)], "its reserve does not count");
     }
 }

@@ -174,7 +174,10 @@ impl NewOwners<'_> {
         for disk in row.write_set() {
             let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the table"))?;
             if !self.live.contains(&disk) {
-                return Err(format!("{} is down: start it, or wait until others have taken its place", at.name));
+                return Err(format!(
+                    "{} is down: start it; `cairnctl status` says when others take its place",
+                    at.name
+                ));
             }
             let message =
                 ChunkRequest::Convert { table: self.table.epoch, block, disk, at_least: self.generation, from };

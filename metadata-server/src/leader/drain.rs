@@ -234,7 +234,9 @@ fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Resu
     let leaving = table.all_rows().filter(|row| drained.iter().any(|disk| row.owns(*disk)));
     let silent = leaving.flat_map(|row| &row.next).find(|disk| !live.contains(disk));
     let location = silent.and_then(|disk| table.disks.get(disk));
-    Ok(location.map(|at| format!("{}, which takes data over, is down: start it, or wait until others do", at.name)))
+    Ok(location.map(|at| {
+        format!("{}, which takes data over, is down: start it; `cairnctl status` says when others do", at.name)
+    }))
 }
 
 /// An error unless the other servers have every copy of every block: what this one still has may be the last one.

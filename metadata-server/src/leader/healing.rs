@@ -30,6 +30,7 @@ use crate::namespace::tests::machine::Machine as StateMachine;
 use crate::placement::plan as plan_table;
 
 mod drained;
+mod given_up;
 
 const PARTITIONS: u32 = 16;
 const REPLICAS: u8 = 3;

@@ -18,6 +18,7 @@ pub(crate) mod conversion;
 pub(crate) mod conversion_progress;
 pub(crate) mod data_folder;
 pub(crate) mod drain;
+pub(crate) mod early_repair;
 pub(crate) mod enforcement;
 pub(crate) mod feature_level;
 mod garbage;

@@ -11,7 +11,7 @@ use cairn_common::transport::{Incoming, PeerIdentity};
 use super::{access_report, block_report, folder_replicas, identities, lease_report, lock_report, status, tokens};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
-use crate::leader::{availability, backups, drain, feature_level, members, session_end};
+use crate::leader::{availability, backups, drain, early_repair, feature_level, members, session_end};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::{self, access, cluster};
 
@@ -135,6 +135,14 @@ pub(super) async fn handle(
             drain::set_weight(context, &leader, incoming.request, of, percent).await?;
             Ok(AdminReply::Done)
         }
+        AdminRequest::RepairOutlook => Ok(AdminReply::RepairOutlook(early_repair::outlook(context, &*current.get()?)?)),
+        AdminRequest::StartRepair { servers } => {
+            let servers = early_repair::start(context, &*current.get()?, &servers)?;
+            if !servers.is_empty() {
+                tracing::warn!(request = incoming.request.0, by = peer.name, ?servers, "starts repair early");
+            }
+            Ok(AdminReply::RepairStarted(servers))
+        }
         AdminRequest::Weights => Ok(AdminReply::Weights(drain::list(context, &*current.get()?).await?)),
         AdminRequest::RemoveChunkServer { name } => {
             let leader = current.get()?;
@@ -235,6 +243,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::Availability { .. }
         | AdminRequest::Members
         | AdminRequest::AccessStatus
+        | AdminRequest::RepairOutlook
         | AdminRequest::Weights => true,
         AdminRequest::AddMetadata { new } => new.name == peer.name,
         _ => false,

@@ -1,8 +1,10 @@
 //! What is wrong with the data: copies, writes, room.
 
+use super::advice;
 use super::finding::{Finding, Severity};
 use crate::cluster_report::report::Report;
-use crate::cluster_report::text::{bytes, some_of};
+use crate::cluster_report::text::{bytes, counted, some_of};
+use crate::protocol::weights::FULL_WEIGHT;
 
 /// Files that are named because blocks of theirs have no copy.
 const NAMED_FILES: usize = 3;
@@ -24,7 +26,7 @@ pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
     }
     if with(1) > 0 {
         let text = format!("{} blocks have 1 copy of {}: the next failure may cost them.", with(1), copies.wanted());
-        findings.push(Finding::new("one-copy", Severity::Affected, Vec::new(), text, REPAIRS));
+        findings.push(Finding::new("one-copy", Severity::Affected, Vec::new(), text, advice::repair(report)));
     }
 }
 
@@ -37,35 +39,68 @@ pub(super) fn add_few(report: &Report, findings: &mut Vec<Finding>) {
     };
     if few > 0 {
         let text = format!("{few} blocks have fewer copies than they should.");
-        findings.push(Finding::new("few-copies", Severity::Degraded, Vec::new(), text, REPAIRS));
+        findings.push(Finding::new("few-copies", Severity::Degraded, Vec::new(), text, advice::repair(report)));
     }
     if report.copies.as_ref().is_some_and(|copies| !copies.counted) {
         let text = "it is not known yet whether all blocks have their copies: they are being counted.";
-        let action = "ask again in a moment; a large cluster with a server down takes longer";
+        let action = "ask again in a few seconds; a large cluster with a server down takes longer";
         findings.push(Finding::new("copies-unknown", Severity::Degraded, Vec::new(), text, action));
     }
 }
-
-const REPAIRS: &str = "missing copies are made again by themselves, as soon as enough servers are up";
 
 /// Writes that wait for servers.
 pub(super) fn add_writes(report: &Report, findings: &mut Vec<Finding>) {
     let Some(availability) = &report.availability else { return };
     if availability.partitions == 0 {
         let text = "there is no place for data yet: files of more than 4 KiB cannot be written.";
-        let action = "start the chunk servers; their logs say why they do not join";
+        let action = first_table_advice(report);
         findings.push(Finding::new("no-chunk-servers", Severity::Affected, Vec::new(), text, action));
     } else if availability.unwritable_partitions > 0 {
         let share = (availability.unwritable_partitions * 100).div_ceil(availability.partitions);
         let text = format!("writes wait: for {share}% of all data too few of the servers that keep it are up.");
-        let action = "start the chunk servers that are down; after 10 minutes others take their part over, if there \
-                      are enough";
+        let is_any_down = report.nodes.iter().any(|node| node.role == "chunk" && node.is_down());
+        let action = match is_any_down {
+            true => format!("start the chunk servers that are down; {}", advice::takeover(report)),
+            false => "all chunk servers are up, but some of their disks do not work: see below".to_owned(),
+        };
         findings.push(Finding::new("writes-wait", Severity::Affected, Vec::new(), text, action));
+    }
+}
+
+/// Says what a cluster without a partition table needs. The first table needs as many disks as a write quorum.
+fn first_table_advice(report: &Report) -> String {
+    let (down, up): (Vec<_>, Vec<_>) =
+        report.nodes.iter().filter(|node| node.role == "chunk").partition(|node| node.is_down());
+    let disks = up.iter().flat_map(|node| &node.disks).filter(|disk| disk.failure.is_none()).count();
+    let replicas = report.replicas.unwrap_or(1);
+    let quorum = usize::from(replicas) / 2 + 1;
+    if disks >= quorum {
+        return "nothing: enough chunk servers have joined, and data can be written in a few seconds".to_owned();
+    }
+    let (join, down): (_, Vec<String>) = (advice::join(report), down.iter().map(|node| node.name.clone()).collect());
+    match (up.len() as u64, down.is_empty()) {
+        (0, true) => format!("start the chunk servers and see their logs, or {join}"),
+        (_, false) => format!("start {}, or {join}", some_of(&down)),
+        (servers, true) => format!(
+            "{join}. The cluster has {}; it needs {quorum} to accept data, and {replicas} for all copies",
+            counted(servers, "chunk server")
+        ),
     }
 }
 
 /// Disks without room.
 pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
+    let full = advice::full_disks(report);
+    let is_reserve_full = report.write_reserve.is_some_and(|reserve| reserve.full || reserve.full_mounts > 0);
+    let servers = report.nodes.iter().filter(|node| node.full_disks().next().is_some());
+    let subjects: Vec<String> = servers.map(|node| node.name.clone()).collect();
+    // A write can do without less than half of the owners of its block.
+    let lacks_quorum = report.replicas.is_some_and(|replicas| subjects.len() * 2 >= usize::from(replicas));
+    if !full.is_empty() && (is_reserve_full || lacks_quorum) {
+        let text = format!("{}: writes are slow and may fail with ENOSPC.", are_full(&full));
+        findings.push(Finding::new("disks-full", Severity::Affected, subjects, text, make_room(report)));
+        return;
+    }
     let Some(reserve) = report.write_reserve.filter(|reserve| reserve.full || reserve.full_mounts > 0) else { return };
     if reserve.full_mounts == 0 && report.availability.as_ref().is_some_and(|known| known.unwritable_partitions > 0) {
         // Disks that do not report count as full: that they are away is said already.
@@ -76,21 +111,41 @@ pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
          ENOSPC.",
         reserve.full_mounts
     );
-    let action = "delete files, or add disks or chunk servers; space of deleted files is back after some seconds \
-                  (docs/operations.md, \"Full disks\")";
-    findings.push(Finding::new("disks-full", Severity::Affected, Vec::new(), text, action));
+    findings.push(Finding::new("disks-full", Severity::Affected, Vec::new(), text, make_room(report)));
+}
+
+fn are_full(disks: &[String]) -> String {
+    format!("{} {} full", some_of(disks), if disks.len() == 1 { "is" } else { "are" })
+}
+
+/// Says how to get free space. A lower weight helps only if enough other servers have room for all replicas.
+fn make_room(report: &Report) -> String {
+    let up = report.nodes.iter().filter(|node| node.role == "chunk" && !node.is_down());
+    let (full, others): (Vec<_>, Vec<_>) = up.partition(|node| node.full_disks().next().is_some());
+    let weight = match full.first() {
+        Some(node) if report.replicas.is_some_and(|replicas| others.len() >= usize::from(replicas)) => {
+            let percent = (node.weight_percent.unwrap_or(FULL_WEIGHT) / 2).max(1);
+            format!("; {} moves data to other servers", report.command(&format!("node weight {} {percent}", node.name)))
+        }
+        _ => String::new(),
+    };
+    format!(
+        "delete files, or add disks or chunk servers{weight}; space of deleted files is back after some seconds \
+         (docs/operations.md, \"Full disks\")"
+    )
 }
 
 /// Disks that are nearly full.
 pub(super) fn add_room(report: &Report, findings: &mut Vec<Finding>) {
-    if report.write_reserve.is_some_and(|reserve| reserve.full) {
+    if report.write_reserve.is_some_and(|reserve| reserve.full) && findings.iter().any(|found| found.id == "disks-full")
+    {
         return;
     }
     let mut low = Vec::new();
     for node in &report.nodes {
         let is_low = |free: u64, capacity: u64| free < capacity / 100 * LEAST_FREE_PERCENT;
         let disks = node.disks.iter().filter(|disk| disk.failure.is_none());
-        let disks = disks.filter(|disk| is_low(disk.free_bytes, disk.capacity_bytes));
+        let disks = disks.filter(|disk| disk.full || is_low(disk.free_bytes, disk.capacity_bytes));
         low.extend(disks.map(|disk| (node.name.clone(), disk.disk, disk.free_bytes)));
     }
     if low.is_empty() {
@@ -100,8 +155,12 @@ pub(super) fn add_room(report: &Report, findings: &mut Vec<Finding>) {
         low.iter().map(|(server, disk, free)| format!("disk {disk} of {server} ({} free)", bytes(*free))).collect();
     let mut subjects: Vec<String> = low.into_iter().map(|(server, ..)| server).collect();
     subjects.dedup();
-    let text = format!("less than {LEAST_FREE_PERCENT}% is free on {}.", some_of(&named));
-    let action = "delete files, or add disks or chunk servers (docs/operations.md, \"Add capacity\")";
+    let mut text = format!("less than {LEAST_FREE_PERCENT}% is free on {}.", some_of(&named));
+    let full = advice::full_disks(report);
+    if !full.is_empty() {
+        text = format!("{}, so new blocks may lack a copy; {text}", are_full(&full));
+    }
+    let action = make_room(report);
     findings.push(Finding::new("disks-nearly-full", Severity::Degraded, subjects, text, action));
 }
 
@@ -109,7 +168,11 @@ pub(super) fn add_room(report: &Report, findings: &mut Vec<Finding>) {
 pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
     if let Some(moving) = report.moving_partitions.filter(|moving| *moving > 0) {
         let text = format!("{moving} partitions are on their way to other disks.");
-        let action = "nothing; ask `cairnctl node may-stop` before you stop a server";
+        let awaited = report.repair.as_ref().map(|repair| repair.awaited()).unwrap_or_default();
+        let action = match awaited.is_empty() {
+            true => "nothing; ask `cairnctl node may-stop` before you stop a server".to_owned(),
+            false => format!("some of them may wait for {}; {}", some_of(&awaited), advice::takeover(report)),
+        };
         findings.push(Finding::new("moving", Severity::Notice, Vec::new(), text, action));
     }
     if report.copies.as_ref().is_some_and(|copies| copies.converting) {

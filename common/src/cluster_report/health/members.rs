@@ -2,11 +2,12 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::limits::SESSION_TIMEOUT;
 use crate::printable::Printable;
 
 use super::finding::{Finding, Severity};
 use crate::cluster_report::report::Report;
-use crate::cluster_report::text::some_of;
+use crate::cluster_report::text::{duration, some_of};
 
 const DAY_S: i64 = 24 * 3600;
 /// A certificate that ends within so many days is urgent.
@@ -49,7 +50,12 @@ pub(super) fn add_mounts(report: &Report, findings: &mut Vec<Finding>) {
     let silent: Vec<String> = silent.map(|session| Printable(&session.client).to_string()).collect();
     if !silent.is_empty() {
         let text = format!("no sign of life from the mount {}.", some_of(&silent));
-        let action = "look at that machine and its network. After 30 s the session ends, and others get its locks";
+        let longest_ms = report.sessions.iter().filter_map(|session| session.silent_ms).max().unwrap_or(0);
+        let left = duration(SESSION_TIMEOUT.as_secs().saturating_sub(longest_ms / 1000));
+        let action = format!(
+            "look at that machine and its network. The session ends in {left}, and others get its locks; `cairnctl session \
+             evict --session N` ends it now"
+        );
         findings.push(Finding::new("mount-silent", Severity::Degraded, silent, text, action));
     }
     let dead = report.mounts.iter().flatten().filter(|mount| mount.state == "dead");

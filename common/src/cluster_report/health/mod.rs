@@ -1,6 +1,7 @@
 //! Says how a cluster is: OK, or what is wrong, in plain words and with what to do. It only reads the report that
 //! `status` shows; the alerts in `deploy/monitoring` watch the same things all the time.
 
+mod advice;
 mod data;
 mod finding;
 mod members;

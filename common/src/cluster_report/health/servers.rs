@@ -1,5 +1,6 @@
 //! What is wrong with servers, their disks and their clocks.
 
+use super::advice;
 use super::finding::{Finding, Severity, they_are};
 use crate::cluster_report::report::{NodeReport, Report};
 use crate::cluster_report::text::some_of;
@@ -21,7 +22,13 @@ pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
     let down = names(report, "metadata", |node| node.state == "down");
     let who = if down.is_empty() { String::new() } else { format!(" ({} down)", they_are("metadata server", &down)) };
     let text = format!("no metadata server leads{who}: every call on a mount waits.");
-    let action = "start the metadata servers: a majority must run and reach each other. Their logs say what keeps them";
+    let action = match down.len() * 2 < names(report, "metadata", |_| true).len() {
+        true => {
+            "most metadata servers are running, so check the network between them: UDP must pass in both directions, with \
+             round trips of at most 150 ms. Their logs may name another cause"
+        }
+        false => "start the metadata servers: a majority must run and reach each other. Their logs say what keeps them",
+    };
     findings.push(Finding::new("no-leader", Severity::Affected, down, text, action));
 }
 
@@ -63,14 +70,18 @@ pub(super) fn add_metadata(report: &Report, findings: &mut Vec<Finding>) {
     });
     if !behind.is_empty() {
         let text = format!("{} catching up with the others.", they_are("metadata server", &behind));
-        let action = "wait; if it does not end, look at its log, its disk and its network";
+        let lags = report.nodes.iter().filter(|node| behind.contains(&node.name)).filter_map(|node| node.lag_entries);
+        let left = lags.max().map_or_else(String::new, |lag| format!(" ({lag} entries are left)"));
+        let action = format!(
+            "wait: this usually takes less than a minute{left}. If it does not progress, look at its log, its disk and its \
+             network"
+        );
         findings.push(Finding::new("metadata-server-behind", Severity::Degraded, behind, text, action));
     }
 }
 
 /// Chunk servers that are silent.
 pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
-    let is_silent = |node: &NodeReport| matches!(node.state, "down" | "lost" | "starting");
     let owns = |node: &NodeReport| {
         let owners = report.availability.as_ref().map(|availability| &availability.owners);
         owners
@@ -79,16 +90,29 @@ pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
     if report.leader.is_none() {
         return;
     }
-    let down = names(report, "chunk", |node| is_silent(node) && owns(node));
+    let down = names(report, "chunk", |node| node.is_down() && owns(node));
     if !down.is_empty() {
-        let text = format!("{} down, and the copies there are missing.", they_are("chunk server", &down));
+        let text = format!(
+            "{} down, and the copies there are missing; {}.",
+            they_are("chunk server", &down),
+            advice::takeover(report)
+        );
         let action = start(report, "chunk", &down);
         findings.push(Finding::new("chunk-server-down", Severity::Degraded, down, text, action));
     }
-    let empty = names(report, "chunk", |node| is_silent(node) && !owns(node));
+    let empty = names(report, "chunk", |node| node.is_down() && !owns(node));
     if !empty.is_empty() {
-        let text = format!("{} down, without any data.", they_are("chunk server", &empty));
-        let action = "nothing, if it was taken away for good; else start it, and it gets its share again";
+        let servers = they_are("chunk server", &empty);
+        let text = format!("{servers} down and out of use: any blocks that are still there do not count as copies.");
+        let action = match report.under_replicated {
+            Some(0) => {
+                "start it, and it gets its share again. If it is gone for good: `cairnctl node drain NAME`, then `cairnctl \
+                 node remove NAME`"
+            }
+            _ => {
+                "start it, or keep its disks until every block has its copies again: it may have some that are missing"
+            }
+        };
         findings.push(Finding::new("empty-server-down", Severity::Notice, empty, text, action));
     }
 }
@@ -107,23 +131,28 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
     if !failed.is_empty() {
         let (subjects, named): (Vec<_>, Vec<_>) = failed.into_iter().unzip();
         let text = format!("{} {} failed.", some_of(&named), if named.len() == 1 { "has" } else { "have" });
-        let action = "its blocks are copied to others. If it does not come back by itself, replace it \
-                      (docs/operations.md, \"Replace what is lost\")";
+        let copies = match &report.repair {
+            Some(repair) if repair.missing_disks > 0 => "no other disk can take its blocks",
+            _ => "its blocks are copied to other disks",
+        };
+        let action = format!(
+            "{copies}. The server tries to open it again at least every 10 minutes; if that fails, replace it \
+             (docs/operations.md, \"Replace what is lost\")"
+        );
         findings.push(Finding::new("disk-failed", Severity::Degraded, subjects, text, action));
     }
     if damaged > 0 {
         let subjects = names(report, "chunk", |node| node.disks.iter().any(|disk| disk.damaged_blocks > 0));
         let text = format!("{damaged} copies of blocks on {} are damaged.", some_of(&subjects));
-        let action = "nothing: they are made again from good ones. Replace a disk on which this comes again";
+        let action =
+            "nothing: they are being repaired from good copies now. Replace a disk on which this happens again";
         findings.push(Finding::new("damaged-copies", Severity::Degraded, subjects, text, action));
     }
-    let is_opening = |node: &NodeReport| {
-        node.state == "degraded" && node.disks.iter().all(|disk| disk.failure.is_none() && disk.damaged_blocks == 0)
-    };
-    let opening = names(report, "chunk", is_opening);
+    let opening = names(report, "chunk", advice::is_opening);
     if !opening.is_empty() {
         let text = format!("a disk of {} is still being opened.", some_of(&opening));
-        let action = "wait; the server's log says how far it is";
+        let action = "wait; the server's log says how far it is. After 10 minutes the disk counts as failed, and its \
+                      copies are made elsewhere";
         findings.push(Finding::new("disk-opening", Severity::Degraded, opening, text, action));
     }
     let slow = report.slow_disks.iter().flatten();
@@ -173,6 +202,9 @@ pub(super) fn add_data_folders(report: &Report, findings: &mut Vec<Finding>) {
 fn start(report: &Report, role: &str, down: &[String]) -> String {
     let unit = if role == "metadata" { "cairn-meta" } else { "cairn-chunk" };
     let startable = names(report, role, |node| down.contains(&node.name) && !is_revoked(report, node));
+    if !startable.is_empty() && startable == names(report, role, |node| node.state == "starting") {
+        return "it is running but has not joined yet. That takes a few seconds; otherwise its log says why".to_owned();
+    }
     let name = match &startable[..] {
         [] => return "a revoked server needs a new certificate, or a replacement (docs/security.md)".to_owned(),
         [name] => name,

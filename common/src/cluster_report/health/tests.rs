@@ -16,6 +16,8 @@ use crate::cluster_report::report::{AvailabilityView, DiskView, MountReport, Nod
 use crate::cluster_report::slow_disks::SlowDiskView;
 use crate::cluster_report::text::json_text;
 
+mod wording;
+
 const GIB: u64 = 1 << 30;
 
 fn node(name: &str, role: &'static str, number: u64) -> NodeReport {
@@ -24,6 +26,7 @@ fn node(name: &str, role: &'static str, number: u64) -> NodeReport {
         disk: number as u32,
         capacity_bytes: 100 * GIB,
         free_bytes: 50 * GIB,
+        full: false,
         blocks: 9,
         damaged_blocks: 0,
         failure: None,

@@ -1,0 +1,70 @@
+//! Advice that several findings share: when repair begins, what it waits for, and how to add servers.
+
+use crate::cluster_report::repair::RepairState;
+use crate::cluster_report::report::{NodeReport, Report};
+use crate::cluster_report::text::{duration, some_of};
+
+/// The general rule, for a leader that does not report what it waits for.
+const RULE: &str = "other chunk servers take over from one that has been down for 10 minutes, if as many are up as there \
+                    are replicas";
+
+/// Says what happens to missing copies and when, or what is needed first.
+pub(super) fn repair(report: &Report) -> String {
+    let Some(repair) = &report.repair else { return format!("missing copies are repaired automatically; {RULE}") };
+    match repair.state {
+        RepairState::Idle => repair.to_string(),
+        RepairState::Blocked if repair.missing_servers > 0 => {
+            format!("{repair}: start {}, or {}", some_of(&repair.awaited()), join(report))
+        }
+        RepairState::Blocked => format!("{repair}: add a disk with `cairnctl disk add DIR`, or {}", join(report)),
+        RepairState::Scheduled | RepairState::Running => {
+            let mut parts = vec![repair.to_string()];
+            if repair.begins_in_s.is_some() {
+                parts.push(format!("{} starts it now", report.command("repair")));
+            }
+            if repair.missing_disks > 0 {
+                parts.push(format!("the copies of some directories also need {}", repair.need()));
+            }
+            let full = full_disks(report);
+            if !full.is_empty() {
+                parts.push(format!("copies that belong on {} wait for free space", some_of(&full)));
+            }
+            let opening: Vec<String> =
+                report.nodes.iter().filter(|node| is_opening(node)).map(|node| node.name.clone()).collect();
+            if !opening.is_empty() {
+                parts.push(format!("copies on {} wait for a disk that is being opened", some_of(&opening)));
+            }
+            parts.join("; ")
+        }
+    }
+}
+
+/// Says when other chunk servers take over from those that are down.
+pub(super) fn takeover(report: &Report) -> String {
+    let Some(repair) = &report.repair else { return RULE.to_owned() };
+    match repair.begins_in_s {
+        Some(wait) => {
+            format!("other servers take over in {}, or now with {}", duration(wait), report.command("repair"))
+        }
+        None if repair.missing_servers > 0 => format!("other servers cannot take over without {}", repair.need()),
+        None if !repair.absent.is_empty() => "other servers are taking over".to_owned(),
+        None => RULE.to_owned(),
+    }
+}
+
+/// Says how to add a chunk server.
+pub(super) fn join(report: &Report) -> String {
+    let token = report.command("token create --for server");
+    format!("join more machines: run {token}, then `cairnctl join TOKEN` on each of them")
+}
+
+/// Returns the full disks as "disk 3 of chunk2".
+pub(super) fn full_disks(report: &Report) -> Vec<String> {
+    let disks = report.nodes.iter().flat_map(|node| node.full_disks().map(move |disk| (disk.disk, &node.name)));
+    disks.map(|(disk, server)| format!("disk {disk} of {server}")).collect()
+}
+
+/// Returns whether a chunk server is degraded only because it does not report one of its disks yet.
+pub(super) fn is_opening(node: &NodeReport) -> bool {
+    node.state == "degraded" && node.disks.iter().all(|disk| disk.failure.is_none() && disk.damaged_blocks == 0)
+}

@@ -1,0 +1,23 @@
+//! What the repair of missing copies waits for. A part of the service `Admin`.
+
+use serde::{Deserialize, Serialize};
+
+/// What has to happen before all missing copies can be made.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairOutlook {
+    /// The chunk servers that are down and still own partitions.
+    pub absent: Vec<AbsentServer>,
+    /// How many more chunk servers must be up before the absent ones can be replaced.
+    pub missing_servers: u32,
+    /// How many more disks must work for the largest number of replicas in use.
+    pub missing_disks: u32,
+}
+
+/// A chunk server that is down and still owns partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbsentServer {
+    /// Its name.
+    pub name: String,
+    /// How much longer the leader waits for it to return, in seconds.
+    pub wait_s: u64,
+}

@@ -1,0 +1,85 @@
+//! `cairnctl repair`: starts the repair of the copies on chunk servers that are down, without waiting for their return.
+
+use cairn_common::cluster_report::{counted, some_of};
+use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use clap::Args;
+
+use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::error::ControlError;
+use crate::output;
+use crate::target::Target;
+
+/// `cairnctl repair`
+#[derive(Args)]
+pub(crate) struct RepairArguments {
+    #[command(flatten)]
+    target: Target,
+    /// The chunk servers to stop waiting for, as `status` names them. The default is all that are down.
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+}
+
+/// Starts repair, and says what follows.
+pub(crate) async fn run(arguments: &RepairArguments) -> Result<(), ControlError> {
+    output::line(start(&arguments.target.client()?, arguments.names.clone()).await?);
+    Ok(())
+}
+
+async fn start(client: &AdminClient, servers: Vec<String>) -> Result<String, ControlError> {
+    let what = "start repair early";
+    let (leader, _) = client.status(STATUS_WAIT).await?;
+    let reply = client.ask_newer(leader, what, &AdminRequest::StartRepair { servers }).await?;
+    let AdminReply::RepairStarted(servers) = reply else {
+        return Err(ControlError::WrongAnswer { address: leader, what });
+    };
+    if servers.is_empty() {
+        return Ok("There is nothing to start. `cairnctl status` shows whether any copies are missing.".to_owned());
+    }
+    let servers = some_of(&servers);
+    let started = format!(
+        "Repair has started: other servers take over from {servers}. `cairnctl status` shows the progress.\n\
+         A server that returns gets its share of the data again."
+    );
+    let redundancy = client.details(leader, STATUS_WAIT).await.redundancy;
+    Ok(match redundancy.and_then(|copies| copies.blocks_by_copies.first().copied()) {
+        None | Some(0) => started,
+        Some(lost) => format!(
+            "{started}\nNo server that is up has a copy of {}. Keep the disks of {servers}: those blocks are repaired when \
+             they return.",
+            counted(lost, "block")
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+    use std::sync::Arc;
+
+    use async_trait::async_trait;
+    use cairn_common::protocol::{Versioned, WireVersion};
+    use cairn_common::transport::{Answer, Call, Transport, TransportError};
+
+    use super::*;
+    use crate::admin_client::empty_status;
+
+    /// A leader of release 0.2.0.
+    struct OldLeader;
+
+    #[async_trait]
+    impl Transport for OldLeader {
+        async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+            match cairn_common::codec::decode::<AdminRequest>(&call.header).unwrap().wire_version() {
+                needs @ WireVersion::V3 => Err(TransportError::TooOld { address, speaks: WireVersion::V2, needs }),
+                _ => Ok(Answer::message(&AdminReply::Status(Box::new(empty_status()))).unwrap()),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn an_older_leader_is_named_with_the_remedy() {
+        let client = AdminClient::new(Arc::new(OldLeader), vec![SocketAddr::from(([127, 0, 0, 1], 1))].into());
+        let error = start(&client, Vec::new()).await.unwrap_err().to_string();
+        assert!(error.contains("cannot start repair early: update the metadata servers"), "{error}");
+    }
+}

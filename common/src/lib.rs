@@ -3,6 +3,7 @@
 //! code: the other crates depend on this one and (except `cluster-tests`) on nothing else of ours.
 
 pub mod address;
+pub mod backing_device;
 pub mod backup_file;
 pub mod block;
 pub mod block_tree;
@@ -13,6 +14,7 @@ pub mod cluster_report;
 pub mod codec;
 pub mod config;
 pub mod durable_file;
+pub mod exit_status;
 pub mod extent;
 pub mod grant_rules;
 pub mod identity;

@@ -53,6 +53,8 @@ pub(super) struct Committer {
     folder_is_dirty: bool,
     /// There is enough room to reserve some of it for a segment.
     is_roomy: bool,
+    /// Written since the last update of the free space, which may not include them yet.
+    uncounted_bytes: u64,
 }
 
 /// The segment that grows.
@@ -127,6 +129,7 @@ impl Committer {
             last_batch: position.batch,
             folder_is_dirty: false,
             is_roomy: false,
+            uncounted_bytes: 0,
         })
     }
 
@@ -134,7 +137,11 @@ impl Committer {
     pub(super) fn commit(&mut self, jobs: &[&[PreparedBlock]]) -> Vec<Vec<Stored>> {
         let mut writes: Vec<Write<'_>> = Vec::new();
         let mut first: HashMap<BlockId, usize> = HashMap::new();
+        let incoming = jobs.iter().copied().flatten().map(|block| record_bytes(block.data().len() as u32)).sum();
         let mut room = self.shared.room();
+        if self.update_space(room, incoming) {
+            room = self.shared.room();
+        }
         self.is_roomy = room.for_puts(false) > ROOMY_BYTES;
         let mut place_of = |prepared| self.place(prepared, &mut writes, &mut first, &mut room);
         let places: Vec<Vec<Place>> = jobs.iter().map(|blocks| blocks.iter().map(&mut place_of).collect()).collect();
@@ -144,6 +151,8 @@ impl Committer {
             self.write_run(&mut writes[done..done + run]);
             done += run;
         }
+        // The leader must learn from the next report how much of the reserve is left.
+        self.update_space(room, 0);
         let has_raised = places.iter().flatten().any(|place| matches!(place, Place::Raised(_)));
         let is_raised = has_raised && self.shared.flush_index(Duration::ZERO).is_ok();
         let outcome = |place: Place| match place {
@@ -156,6 +165,18 @@ impl Committer {
             Place::Write(index) => refused(writes[index].outcome),
         };
         places.into_iter().map(|places| places.into_iter().map(outcome).collect()).collect()
+    }
+
+    /// Has the file system update its free space if writes that it may not have counted, together with `incoming` bytes,
+    /// could reach the write reserve. Returns whether it did.
+    fn update_space(&mut self, room: Room, incoming: u64) -> bool {
+        let is_due = self.uncounted_bytes > 0 && self.uncounted_bytes + incoming > room.for_puts(false);
+        if is_due {
+            let _waiting = self.shared.disk_wait.begin();
+            self.shared.segments.disk().update_space();
+            self.uncounted_bytes = 0;
+        }
+        is_due
     }
 
     fn place<'a>(
@@ -285,6 +306,7 @@ impl Committer {
         active.end += bytes;
         active.written = active.written.max(active.end + blank as u64);
         self.last_batch = batch;
+        self.uncounted_bytes += bytes;
         self.shared.occupancy.add(active.segment, bytes);
         let changes: Vec<Change> = headers.iter().zip(run).map(|(header, write)| change(header, write.block)).collect();
         let position = Position { segment: active.segment, offset: active.end, batch };
@@ -323,8 +345,9 @@ impl Committer {
             self.folder_is_dirty = true;
             self.active = Some(Active { segment, file, end: 0, reserved: 0, written: 0 });
         }
-        let is_roomy = self.is_roomy;
-        let wants = |active: &&mut Active| is_roomy && active.end + bytes > active.reserved;
+        // Reserved space is one large extent, which some file systems free only as a whole.
+        let may_reserve = self.is_roomy && self.shared.segments.disk().holes_free_space();
+        let wants = |active: &&mut Active| may_reserve && active.end + bytes > active.reserved;
         if let Some(active) = self.active.as_mut().filter(wants) {
             let want = bytes.max(RESERVE_STEP_BYTES);
             let limit = self.shared.options.segment_bytes.saturating_sub(active.end).max(bytes);

@@ -13,6 +13,9 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
+/// Unit in which file systems give space back.
+pub(super) const PAGE_BYTES: u64 = 4096;
+
 /// Number of a segment file; they count up from 1 and are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub u64);
@@ -58,8 +61,15 @@ pub trait Disk: Send + Sync + 'static {
     fn remove(&self, segment: SegmentId) -> io::Result<()>;
     /// Makes creations and removals durable.
     fn sync_folder(&self) -> io::Result<()>;
+    /// Makes [`Disk::space`] include all writes and removals so far, on a file system that counts them late. It may be slow.
+    fn update_space(&self) {}
     /// Asks the file system for its size.
     fn space(&self) -> io::Result<Space>;
+    /// Whether a hole is known to free the pages that it covers. If not, a segment counts with its whole length until
+    /// it is removed.
+    fn holes_free_space(&self) -> bool {
+        true
+    }
     /// Writes that the device below it has carried out so far, for whomever. None where the system does not tell.
     fn device_writes(&self) -> Option<u64> {
         None

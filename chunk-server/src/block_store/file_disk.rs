@@ -1,5 +1,5 @@
 //! [`Disk`] on a folder of the operating system's file system. It does what the trait says and
-//! nothing else: no caching, no retry, no format knowledge.
+//! nothing else: no caching of data, no retry, no format knowledge.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -7,12 +7,13 @@ use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use cairn_common::backing_device::BackingDevice;
 use cairn_common::page_cache;
-use rustix::fs::{Advice, FallocateFlags};
+use rustix::fs::{Advice, FallocateFlags, FsWord};
 
-use super::disk::{Disk, SegmentFile, SegmentId, Space};
+use super::disk::{Disk, PAGE_BYTES, SegmentFile, SegmentId, Space};
 
 /// Most buffers in one pwritev (Linux IOV_MAX).
 const MAX_PIECES: usize = 1024;
@@ -26,16 +27,43 @@ const WRITES_FIELD: usize = 4;
 /// Names the running kernel.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
+/// The types (`linux/magic.h`) of ext4, XFS and tmpfs, which free exactly the blocks of a hole. Others may not, and no
+/// system call tells: btrfs keeps an extent while any part of it is in use, although `st_blocks` falls.
+const EXACT_HOLES: [FsWord; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
+
 /// A folder that holds segment files, named by their number in 16 hexadecimal digits.
 #[derive(Debug)]
 pub struct FileDisk {
     folder: PathBuf,
+    backing: OnceLock<Backing>,
+}
+
+/// What the folder is stored on.
+#[derive(Debug)]
+struct Backing {
+    /// See [`Space::file_system`].
+    file_system: u64,
+    /// The files with the counters of its block devices.
+    counters: Vec<PathBuf>,
+    holes_free_space: bool,
 }
 
 impl FileDisk {
     /// Uses an existing folder.
     pub fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_path_buf() }
+        Self { folder: folder.to_path_buf(), backing: OnceLock::new() }
+    }
+
+    fn backing(&self) -> io::Result<&Backing> {
+        if let Some(backing) = self.backing.get() {
+            return Ok(backing);
+        }
+        let (device, stat) = (BackingDevice::of(&self.folder)?, rustix::fs::statfs(&self.folder)?);
+        Ok(self.backing.get_or_init(|| Backing {
+            file_system: file_system(device.number()),
+            counters: device.block_devices().iter().map(|device| device.join("stat")).collect(),
+            holes_free_space: EXACT_HOLES.contains(&stat.f_type) && stat.f_bsize as u64 <= PAGE_BYTES,
+        }))
     }
 
     fn path(&self, segment: SegmentId) -> PathBuf {
@@ -79,19 +107,34 @@ impl Disk for FileDisk {
         File::open(&self.folder)?.sync_all()
     }
 
+    fn update_space(&self) {
+        // btrfs otherwise counts them with its next transaction, by default up to 30 s later. An fdatasync is not enough.
+        if self.holes_free_space() {
+            return;
+        }
+        if let Err(error) = File::open(&self.folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?)) {
+            tracing::debug!(%error, "cannot sync the file system");
+        }
+    }
+
     fn space(&self) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(&self.folder)?;
         Ok(Space {
             total_bytes: stat.f_blocks * stat.f_frsize,
             free_bytes: stat.f_bavail * stat.f_frsize,
-            file_system: file_system(rustix::fs::stat(&self.folder)?.st_dev),
+            file_system: self.backing()?.file_system,
         })
     }
 
+    fn holes_free_space(&self) -> bool {
+        self.backing().is_ok_and(|backing| backing.holes_free_space)
+    }
+
     fn device_writes(&self) -> Option<u64> {
-        let device = rustix::fs::stat(&self.folder).ok()?.st_dev;
-        let counters = format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
-        std::fs::read_to_string(counters).ok()?.split_whitespace().nth(WRITES_FIELD)?.parse().ok()
+        let writes = |counters: &PathBuf| -> Option<u64> {
+            std::fs::read_to_string(counters).ok()?.split_whitespace().nth(WRITES_FIELD)?.parse().ok()
+        };
+        self.backing().ok()?.counters.iter().filter_map(writes).reduce(u64::saturating_add)
     }
 }
 

@@ -38,7 +38,10 @@ fn suspects(shared: &Shared) -> Vec<SegmentId> {
     let active = shared.index.position().segment;
     let is_suspect = |(segment, taken): &(SegmentId, u64)| {
         let live = usage.get(segment).map_or(0, |usage| usage.bytes);
-        *segment < active && live > 0 && *taken > live + live / 8 + USUAL_BYTES
+        let usual = live + live / 8 + USUAL_BYTES;
+        // Where holes do not count as free space, `taken` includes records that were punched already.
+        let allocated = || shared.segments.file(*segment).and_then(|file| file.allocated()).unwrap_or(*taken);
+        *segment < active && live > 0 && *taken > usual && allocated() > usual
     };
     shared.occupancy.segments().into_iter().filter(is_suspect).map(|(segment, _)| segment).collect()
 }

@@ -126,7 +126,8 @@ fn give_back(
         Amount::OnePortion => reclaimer.deferrable(shared).filter(|bytes| *bytes > PORTION_BYTES),
         Amount::OneStep | Amount::Nothing => reclaimer.deferrable(shared),
     };
-    shared.deferred_bytes.store(deferred.unwrap_or(0), Ordering::Relaxed);
+    let as_good_as_free = deferred.filter(|_| shared.segments.disk().holes_free_space());
+    shared.deferred_bytes.store(as_good_as_free.unwrap_or(0), Ordering::Relaxed);
     if let Some(deferred) = deferred {
         if amount == Amount::OnePortion {
             reclaimer.portion(shared, PORTION_BYTES);
@@ -141,7 +142,6 @@ fn give_back(
         return;
     }
     reclaimer.run(shared, SEGMENTS_AT_ONCE);
-    let is_nearly_full = shared.room().for_puts(false) < shared.options.segment_bytes;
-    let rate = if is_nearly_full { u64::MAX } else { REWRITTEN_BYTES_PER_SECOND };
+    let rate = if shared.is_nearly_full() { u64::MAX } else { REWRITTEN_BYTES_PER_SECOND };
     reclaimer.rewriter.run(shared, writer, (rate as f64 * elapsed.as_secs_f64()) as u64);
 }

@@ -1,4 +1,4 @@
-//! How many bytes each segment takes of the disk. Segments have holes, so their lengths say little.
+//! How many bytes each segment takes of the disk. Holes are subtracted where they are known to free space.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +23,8 @@ impl Occupancy {
     pub(super) fn measure(segments: &Segments) -> io::Result<Self> {
         let occupancy = Self::default();
         for segment in segments.disk().list()? {
-            occupancy.add(segment, segments.file(segment)?.allocated()?);
+            let file = segments.file(segment)?;
+            occupancy.add(segment, if segments.disk().holes_free_space() { file.allocated()? } else { file.length()? });
         }
         Ok(occupancy)
     }

@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+/// Where space returns only with whole segments, the write reserve holds this many of them.
+const SEGMENTS_IN_RESERVE: u64 = 8;
+/// They are no smaller than this, in bytes, because each new one costs a sync of the directory.
+const LEAST_SEGMENT_BYTES: u64 = 8 << 20;
+
 /// Where the work of a store is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Threads {
@@ -53,5 +58,25 @@ impl StoreOptions {
     pub fn reserve(&self, capacity_bytes: u64) -> u64 {
         let usual = (capacity_bytes / 100).clamp(64 << 20, 64 << 30);
         self.reserve_bytes.unwrap_or_else(|| usual.min(capacity_bytes / 4))
+    }
+
+    /// Returns the options for a file system of this size on which only the removal of a segment is sure to free
+    /// space. Segments must then be small enough that a full disk can rewrite one within its reserve.
+    pub(super) fn with_small_segments(self, total_bytes: u64) -> Self {
+        let fitting = self.reserve(self.capacity(total_bytes)) / SEGMENTS_IN_RESERVE;
+        Self { segment_bytes: self.segment_bytes.min(fitting.max(LEAST_SEGMENT_BYTES)), ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_segments_are_an_eighth_of_the_reserve_within_bounds() {
+        let mib = |gib: u64| StoreOptions::default().with_small_segments(gib << 30).segment_bytes >> 20;
+        assert_eq!([1, 25, 100, 200, 4000].map(mib), [8, 32, 128, 256, 256]);
+        let limited = StoreOptions { capacity_bytes: 100 << 20, ..StoreOptions::default() };
+        assert_eq!(limited.with_small_segments(1 << 40).segment_bytes, 8 << 20);
     }
 }

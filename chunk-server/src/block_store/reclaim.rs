@@ -4,6 +4,8 @@
 //! Safe at every crash point, because it begins when the index without these records is durable. A hole reads
 //! as zeros, and so does the header of a dead record where the file system knows no holes: a rebuild of the
 //! index does not find the record again. Only what reads as zeros already is punched beyond a record.
+//!
+//! Holes are punched wherever that is possible, but they count as free space only where they are known to be.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -11,14 +13,12 @@ use std::io::{self, IoSlice};
 use cairn_common::telemetry::metric_names;
 
 use super::dead_records::DeadRecord;
-use super::disk::{SegmentFile, SegmentId, is_shortage};
+use super::disk::{PAGE_BYTES, SegmentFile, SegmentId, is_shortage};
 use super::leftovers::Leftovers;
 use super::record::HEADER_BYTES;
 use super::rewrite::Rewriter;
 use super::shared::Shared;
 
-/// Unit in which file systems give space back.
-const PAGE_BYTES: u64 = 4096;
 /// One step punches about so much.
 const STEP_BYTES: u64 = 8 << 20;
 /// Each step costs a sync: where small records lie far apart, a portion ends after so many.
@@ -120,6 +120,10 @@ impl Reclaimer {
         }
         if is_folder_changed {
             shared.segments.disk().sync_folder()?;
+            // The next rewrite needs the space, and must not take more of the write reserve instead.
+            if shared.is_nearly_full() {
+                shared.segments.disk().update_space();
+            }
         }
         for _ in 0..most {
             let Some((segment, records)) = self.records.pop_first() else { break };
@@ -168,8 +172,10 @@ impl Reclaimer {
             }
         }
         file.sync_data()?;
-        shared.occupancy.give_back(segment, returned);
-        metrics::counter!(metric_names::CHUNK_RETURNED_BYTES).increment(returned);
+        if shared.segments.disk().holes_free_space() {
+            shared.occupancy.give_back(segment, returned);
+            metrics::counter!(metric_names::CHUNK_RETURNED_BYTES).increment(returned);
+        }
         Ok(())
     }
 }

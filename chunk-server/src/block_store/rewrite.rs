@@ -1,6 +1,6 @@
 //! Rewrites segments that are mostly dead: copies their live records to the segment that grows, so that nothing
 //! refers to the old one and it can be removed. Needed for small records, between which no whole page is free,
-//! and where the file system knows no holes.
+//! and where holes are not known to free space.
 //!
 //! Safe at every crash point: a copy is durable before the index refers to it, and the old segment goes only
 //! when the index is durable, too (`reclaim`).
@@ -23,6 +23,8 @@ use super::writer::WriteHandle;
 const PORTION_BYTES: u64 = 8 << 20;
 /// A segment is worth it when it takes this part of a full one, and less than half of that is live.
 const LEAST_PART: u64 = 8;
+/// On a disk that has more dead bytes than free ones and cannot rely on holes, it is enough that this part is dead.
+const LEAST_DEAD_PART: u64 = 8;
 
 /// The segment that is being rewritten.
 #[derive(Debug, Default)]
@@ -65,15 +67,20 @@ impl Rewriter {
         let usage = shared.index.usage();
         let active = shared.index.position().segment;
         let least = shared.options.segment_bytes / LEAST_PART;
-        // Its copies take room before it goes.
-        let room = shared.room().for_puts(true) / 4;
+        let (segments, room) = (shared.occupancy.segments(), shared.room());
+        let all_dead = shared.occupancy.total().saturating_sub(shared.index.live_bytes());
+        let is_urgent = !shared.segments.disk().holes_free_space() && all_dead > room.for_puts(false);
+        // Its copies take room before it goes. Only one segment at a time may borrow that from the write reserve.
+        let awaits_removal = segments.iter().any(|(segment, _)| *segment < active && !usage.contains_key(segment));
+        let room = room.for_puts(!awaits_removal) / 4;
         let dead_bytes = |(segment, taken): (SegmentId, u64)| {
             let live = usage.get(&segment)?;
-            let is_worth_it = segment < active && taken >= least && live.bytes < taken / 2 && live.bytes <= room;
+            let most_live = if is_urgent { taken - taken / LEAST_DEAD_PART } else { taken / 2 };
+            let is_worth_it = segment < active && taken >= least && live.bytes < most_live && live.bytes <= room;
             let is_stuck = self.stuck.get(&segment) == Some(&live.records);
             (is_worth_it && !is_stuck).then(|| (taken - live.bytes, segment))
         };
-        shared.occupancy.segments().into_iter().filter_map(dead_bytes).max().map(|(_, segment)| segment)
+        segments.into_iter().filter_map(dead_bytes).max().map(|(_, segment)| segment)
     }
 
     fn ended(&mut self, shared: &Shared, segment: SegmentId) {

@@ -75,6 +75,11 @@ impl Shared {
         }
     }
 
+    /// Whether less than a segment is free outside of the write reserve.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.room().for_puts(false) < self.options.segment_bytes
+    }
+
     /// Makes all that was applied to the index durable, with others who want that; see [`IndexFlushes::flush`].
     pub(super) fn flush_index(&self, pause: Duration) -> Result<(), IndexError> {
         let result = self.index_flushes.flush(&self.index, pause);

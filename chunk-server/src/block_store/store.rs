@@ -94,7 +94,8 @@ pub struct StoreReport {
 pub struct StoreUsage {
     /// Records of blocks that are here.
     pub live_bytes: u64,
-    /// All else that takes space: records that nobody needs, and what is left between holes.
+    /// All else that takes space: records that nobody needs, and what is left between holes. It
+    /// includes the holes themselves where they are not known to free space.
     pub dead_bytes: u64,
     /// Given back to the file system since the start.
     pub returned_bytes: u64,
@@ -170,8 +171,11 @@ impl DiskStore {
         let segments = Segments::new(disk);
         let recovered = recover(&segments, &index, uuid, options.index_flush_interval, progress)?;
         tracing::info!(disk = %uuid, ?recovered, blocks = index.counters().blocks, "disk is open");
-        let occupancy =
-            Occupancy::measure(&segments).map_err(|error| StoreError::Io { action: "cannot measure", error })?;
+        let unmeasured = |error| StoreError::Io { action: "cannot measure", error };
+        let total_bytes = segments.disk().space().map_err(unmeasured)?.total_bytes;
+        let options =
+            if segments.disk().holes_free_space() { options } else { options.with_small_segments(total_bytes) };
+        let occupancy = Occupancy::measure(&segments).map_err(unmeasured)?;
         let shared = Arc::new(Shared::new(uuid, options, segments, index, occupancy));
         let reclaimer = Arc::new(Mutex::new(Reclaimer::default()));
         let writer = start_writer(&shared, uuid, &recovered)

@@ -192,6 +192,9 @@ fn deleted_blocks_stay_deleted_and_others_stay_over_crashes_at_any_moment() {
         if seed % 4 == 3 {
             run.disk.forbid_holes();
         }
+        if seed % 4 == 2 {
+            run.disk.keep_space_of_holes();
+        }
         for round in 0..10 {
             run.round(round);
         }
@@ -310,6 +313,82 @@ fn mostly_dead_segments_are_rewritten() {
         assert!(gone.iter().all(|name| !store.has(name)));
         assert_eq!(store.usage().live_bytes, 120 * cairn_chunk::block_store::record::record_bytes(1500));
     }
+}
+
+/// Stores 200 blocks, 20 in each segment, on a disk whose holes free nothing. The disk is then full if `is_full`. Deletes
+/// the first `deleted` blocks of each segment, and returns the bytes that this has freed.
+fn freed_without_holes(deleted: usize, is_full: bool) -> u64 {
+    let record = cairn_chunk::block_store::record::record_bytes(70_000);
+    let (disk, index) = (FaultyDisk::default(), ForgetfulIndex::default());
+    disk.keep_space_of_holes();
+    let (segment_bytes, reserve) = (20 * record, 160 * record);
+    let capacity_bytes = if is_full { 200 * record + reserve } else { 0 };
+    let options = StoreOptions { segment_bytes, capacity_bytes, reserve_bytes: Some(reserve), ..options() };
+    let open = || DiskStore::open_on(Arc::new(disk.clone()), index.open(), crate::support::UUID, options).unwrap();
+    let store = open();
+    let blocks: Vec<Bytes> = (0..200).map(|seed| bytes(70_000, seed)).collect();
+    put(&store, blocks.iter().map(prepared).collect());
+    assert_eq!((disk.length(), store.report().free_bytes == 0), (200 * record, is_full));
+    let gone: Vec<BlockId> = blocks.chunks(20).flat_map(|some| &some[..deleted]).map(|block| name_of(block)).collect();
+    store.delete(&gone, Generation(2)).unwrap();
+    let usage = store.usage();
+    assert_eq!(usage.live_bytes + usage.dead_bytes, disk.length(), "holes are not counted as free");
+    drop(store);
+    let store = open();
+    assert_eq!(store.usage().dead_bytes, usage.dead_bytes, "nor are they after a restart");
+    assert!(blocks.chunks(20).flat_map(|some| &some[deleted..]).all(|block| is_found(&read_whole(&store, block))));
+    200 * record - disk.length()
+}
+
+#[test]
+fn where_holes_free_nothing_only_removed_segments_count() {
+    assert_eq!(freed_without_holes(9, false), 0, "a disk with room does not copy more than it frees");
+    assert!(freed_without_holes(11, false) >= 9 * 11 * 70_000);
+    assert_eq!(freed_without_holes(2, true), 0, "a tenth is not worth the copying");
+    assert!(
+        freed_without_holes(3, true) >= 15 * 70_000,
+        "a full disk copies until it has more free bytes than dead ones"
+    );
+}
+
+#[test]
+fn a_restart_does_not_search_holes_for_dead_records() {
+    let (disk, index) = (FaultyDisk::default(), ForgetfulIndex::default());
+    disk.keep_space_of_holes();
+    let options = StoreOptions { segment_bytes: 8 << 20, ..options() };
+    let open = || DiskStore::open_on(Arc::new(disk.clone()), index.open(), crate::support::UUID, options).unwrap();
+    let store = open();
+    let blocks: Vec<Bytes> = (0..8).map(|seed| bytes(1 << 20, seed)).collect();
+    put(&store, blocks.iter().map(prepared).collect());
+    store.delete(&[1, 3, 4].map(|number| name_of(&blocks[number])), Generation(2)).unwrap();
+    drop(store);
+    let store = open();
+    let read_before = disk.read_bytes();
+    store.reclaim();
+    assert_eq!(disk.read_bytes(), read_before);
+}
+
+/// Acknowledged writes need the reserve, and a rewritten segment is removed only after the next flush of the index.
+#[test]
+fn rewriting_borrows_from_the_reserve_for_one_segment_at_a_time() {
+    let record = cairn_chunk::block_store::record::record_bytes(70_000);
+    let (disk, index) = (FaultyDisk::default(), ForgetfulIndex::default());
+    disk.forbid_holes();
+    let (segment_bytes, reserve_bytes) = (5 * record, Some(40 * record));
+    let options = StoreOptions { segment_bytes, capacity_bytes: 90 * record, reserve_bytes, ..options() };
+    let store = DiskStore::open_on(Arc::new(disk.clone()), index.open(), crate::support::UUID, options).unwrap();
+    let blocks: Vec<Bytes> = (0..50).map(|seed| bytes(70_000, seed)).collect();
+    put(&store, blocks.iter().map(prepared).collect());
+    let gone: Vec<BlockId> = blocks.chunks(5).flat_map(|some| &some[..3]).map(|block| name_of(block)).collect();
+    store.forget(&gone, Generation(2)).unwrap();
+    store.flush_index().unwrap();
+    index.refuse_flushes(true);
+    store.reclaim();
+    assert_eq!(store.report().room_bytes, 38 * record);
+    index.refuse_flushes(false);
+    store.flush_index().unwrap();
+    store.reclaim();
+    assert_eq!(store.report().room_bytes, 70 * record);
 }
 
 /// The process that deleted them had no time for their space.

@@ -108,7 +108,7 @@ impl DevCluster {
     }
 
     /// Starts a cluster on what `fill` puts into its folder; it is told the first mount point, too.
-    pub(super) fn on_data(shape: Shape, fill: impl FnOnce(&Path, &Path)) -> Self {
+    pub fn on_data(shape: Shape, fill: impl FnOnce(&Path, &Path)) -> Self {
         let folder = tempfile::Builder::new().prefix("cairn-cluster-").tempdir().expect("temporary folder");
         let path = folder.path().canonicalize().expect("temporary folder");
         let data = path.join("data");

@@ -42,6 +42,7 @@ struct State {
     /// Removed, and the folder not synced since.
     removed: BTreeMap<SegmentId, FileState>,
     knows_no_holes: bool,
+    holes_keep_space: bool,
     /// Operations that change something, until the power fails.
     until_power_failure: Option<u64>,
     is_off: bool,
@@ -166,6 +167,16 @@ impl FaultyDisk {
     /// Holes cannot be punched.
     pub(crate) fn forbid_holes(&self) {
         self.state.lock().knows_no_holes = true;
+    }
+
+    /// Holes read as zeros and lower the allocated size of a file, but free nothing, as may happen on btrfs.
+    pub(crate) fn keep_space_of_holes(&self) {
+        self.state.lock().holes_keep_space = true;
+    }
+
+    /// The sum of the lengths of the segments.
+    pub(crate) fn length(&self) -> u64 {
+        self.state.lock().files.values().map(|file| file.now.len() as u64).sum()
     }
 
     /// Bytes that the segments take.
@@ -355,6 +366,10 @@ impl Disk for FaultyDisk {
         let used: u64 = state.files.values().map(|file| file.now.len() as u64).sum();
         let total_bytes = 1 << 40;
         Ok(Space { total_bytes, free_bytes: state.free_bytes.unwrap_or(total_bytes - used), file_system: 0 })
+    }
+
+    fn holes_free_space(&self) -> bool {
+        !self.state.lock().holes_keep_space
     }
 }
 

@@ -1,0 +1,125 @@
+//! Finds the file system and the block devices that a directory is stored on.
+//!
+//! `st_dev` is not enough for either. btrfs reports a different anonymous device number for each subvolume, and none
+//! of them names a block device. The mount table has one number for the whole file system, and the name of its source.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags, major, makedev, minor};
+
+/// The file system that a directory is on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackingDevice {
+    number: u64,
+    /// What was mounted, such as `/dev/sdb1`. It is only looked up if `number` is anonymous.
+    source: Option<PathBuf>,
+}
+
+impl BackingDevice {
+    /// Looks up the file system of a path. Without a mount table, the path's own device number is used.
+    pub fn of(path: &Path) -> io::Result<Self> {
+        let file = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
+        let number = file.metadata()?.dev();
+        let mounted = if major(number) == 0 { mount_of(&file) } else { None };
+        Ok(mounted.unwrap_or(Self { number, source: None }))
+    }
+
+    /// Returns a number that is equal for two paths exactly if they are on one file system of the running kernel.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Returns the directories in `/sys` of the block devices that hold the file system. There are none for a file
+    /// system in memory or on the network.
+    pub fn block_devices(&self) -> Vec<PathBuf> {
+        self.block_devices_in(Path::new("/sys"))
+    }
+
+    fn block_devices_in(&self, sys: &Path) -> Vec<PathBuf> {
+        let own = sys.join(format!("dev/block/{}:{}", major(self.number), minor(self.number)));
+        if own.exists() {
+            return vec![own];
+        }
+        let Some(source) = self.source.as_ref().filter(|source| source.starts_with("/dev")) else { return Vec::new() };
+        // A service may be unable to see the device node, so the device is found by its name.
+        let source = source.canonicalize().unwrap_or_else(|_| source.clone());
+        let is_source = |device: &PathBuf| {
+            let mapped = fs::read_to_string(device.join("dm/name"));
+            device.file_name() == source.file_name()
+                || mapped.is_ok_and(|name| source == Path::new("/dev/mapper").join(name.trim_end()))
+        };
+        // The source names only one of the devices of a btrfs file system.
+        let mut members = entries(&sys.join("fs/btrfs")).into_iter().map(|system| entries(&system.join("devices")));
+        members
+            .find(|devices| devices.iter().any(is_source))
+            .unwrap_or_else(|| entries(&sys.join("class/block")).into_iter().filter(is_source).collect())
+    }
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}
+
+fn mount_of(file: &File) -> Option<BackingDevice> {
+    let information = fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", file.as_raw_fd())).ok()?;
+    let mount = information.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
+    find_mount(&String::from_utf8_lossy(&fs::read("/proc/thread-self/mountinfo").ok()?), mount)
+}
+
+/// Finds a mount by its ID in a table in the format of proc_pid_mountinfo(5).
+fn find_mount(table: &str, mount: &str) -> Option<BackingDevice> {
+    let line = table.lines().find(|line| line.split(' ').next() == Some(mount))?;
+    let (major, minor) = line.split(' ').nth(2)?.split_once(':')?;
+    let source = line.split_once(" - ")?.1.split(' ').nth(1).map(PathBuf::from);
+    Some(BackingDevice { number: makedev(major.parse().ok()?, minor.parse().ok()?), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TABLE: &str = "\
+        3 1 8:1 / / rw shared:1 - ext4 /dev/cairn-a1 rw\n\
+        30 3 0:41 /one /mnt/a\\040-\\040b rw shared:2 master:1 - btrfs /dev/cairn-b rw,subvol=/one\n\
+        31 3 0:41 /two /mnt/two rw - btrfs /dev/cairn-b rw,subvol=/two\n\
+        32 3 0:42 / /mnt/mapped rw - btrfs /dev/mapper/cairn-secret rw\n\
+        33 3 0:43 / /mnt/memory rw - tmpfs cairn-b rw\n\
+        34 3 0:44 / /mnt/other rw - other /dev/cairn-d rw\n";
+
+    #[test]
+    fn subvolumes_are_one_file_system() {
+        let number = |mount| find_mount(TABLE, mount).map(|device| device.number());
+        assert_eq!(number("3"), Some(makedev(8, 1)));
+        assert_eq!([number("30"), number("31")], [Some(makedev(0, 41)); 2]);
+        assert_eq!(number("32"), Some(makedev(0, 42)));
+        assert_eq!(number("1"), None);
+    }
+
+    #[test]
+    fn block_devices_are_found_by_number_or_by_source() {
+        let sys = tempfile::tempdir().unwrap();
+        let directories = [
+            "dev/block/8:1",
+            "class/block/cairn-b",
+            "class/block/cairn-d",
+            "fs/btrfs/features",
+            "fs/btrfs/first/devices/cairn-b",
+            "fs/btrfs/first/devices/cairn-c",
+            "fs/btrfs/second/devices/dm-3/dm",
+        ];
+        for directory in directories {
+            fs::create_dir_all(sys.path().join(directory)).unwrap();
+        }
+        fs::write(sys.path().join("fs/btrfs/second/devices/dm-3/dm/name"), "cairn-secret\n").unwrap();
+        let names = |mount| {
+            let mut devices = find_mount(TABLE, mount).unwrap().block_devices_in(sys.path());
+            devices.sort();
+            devices.iter().map(|device| device.file_name().unwrap().to_str().unwrap()).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(["3", "30", "32", "33", "34"].map(names), ["8:1", "cairn-b cairn-c", "dm-3", "", "cairn-d"]);
+    }
+}

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::context::Context;
-use crate::write_reserve::{Ledger, Totals, budget};
+use crate::write_reserve::{Ledger, Reserves, Totals};
 
 /// The ledger of one leadership.
 #[derive(Default)]
@@ -64,13 +64,20 @@ impl WriteReserve {
     }
 
     /// Keeps the budget in step with the disks, for as long as this server leads.
-    pub(crate) async fn follow_disks(&self, context: &Context, chunk_servers: &ChunkServerRegistry, replicas: u8) {
+    pub(crate) async fn follow_disks(&self, context: &Context, chunk_servers: &ChunkServerRegistry) {
         let timeout = context.options.timings.chunk_timeout;
+        let mut computed_for = None;
         loop {
             if let Ok(table) = context.partition_table() {
                 let is_named = |disk| table.disks.contains_key(&disk);
-                if let Some((live, silent)) = chunk_servers.reserves(timeout, is_named, context.clock.monotonic()) {
-                    self.set_budget(budget(replicas, &live, silent));
+                if let Some(live) = chunk_servers.reserves(timeout, is_named, context.clock.monotonic()) {
+                    let input = (table.epoch, Reserves::of(&live));
+                    // The computation visits every partition, so it is repeated only after a change.
+                    if computed_for.as_ref() != Some(&input) {
+                        // A block for which a folder's pool has no room is stored in the default pool.
+                        self.set_budget(input.1.budget(&table.rows));
+                        computed_for = Some(input);
+                    }
                 }
             }
             tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;

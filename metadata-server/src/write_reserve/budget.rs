@@ -1,6 +1,12 @@
 //! How many bytes all mounts together may have acknowledged and not committed.
+//!
+//! A mount acknowledges bytes before their hash, and therefore their partition, is known. So every partition must keep
+//! a write quorum even if the whole budget is stored in it.
 
 use std::collections::BTreeMap;
+
+use cairn_common::ids::DiskId;
+use cairn_common::partition_table::PartitionRow;
 
 /// A disk's reserve as its server reported it, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,60 +19,156 @@ pub struct DiskReserve {
     pub file_system: u64,
 }
 
-/// The budget for blocks of `replicas` copies, when `live` disks report and `silent` ones do not: so much
-/// that every partition keeps a write quorum although all of it is put.
-///
-/// Each byte is put on each owner of a block once, so a disk must have room for all of the budget, or be one
-/// of those that a quorum does without: the (replicas − quorum) smallest do not count, less those that are
-/// silent. A disk that is into its reserve already has none. Half of what is left, because records, the
-/// index and the file system need room, too.
-pub fn budget(replicas: u8, live: &[DiskReserve], silent: usize) -> u64 {
-    let mut sharing: BTreeMap<u64, u64> = BTreeMap::new();
-    for disk in live.iter().filter(|disk| disk.file_system != 0) {
-        *sharing.entry(disk.file_system).or_default() += 1;
+/// The part of a disk's reserve that the budget may rely on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Usable {
+    bytes: u64,
+    /// The disk accepts only acknowledged bytes.
+    is_full: bool,
+}
+
+/// The usable reserves of the disks that report. It does not change while no disk is full, comes or goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reserves(BTreeMap<DiskId, Usable>);
+
+impl Reserves {
+    /// Disks on one file system share its reserve. A full disk counts with what is left of the first half of its
+    /// reserve: the second half covers the bytes that it has received since its report.
+    pub fn of(live: &BTreeMap<DiskId, DiskReserve>) -> Self {
+        let mut sharing: BTreeMap<u64, u64> = BTreeMap::new();
+        for disk in live.values().filter(|disk| disk.file_system != 0) {
+            *sharing.entry(disk.file_system).or_default() += 1;
+        }
+        let usable = |disk: &DiskReserve| {
+            let is_full = disk.room < disk.reserve;
+            let bytes = if is_full { disk.room.saturating_sub(disk.reserve / 2) } else { disk.reserve };
+            Usable { bytes: bytes / sharing.get(&disk.file_system).copied().unwrap_or(1), is_full }
+        };
+        Self(live.iter().map(|(id, disk)| (*id, usable(disk))).collect())
     }
-    let usable = |disk: &DiskReserve| match disk.room < disk.reserve {
-        true => 0,
-        false => disk.reserve / sharing.get(&disk.file_system).copied().unwrap_or(1),
-    };
-    let mut usable: Vec<u64> = live.iter().map(usable).collect();
-    usable.sort_unstable();
-    let quorum = usize::from(replicas) / 2 + 1;
-    let spare = usize::from(replicas).saturating_sub(quorum).saturating_sub(silent);
-    usable.get(spare.min(usable.len().saturating_sub(1))).copied().unwrap_or(0) / 2
+
+    /// Returns the budget for a pool with these rows: half of the smallest reserve that any partition needs for its
+    /// quorum. The other half is for records, the index and the file system. The budget is 0 when the cluster is full,
+    /// that is, when no partition has a quorum without a full disk.
+    pub fn budget(&self, rows: &[PartitionRow]) -> u64 {
+        let (mut least, mut has_room) = (None, false);
+        for row in rows {
+            // During a move, a put needs a quorum of both sets.
+            let needed = [&row.current, &row.next].map(|owners| self.needed_by(owners));
+            let Some(bytes) = needed.iter().flatten().map(|needed| needed.bytes).min() else { continue };
+            least = Some(least.map_or(bytes, |least: u64| least.min(bytes)));
+            has_room |= needed.iter().flatten().all(|needed| !needed.is_full);
+        }
+        match least {
+            Some(bytes) if has_room => bytes / 2,
+            Some(_) => 0,
+            // No owner reports, or there is no table yet. Any of the disks may become an owner.
+            None => self.0.values().map(|disk| if disk.is_full { 0 } else { disk.bytes / 2 }).min().unwrap_or(0),
+        }
+    }
+
+    /// Returns what the best quorum of these owners has, or None if none of them reports. A quorum does without a
+    /// minority, of which the silent owners are the first. If more are silent, a put waits for them instead of failing.
+    fn needed_by(&self, owners: &[DiskId]) -> Option<Usable> {
+        let mut live: Vec<Usable> = owners.iter().filter_map(|disk| self.0.get(disk).copied()).collect();
+        let spare = live.len().saturating_sub(owners.len() / 2 + 1);
+        live.sort_unstable_by_key(|disk| disk.bytes);
+        let is_full = live.iter().filter(|disk| disk.is_full).count() > spare;
+        Some(Usable { bytes: live.get(spare)?.bytes, is_full })
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
-    fn disk(reserve: u64, room: u64, file_system: u64) -> DiskReserve {
+    const WELL: DiskReserve = disk(100, 100, 0);
+    /// A full disk of which nothing may be used.
+    const EXHAUSTED: DiskReserve = disk(100, 50, 0);
+
+    const fn disk(reserve: u64, room: u64, file_system: u64) -> DiskReserve {
         DiskReserve { reserve, room, file_system }
+    }
+
+    fn row(current: &[u32], next: &[u32]) -> PartitionRow {
+        let ids = |disks: &[u32]| disks.iter().copied().map(DiskId).collect();
+        PartitionRow { current: ids(current), next: ids(next) }
+    }
+
+    /// The disks are numbered from 0. Owners with higher numbers are silent.
+    fn reserves(disks: &[DiskReserve]) -> Reserves {
+        Reserves::of(&(0..).map(DiskId).zip(disks.iter().copied()).collect())
+    }
+
+    fn budget(disks: &[DiskReserve], rows: &[&[u32]]) -> u64 {
+        reserves(disks).budget(&rows.iter().map(|owners| row(owners, &[])).collect::<Vec<_>>())
     }
 
     #[test]
     fn the_smallest_reserve_that_a_quorum_needs_counts_half() {
-        let disks = [disk(100, 1000, 1), disk(400, 1000, 2), disk(600, 1000, 3), disk(800, 1000, 0)];
-        assert_eq!(budget(3, &disks, 0), 200, "one of three owners may be short");
-        assert_eq!(budget(3, &disks, 1), 50, "but not if another may be silent");
-        assert_eq!(budget(1, &disks, 0), 50);
-        assert_eq!(budget(5, &disks, 0), 300);
-        assert_eq!(budget(3, &disks[..1], 0), 50);
-        assert_eq!(budget(3, &[], 3), 0);
+        let disks = [disk(100, 1000, 1), disk(400, 1000, 2), disk(600, 1000, 3), disk(800, 1000, 0), disk(900, 900, 0)];
+        assert_eq!(budget(&disks, &[&[0, 1, 2], &[1, 2, 3]]), 200, "one of three owners may be short");
+        assert_eq!(budget(&disks, &[&[0, 1, 9]]), 50, "but not if another is silent");
+        assert_eq!(budget(&disks, &[&[0, 1]]), 50, "or gone");
+        assert_eq!(budget(&disks, &[&[0], &[1], &[9]]), 50);
+        assert_eq!(budget(&disks, &[&[0, 1, 2, 3, 4]]), 300);
+        assert_eq!(budget(&disks, &[&[1, 8, 9]]), 200, "a lost quorum is no lack of room");
+        assert_eq!(budget(&disks, &[]), 50);
+        assert_eq!(budget(&[WELL, disk(100, 99, 0)], &[]), 0);
+        assert_eq!(budget(&[], &[&[0, 1, 2]]), 0);
     }
 
     #[test]
     fn disks_of_one_file_system_share_its_reserve() {
-        let disks = [disk(900, 1000, 7); 3];
-        assert_eq!(budget(3, &disks, 0), 150);
-        assert_eq!(budget(3, &[disk(900, 1000, 0); 3], 0), 450);
+        assert_eq!(budget(&[disk(900, 1000, 7); 3], &[&[0, 1, 2]]), 150);
+        assert_eq!(budget(&[disk(900, 1000, 0); 3], &[&[0, 1, 2]]), 450);
     }
 
     #[test]
-    fn nothing_when_as_many_are_full_as_a_quorum_cannot_do_without() {
-        let (full, well) = (disk(100, 99, 0), disk(100, 100, 0));
-        assert_eq!(budget(3, &[full, well, well], 0), 50);
-        assert_eq!(budget(3, &[full, full, well], 0), 0);
-        assert_eq!(budget(3, &[full, well], 1), 0);
+    fn nothing_when_no_partition_has_a_quorum_without_a_full_disk() {
+        let full = disk(100, 99, 0);
+        assert_eq!(budget(&[full, WELL, WELL], &[&[0, 1, 2]]), 50);
+        assert_eq!(budget(&[full, full, WELL], &[&[0, 1, 2]]), 0);
+        assert_eq!(budget(&[full, WELL], &[&[0, 1, 9]]), 0);
+    }
+
+    #[test]
+    fn full_and_silent_disks_that_share_no_partition_cost_nothing() {
+        let disks = [EXHAUSTED, EXHAUSTED, WELL, WELL];
+        assert_eq!(budget(&disks, &[&[0, 2, 3], &[1, 2, 3]]), 50);
+        assert_eq!(budget(&disks, &[&[0, 2, 3], &[9, 2, 3]]), 50);
+        assert_eq!(budget(&disks, &[&[2], &[3]]), 50, "the full disks are drained");
+    }
+
+    #[test]
+    fn full_disks_that_share_a_partition_count_until_half_of_their_reserve_is_used() {
+        for shared in [[0, 1, 2], [0, 9, 2]] {
+            let with_room = |room| budget(&[disk(100, room, 0), EXHAUSTED, WELL, WELL], &[&shared, &[0, 2, 3]]);
+            assert_eq!([100, 99, 70, 52, 50, 0].map(with_room), [50, 24, 10, 1, 0, 0], "{shared:?}");
+        }
+    }
+
+    #[test]
+    fn a_move_needs_room_on_both_sets_of_owners() {
+        let reserves = reserves(&[EXHAUSTED, EXHAUSTED, WELL, WELL]);
+        assert_eq!(reserves.budget(&[row(&[0, 2, 3], &[1, 2, 3])]), 50);
+        assert_eq!(reserves.budget(&[row(&[0, 2, 3], &[0, 1, 2]), row(&[0, 2, 3], &[])]), 0);
+        assert_eq!(reserves.budget(&[row(&[0, 1, 2], &[0, 2, 3]), row(&[0, 2, 3], &[])]), 0);
+    }
+
+    proptest! {
+        #[test]
+        fn every_partition_has_a_quorum_with_room_for_twice_the_budget(
+            disks in prop::collection::vec((1..200u64, 0..400u64), 6),
+            owners in prop::collection::vec(prop::sample::subsequence(vec![0u32, 1, 2, 3, 4, 5, 9], 3), 1..6),
+        ) {
+            let disks: Vec<DiskReserve> = disks.into_iter().map(|(reserve, room)| disk(reserve, room, 0)).collect();
+            let rows: Vec<PartitionRow> = owners.iter().map(|owners| row(owners, &[])).collect();
+            let budget = reserves(&disks).budget(&rows);
+            let has_room = |id: DiskId| disks.get(id.0 as usize).is_some_and(|disk| disk.room >= 2 * budget);
+            prop_assert!(rows.iter().all(|row| row.is_quorum(has_room)));
+        }
     }
 }

@@ -67,7 +67,7 @@ async fn renew(transport: &dyn Transport, servers: &[SocketAddr], own: &Renewabl
             Ok((JoiningReply::Renewed { certificate }, _)) if own.is_followed_by(&certificate) => {
                 return Ok(certificate);
             }
-            Ok(_) => reason = format!("{server} gave another certificate than was asked for"),
+            Ok(_) => reason = format!("{server} cannot extend it; its joining authority may be about to expire"),
             Err(error) => reason = error.to_string(),
         }
     }

@@ -14,6 +14,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::certificate_name::{PRIVATE_KEYS, authority_uri, cluster_of_authority, member_uri, server_name};
 use super::credentials::certificates;
+use super::period::{Day, Period};
 use super::{IdentityError, ShownCertificate};
 use crate::config::{IdentityFiles, check_name};
 use crate::durable_file::{self, Access};
@@ -36,7 +37,8 @@ pub struct Validity {
 impl Validity {
     /// 10 years for members: rotation is an operator's decision, not a time bomb.
     pub const MEMBER: Self = Self { from_s: -DAY_S, until_s: 10 * YEAR_S };
-    /// 30 years for the authority.
+    /// 30 years for authorities. The date binds only the joining authority: the cluster's own is trusted for as long as it
+    /// is in the members' files.
     pub const AUTHORITY: Self = Self { from_s: -DAY_S, until_s: 30 * YEAR_S };
 
     fn apply(self, params: &mut CertificateParams) {
@@ -54,6 +56,8 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// What members show behind their certificates, because nobody trusts this authority by itself; empty for the first.
     chain_pem: String,
+    /// When the joining authority expires, in seconds since 1970. `None` for the cluster's own authority.
+    expires_s: Option<i64>,
 }
 
 /// A certificate and its key, not yet written anywhere.
@@ -67,22 +71,43 @@ pub struct IssuedCertificate {
 impl Authority {
     /// A new authority for a cluster, in memory.
     pub fn generate(cluster: ClusterId) -> Result<Self, IdentityError> {
-        let params = authority_params(cluster, &format!("Cairn cluster {cluster}"), 1)?;
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let certificate_pem = params.self_signed(&key)?.pem();
-        let (key_pem, issuer) = (key.serialize_pem(), Issuer::new(params, key));
-        Ok(Self { cluster, certificate_pem, key_pem, issuer, chain_pem: String::new() })
+        Self::generate_for(cluster, Validity::AUTHORITY)
+    }
+
+    /// Does the same with other dates.
+    pub fn generate_for(cluster: ClusterId, validity: Validity) -> Result<Self, IdentityError> {
+        Self::create(cluster, authority_params(cluster, &cluster_name(cluster), 1, validity)?, None)
+    }
+
+    /// Creates the next authority of the cluster. This one signs its certificate, so a token that names this authority also
+    /// recognizes servers with certificates of the next one. Members ignore that signature: they trust what is in their file.
+    pub fn successor(&self) -> Result<Self, IdentityError> {
+        let params = authority_params(self.cluster, &cluster_name(self.cluster), 1, Validity::AUTHORITY)?;
+        Self::create(self.cluster, params, Some(self))
     }
 
     /// An authority that this one vouches for, to issue certificates where this one's key must not be.
     pub fn delegate(&self) -> Result<Self, IdentityError> {
-        let cluster = self.cluster;
-        let mut params = authority_params(cluster, &joining_name(cluster), 0)?;
-        params.use_authority_key_identifier_extension = true;
+        self.delegate_for(Validity::AUTHORITY)
+    }
+
+    /// Does the same with other dates.
+    pub fn delegate_for(&self, validity: Validity) -> Result<Self, IdentityError> {
+        let params = authority_params(self.cluster, &joining_name(self.cluster), 0, validity)?;
+        let expires_s = Some(params.not_after.unix_timestamp());
+        let joining = Self::create(self.cluster, params, Some(self))?;
+        Ok(Self { chain_pem: joining.certificate_pem.clone(), expires_s, ..joining })
+    }
+
+    fn create(cluster: ClusterId, mut params: CertificateParams, signer: Option<&Self>) -> Result<Self, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let certificate_pem = params.signed_by(&key, &self.issuer)?.pem();
-        let (key_pem, issuer) = (key.serialize_pem(), Issuer::new(params, key));
-        Ok(Self { cluster, chain_pem: certificate_pem.clone(), certificate_pem, key_pem, issuer })
+        params.use_authority_key_identifier_extension = signer.is_some();
+        let certificate = match signer {
+            Some(signer) => params.signed_by(&key, &signer.issuer)?,
+            None => params.self_signed(&key)?,
+        };
+        let (certificate_pem, key_pem, issuer) = (certificate.pem(), key.serialize_pem(), Issuer::new(params, key));
+        Ok(Self { cluster, certificate_pem, key_pem, issuer, chain_pem: String::new(), expires_s: None })
     }
 
     /// Writes certificate and key durably, the key with mode 0600.
@@ -111,8 +136,12 @@ impl Authority {
         })?;
         let issuer = Issuer::from_ca_cert_der(&der, pair)
             .map_err(|e| content(certificate, "authority certificate", e.to_string()))?;
-        let chain_pem = if is_delegated(&der) { certificate_pem.clone() } else { String::new() };
-        Ok(Self { cluster: cluster_of_authority(&der)?, certificate_pem, key_pem, issuer, chain_pem })
+        let cluster = cluster_of_authority(&der)?;
+        let (chain_pem, expires_s) = match is_joining(&der, cluster) {
+            true => (certificate_pem.clone(), Period::of(&der).map(|period| period.until_s)),
+            false => (String::new(), None),
+        };
+        Ok(Self { cluster, certificate_pem, key_pem, issuer, chain_pem, expires_s })
     }
 
     /// The cluster that it is the authority of.
@@ -166,6 +195,13 @@ impl Authority {
         let peer = PeerIdentity { cluster: self.cluster, role, name: name.to_owned() };
         let mut params = CertificateParams::default();
         validity.apply(&mut params);
+        if let Some(expires_s) = self.expires_s {
+            if expires_s < OffsetDateTime::now_utc().unix_timestamp() {
+                return Err(IdentityError::Joining { reason: format!("it expired on {}", Day(expires_s)) });
+            }
+            // TLS refuses the certificate from then on. With this date in it, the usual warnings come in time.
+            params.not_after -= time::Duration::seconds((params.not_after.unix_timestamp() - expires_s).max(0));
+        }
         params.distinguished_name = distinguished_name(name);
         params.subject_alt_names = vec![
             SanType::DnsName(server_name(role, self.cluster).try_into()?),
@@ -212,15 +248,24 @@ impl IssuedCertificate {
     }
 }
 
+fn cluster_name(cluster: ClusterId) -> String {
+    format!("Cairn cluster {cluster}")
+}
+
 /// The common name of a cluster's joining authority.
 pub(super) fn joining_name(cluster: ClusterId) -> String {
     format!("Cairn cluster {cluster}, joining")
 }
 
 /// What every authority has; `below`: how many others may follow it in a chain.
-fn authority_params(cluster: ClusterId, name: &str, below: u8) -> Result<CertificateParams, IdentityError> {
+fn authority_params(
+    cluster: ClusterId,
+    name: &str,
+    below: u8,
+    validity: Validity,
+) -> Result<CertificateParams, IdentityError> {
     let mut params = CertificateParams::default();
-    Validity::AUTHORITY.apply(&mut params);
+    validity.apply(&mut params);
     params.distinguished_name = distinguished_name(name);
     params.distinguished_name.push(DnType::OrganizationalUnitName, PRIVATE_KEYS);
     params.subject_alt_names = vec![SanType::URI(authority_uri(cluster).try_into()?)];
@@ -229,8 +274,9 @@ fn authority_params(cluster: ClusterId, name: &str, below: u8) -> Result<Certifi
     Ok(params)
 }
 
-fn is_delegated(authority: &CertificateDer<'_>) -> bool {
-    X509Certificate::from_der(authority).is_ok_and(|(_, parsed)| parsed.issuer() != parsed.subject())
+fn is_joining(authority: &CertificateDer<'_>, cluster: ClusterId) -> bool {
+    let Ok((_, parsed)) = X509Certificate::from_der(authority) else { return false };
+    parsed.subject().iter_common_name().any(|name| name.as_str().is_ok_and(|name| name == joining_name(cluster)))
 }
 
 fn has_key(certificate: &CertificateDer<'_>, public: &[u8]) -> bool {
@@ -266,10 +312,10 @@ mod tests {
         assert!(is_trusted(&joining));
         let own_key = KeyPair::from_pem(&joining.key_pem).unwrap();
         for key in [own_key, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()] {
-            let params = authority_params(cluster, &format!("Cairn cluster {cluster}"), 0).unwrap();
+            let params = authority_params(cluster, &cluster_name(cluster), 0, Validity::AUTHORITY).unwrap();
             let chain_pem = params.signed_by(&key, &joining.issuer).unwrap().pem() + &joining.chain_pem;
             let (certificate_pem, key_pem, issuer) = (String::new(), String::new(), Issuer::new(params, key));
-            assert!(!is_trusted(&Authority { cluster, certificate_pem, key_pem, issuer, chain_pem }));
+            assert!(!is_trusted(&Authority { cluster, certificate_pem, key_pem, issuer, chain_pem, expires_s: None }));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Says in time that a certificate ends: once a day in the log, with the date and what to do, and as a metric. A
 //! program goes on with a certificate that is over, or not valid yet, because its own clock may be what is wrong: the
-//! others decide.
+//! others decide. There is no warning about the cluster's authority, because its dates are not enforced.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub struct CertificateWarning {
     pub text: String,
 }
 
-/// When the certificates end that a program depends on: its own, and that of the authority that signed it.
+/// The dates of a program's certificate, and of the authority that signed it.
 #[derive(Clone, Debug)]
 pub struct CertificateEnds {
     pub(super) peer: PeerIdentity,
@@ -40,19 +40,16 @@ pub struct CertificateEnds {
 }
 
 impl CertificateEnds {
-    /// What is to be said about them at this time.
-    pub fn warnings(&self, now_s: i64) -> Vec<CertificateWarning> {
+    /// Returns the warning about the program's own certificate, if there is one at this time.
+    pub fn warning(&self, now_s: i64) -> Option<CertificateWarning> {
         let own = self.file.display();
         let renewal = renewal(self.peer.role, &self.peer.name, &format!("{own} and its key, and restart"));
-        let own = self.own.and_then(|period| warning(period, now_s, &format!("the certificate {own}"), &renewal));
-        own.into_iter().chain(self.authority_warning(now_s)).collect()
+        warning(self.own?, now_s, &format!("the certificate {own}"), &renewal)
     }
 
-    /// What is to be said about the authority that signed this program's certificate.
-    pub(super) fn authority_warning(&self, now_s: i64) -> Option<CertificateWarning> {
-        let advice = "every certificate that it signed ends with it. `ca` may name a file with several authorities: add \
-                      the next one everywhere before it signs anything";
-        warning(self.authority?, now_s, &format!("the authority that signed {}", self.file.display()), advice)
+    /// Returns the dates of the trusted authority that signed the program's certificate, or `None` if there is none.
+    pub fn authority(&self) -> Option<Period> {
+        self.authority
     }
 }
 
@@ -68,7 +65,7 @@ pub(super) async fn watch(newest: impl Fn() -> CertificateEnds, clock: Arc<dyn C
         }
         if logged.is_none_or(|last| now.saturating_sub(last) >= LOG_INTERVAL) {
             logged = Some(now);
-            for CertificateWarning { refused, text } in ends.warnings(now_s) {
+            if let Some(CertificateWarning { refused, text }) = ends.warning(now_s) {
                 if refused { tracing::error!("{text}") } else { tracing::warn!("{text}") }
             }
         }

@@ -45,7 +45,8 @@ impl KnownCertificates {
             role: None,
             name: own.1.clone(),
             until_s: period.until_s,
-            warning: ends.authority_warning(now_s).map(|warning| warning.text),
+            // Its dates are not enforced.
+            warning: None,
         }));
         for (peer, period) in known {
             let is_server = peer == own || servers.contains(&peer);
@@ -112,6 +113,8 @@ mod tests {
         assert_eq!(report(now_s), listed(expected));
         assert_eq!(report(now_s + 40 * DAY_S), listed(expected), "over, and perhaps still in use");
         assert_eq!(report(now_s + 60 * DAY_S), listed(expected)[..4], "over for long");
+        let much_later = report(now_s + Validity::AUTHORITY.until_s + DAY_S);
+        assert_eq!([much_later[0].1, much_later[1].1], [false, true], "the authority's date is not enforced");
         let text = known.report(&servers, now_s)[3].warning.clone().unwrap();
         assert!(text.contains("chunk2 (chunk)") && text.contains("--role chunk --name chunk2"), "{text}");
     }

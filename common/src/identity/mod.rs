@@ -73,6 +73,15 @@ pub enum IdentityError {
         /// What does not fit.
         reason: String,
     },
+    /// The joining authority cannot issue a certificate that the cluster accepts.
+    #[error(
+        "the joining authority is unusable: {reason}; create a new one with `cairnctl cluster joining`, copy it to the \
+         metadata servers and restart them one by one"
+    )]
+    Joining {
+        /// Why it cannot.
+        reason: String,
+    },
     /// Whoever reads the key can do what its owner can.
     #[error("everybody on this machine can read the key {path}; run: chmod 600 {}", ShellPath(path))]
     Exposed {

@@ -1,4 +1,4 @@
-//! When a certificate is valid. TLS refuses it outside of this time; nothing here does.
+//! When a certificate is valid. TLS refuses it outside of this time, unless it is a trusted authority's.
 
 use std::fmt;
 

@@ -5,11 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::CertificateDer;
+use parking_lot::Mutex;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::credentials::{Credentials, Current};
 use super::ends::{self, CertificateEnds};
-use super::{Gate, IdentityError, KnownCertificates, PeerCertificates, Renewable};
+use super::handshake::is_signed_by;
+use super::{AuthorityPin, Gate, IdentityError, KnownCertificates, PeerCertificates, Renewable};
 use crate::clock::Clock;
 use crate::config::IdentityFiles;
 use crate::transport::PeerIdentity;
@@ -26,6 +29,8 @@ pub struct Identity {
     gate: Arc<Gate>,
     files: IdentityFiles,
     renewed: Option<PathBuf>,
+    /// The state of the files when they were last read. Locked while they are read.
+    stamps: Arc<Mutex<Vec<Stamp>>>,
 }
 
 /// When a file was written, and how long it is; None: it is not there.
@@ -44,6 +49,7 @@ impl Identity {
     }
 
     fn load_with(files: &IdentityFiles, renewed: Option<&Path>) -> Result<Self, IdentityError> {
+        let stamps = Arc::new(Mutex::new(stamps(files, renewed)));
         let credentials = Credentials::load(files, renewed)?;
         Ok(Self {
             peer: credentials.peer.clone(),
@@ -52,6 +58,7 @@ impl Identity {
             gate: Arc::default(),
             files: files.clone(),
             renewed: renewed.map(Path::to_owned),
+            stamps,
         })
     }
 
@@ -63,39 +70,34 @@ impl Identity {
         tokio::spawn(self.clone().follow(LOOK_AGAIN));
     }
 
-    /// Takes in what the files say, whenever that is something else. What cannot be used changes nothing: a file may be
-    /// half copied.
+    /// Calls [`Self::refresh`] at this interval.
     pub async fn follow(self, pause: Duration) {
-        let mut seen = self.stamps();
         loop {
             tokio::time::sleep(pause).await;
-            let stamps = self.stamps();
-            if stamps == seen {
-                continue;
-            }
-            seen = stamps;
-            match Credentials::load(&self.files, self.renewed.as_deref()) {
-                Ok(new) if new.peer != self.peer => {
-                    let file = self.files.certificate.display();
-                    tracing::error!("{file} is for {:?} now: restart this program if it is to be that", new.peer.name);
-                }
-                Ok(new) if new.is_like(&self.current.get()) => {}
-                Ok(new) => {
-                    tracing::info!(authorities = new.trusted.len(), "other certificates are in use from now on");
-                    self.current.set(new);
-                }
-                Err(error) => tracing::error!("the certificates of before stay in use: {error}"),
-            }
+            self.refresh();
         }
     }
 
-    fn stamps(&self) -> Vec<Stamp> {
-        let files = [&self.files.ca, &self.files.certificate, &self.files.key].into_iter().chain(&self.renewed);
-        let stamp = |file: &PathBuf| {
-            let metadata = std::fs::metadata(file).ok()?;
-            Some((metadata.modified().ok()?, metadata.len()))
-        };
-        files.map(stamp).collect()
+    /// Reads the files again if they have changed. Unusable files change nothing, because they may be half copied.
+    pub fn refresh(&self) {
+        let mut seen = self.stamps.lock();
+        let stamps = stamps(&self.files, self.renewed.as_deref());
+        if stamps == *seen {
+            return;
+        }
+        *seen = stamps;
+        match Credentials::load(&self.files, self.renewed.as_deref()) {
+            Ok(new) if new.peer != self.peer => {
+                let file = self.files.certificate.display();
+                tracing::error!("{file} is for {:?} now: restart this program if it is to be that", new.peer.name);
+            }
+            Ok(new) if new.is_like(&self.current.get()) => {}
+            Ok(new) => {
+                tracing::info!(authorities = new.trusted.len(), "other certificates are in use from now on");
+                self.current.set(new);
+            }
+            Err(error) => tracing::error!("the certificates of before stay in use: {error}"),
+        }
     }
 
     /// What is needed to renew the certificate.
@@ -133,6 +135,31 @@ impl Identity {
         self.current.get().trusted.clone()
     }
 
+    /// Returns the trusted authorities as the text of a `ca.pem`.
+    pub fn trusted_pem(&self) -> String {
+        let mut base64 = data_encoding::BASE64.specification();
+        (base64.wrap.width, base64.wrap.separator) = (64, "\n".to_owned());
+        let base64 = base64.encoding().expect("this is the line format of PEM");
+        let pem = |der: &CertificateDer<'_>| {
+            format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", base64.encode(der))
+        };
+        self.current.get().trusted.iter().map(pem).collect()
+    }
+
+    /// Returns the first trusted authority with which a machine that joins can verify this server. While one authority
+    /// replaces another, that is the old one for as long as possible, because it also verifies the other servers.
+    pub fn pin(&self) -> Option<AuthorityPin> {
+        let current = self.current.get();
+        let shown = &current.handshake.own_for_guests.cert;
+        current.trusted.iter().find(|authority| is_signed_by(shown, authority, UnixTime::now())).map(AuthorityPin::of)
+    }
+
+    /// Returns whether a trusted authority has signed this certificate, which is given with its chain, and it is valid now.
+    pub fn trusts(&self, certificate_pem: &str) -> bool {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate_pem.as_bytes()).map_while(Result::ok).collect();
+        self.current.get().trusted.iter().any(|authority| is_signed_by(&chain, authority, UnixTime::now()))
+    }
+
     pub(super) fn current(&self) -> &Arc<Current> {
         &self.current
     }
@@ -141,4 +168,12 @@ impl Identity {
     pub(crate) fn derived_secret(&self, context: &'static str) -> [u8; 32] {
         blake3::derive_key(context, self.current.get().key.secret_der())
     }
+}
+
+fn stamps(files: &IdentityFiles, renewed: Option<&Path>) -> Vec<Stamp> {
+    let stamp = |file: &Path| {
+        let metadata = std::fs::metadata(file).ok()?;
+        Some((metadata.modified().ok()?, metadata.len()))
+    };
+    [&*files.ca, &files.certificate, &files.key].into_iter().chain(renewed).map(stamp).collect()
 }

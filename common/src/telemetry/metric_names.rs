@@ -36,7 +36,7 @@ metrics! {
     TRANSPORT_REFUSED = "cairn_transport_refused_total", Counter, Count, "Handshakes that failed on this server: strangers, or broken networks.";
 
     AUDIT_LOST = "cairn_audit_lost_total", Counter, Count, "Lines of the audit log that could not be written.";
-    CERTIFICATE_LEFT_SECONDS = "cairn_certificate_left_seconds", Gauge, Seconds, "Time until a certificate ends, negative after that: this program's (own), and that of the authority that signed it (authority).";
+    CERTIFICATE_LEFT_SECONDS = "cairn_certificate_left_seconds", Gauge, Seconds, "Time until a certificate ends, negative after that: this program's (own), and the date in the cluster's authority, which is not enforced (authority).";
 
     RAFT_TERM = "cairn_raft_term", Gauge, Count, "Current Raft term.";
     RAFT_LEADER = "cairn_raft_leader", Gauge, Count, "1 if this server leads, else 0.";

@@ -242,7 +242,7 @@ async fn every_authority_of_the_cluster_is_trusted() {
         let ten_years = until(&own, Role::Metadata, name).min(until(&identity, Role::Mount, &format!("mount-{name}")));
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs() as i64;
         assert!((ten_years - now - 3650 * 86_400).abs() < 3600, "{ten_years}");
-        assert!(own.ends().warnings(now).is_empty(), "{:?}", own.ends().warnings(now));
+        assert_eq!(own.ends().warning(now), None);
     }
 
     // The authority of another cluster in the same file is not trusted.
@@ -266,7 +266,7 @@ fn an_authority_is_found_by_its_key_among_others() {
     // Signed by the one whose key it is: without the other, it is still the authority.
     std::fs::write(&files.ca, next.certificate_pem()).unwrap();
     let identity = Identity::load(&files).unwrap();
-    assert!(identity.ends().warnings(i64::MAX).len() == 2, "its authority is known, and ends, too");
+    assert!(identity.ends().authority().is_some(), "its authority is known");
     std::fs::write(&certificate, cluster.authority.certificate_pem()).unwrap();
     let error = cairn_common::identity::ClusterAuthority::load(&certificate, &key).err().unwrap().to_string();
     assert!(error.contains("ca.pem") && error.contains("ca.key"), "{error}");

@@ -31,9 +31,7 @@ pub(super) async fn handle(
     match incoming.message::<JoiningRequest>()? {
         JoiningRequest::AccessList { known, from, wait_ms } => {
             let wait = Duration::from_millis(wait_ms.into()).min(incoming.timeout);
-            access_distribution::page(context, current, peer.role, (known, from), wait)
-                .await
-                .map(JoiningReply::AccessList)
+            access_distribution::page(context, current, peer, (known, from), wait).await.map(JoiningReply::AccessList)
         }
         JoiningRequest::Renew { public_key } => {
             let certificate = renew(context, &*current.get()?, incoming, &public_key).await?;
@@ -80,7 +78,7 @@ async fn renew(
         name = shown.key.name,
         "renews a certificate"
     );
-    own.authority.renew(shown, public_key).map_err(|error| invalid(error.to_string()))
+    own.issue(|authority| authority.renew(shown, public_key))
 }
 
 async fn join(
@@ -111,8 +109,8 @@ async fn join(
     let list = access_lists::current(context).await?.whole;
     keys.iter().try_for_each(|key| check_free(context, &list, key))?;
     // This comes before the token is used, because a key may be malformed.
-    let issued = programs.iter().map(|(role, name, key)| own.authority.issue_to(*role, name, key));
-    let certificates = issued.collect::<Result<Vec<_>, _>>().map_err(|error| invalid(error.to_string()))?;
+    let issued = programs.iter().map(|(role, name, key)| own.issue(|authority| authority.issue_to(*role, name, key)));
+    let certificates = issued.collect::<Result<Vec<_>, _>>()?;
     tracing::warn!(request = incoming.request.0, token = %secret.id(), ?keys, from = ?incoming.from, "a machine joins");
     use_token(context, incoming, &list, keys, secret).await?;
     leader.access.forget_grants();
@@ -127,7 +125,7 @@ async fn join(
         },
     };
     let metadata = context.group.status().members.iter().map(|member| member.member.address).collect();
-    Ok(Joined { authorities: own.trusted_pem.clone(), certificates, metadata, metadata_server })
+    Ok(Joined { authorities: own.trusted_pem(), certificates, metadata, metadata_server })
 }
 
 /// Uses the token once, and records the keys if the feature level allows it.

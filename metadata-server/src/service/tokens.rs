@@ -35,6 +35,7 @@ pub(super) async fn create(
 ) -> Result<JoinToken, ServiceError> {
     demand_level(context, TOKENS_LEVEL)?;
     let own = context.joining_authority()?;
+    let authority = own.pin()?;
     check_users(wanted.users)?;
     let Wanted { mut roles, uses, valid_s, read_only, users, .. } = wanted;
     roles.sort();
@@ -51,7 +52,7 @@ pub(super) async fn create(
     tracing::warn!(request = incoming.request.0, %token, ?terms, "makes a token");
     context.group.propose(incoming.request, Action::PutToken { token, terms: Some(terms) }).await?;
     let metadata = context.group.status().members.iter().map(|member| member.member.address).collect();
-    Ok(JoinToken { cluster: own.authority.cluster(), authority: own.pin, secret, metadata })
+    Ok(JoinToken { cluster: own.authority.cluster(), authority, secret, metadata })
 }
 
 /// Refuses a token whose restrictions would have no effect on a certificate that it yields.

@@ -9,20 +9,20 @@ use anyhow::Context;
 use cairn_chunk::arguments::Arguments;
 use cairn_chunk::block_store::{DiskStore, StoreOptions};
 use cairn_chunk::disk_set::{DiskSet, DiskSlot};
-use cairn_chunk::identity::DataFolder;
+use cairn_chunk::identity::{DataFolder, FolderError};
 use cairn_chunk::opening::Opening;
 use cairn_chunk::reopening;
 use cairn_chunk::server::{ChunkServer, ServerSettings};
 use cairn_common::client::{KnownServers, RENEWED, follow_access_list, keep_renewed};
 use cairn_common::config::{self, NodeConfig};
+use cairn_common::exit_status::{self, Misconfigured};
 use cairn_common::identity::{ACCESS_FILE, Identity};
 use cairn_common::listen_address;
 use cairn_common::locked_storage;
-use cairn_common::printable::PrintableLines;
 use cairn_common::program_version;
 use cairn_common::protocol::Role;
 use cairn_common::service_notify::{self, Probe};
-use cairn_common::telemetry::{self, metric_names};
+use cairn_common::telemetry::{self, Health, metric_names};
 use cairn_common::transport::quic::QuicTransport;
 use cairn_common::workers;
 use clap::Parser;
@@ -33,9 +33,22 @@ use tokio::signal::unix::{SignalKind, signal};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    let begun = Instant::now();
     let Err(error) = start() else { return ExitCode::SUCCESS };
-    eprintln!("Error: {}", PrintableLines(format!("{error:?}")));
+    telemetry::print_error(format!("Error: {error:?}"));
+    if is_final(&error) {
+        return ExitCode::from(exit_status::CONFIGURATION);
+    }
+    service_notify::before_another_try(begun);
     ExitCode::FAILURE
+}
+
+/// Returns whether every start fails until an administrator corrects something.
+fn is_final(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
+        exit_status::is_configuration_error(cause)
+            || matches!(cause.downcast_ref(), Some(FolderError::Broken { .. } | FolderError::Foreign { .. }))
+    })
 }
 
 fn start() -> anyhow::Result<()> {
@@ -54,11 +67,9 @@ fn start() -> anyhow::Result<()> {
     metric_names::begin_at_zero(&[metric_names::CHUNK_VERIFICATION_FAILURES, metric_names::REPAIR_COPIED_BLOCKS]);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(workers::count()).enable_all().build().context("cannot start threads")?;
-    let begun = Instant::now();
     let result = runtime.block_on(run(config, options));
     if let Err(error) = &result {
         tracing::error!(error = format!("{error:#}"), "ending");
-        service_notify::before_another_try(begun);
     }
     result
 }
@@ -86,10 +97,12 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     let peer = identity.peer();
     anyhow::ensure!(
         peer.role == Role::Chunk && peer.name == config.name,
-        "the certificate is for {} {}, not for chunk {}: give this server its own with `cairnctl`",
-        peer.role.as_str(),
-        peer.name,
-        config.name
+        Misconfigured(format!(
+            "the certificate is for {} {}, not for chunk {}: give this server its own with `cairnctl`",
+            peer.role.as_str(),
+            peer.name,
+            config.name
+        ))
     );
     // It may come up later than this program.
     for address in [config.listen().ok(), config.metrics].into_iter().flatten() {
@@ -99,6 +112,13 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
         }
     }
     let mut folder = DataFolder::open(&data, &disk_folders, peer.cluster, &config.name)?;
+    // Opening the disks can take hours, and health checks must be answered meanwhile.
+    let metrics = match config.metrics {
+        Some(address) => Some(telemetry::serve_metrics(address).await?),
+        None => None,
+    };
+    let health = metrics.as_ref().map(telemetry::MetricsServer::health).unwrap_or_default();
+    health.not_ready("the disks are being opened");
     let known = folder.take_disks();
     let mut opening = Opening::begin(known, options).await.context("cannot open the disks")?;
     let Some(disks) = opening.serving(&mut stop).await.context("cannot open the disks")? else {
@@ -112,22 +132,21 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
         failure_domain: config.failure_domain().to_owned(),
         incarnation: folder.incarnation(),
     };
-    let _metrics = match config.metrics {
-        Some(address) => Some(telemetry::serve_metrics(address).await?),
-        None => None,
-    };
     let (clock, servers) = (Arc::new(cairn_common::clock::SystemClock), settings.metadata.clone());
     keep_renewed(&identity, transport.clone(), move || servers.list(), renewed, clock);
     let (servers, file) = (settings.metadata.clone(), config.data()?.join(ACCESS_FILE));
     follow_access_list(&identity, transport.clone(), move || servers.list(), Some(file));
     let server = ChunkServer::start(&identity, transport.clone(), disks.clone(), settings)?;
     service_notify::ready();
-    let watching = tokio::spawn(watch(disks.clone()));
+    let readiness = server.readiness();
+    health.ready_if(move || std::future::ready(readiness()));
+    let watching = tokio::spawn(watch(disks.clone(), health.clone()));
     let reopening = tokio::spawn(reopening::run(disks.clone(), options));
     stop.await;
     tracing::info!("stopping");
     service_notify::stopping();
     watching.abort();
+    health.stopping();
     reopening.abort();
     server.stop().await;
     transport.close();
@@ -138,17 +157,21 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Has the service manager watch over the disks, those that are opened late or again among them.
-async fn watch(disks: Arc<DiskSet>) {
+/// Has `/healthz` and the service manager watch over the disks, including those that are opened late or again.
+async fn watch(disks: Arc<DiskSet>, health: Health) {
     let mut opened = disks.subscribe_opened();
     loop {
         opened.mark_unchanged();
         let stores = disks.slots().iter().filter_map(DiskSlot::store);
-        let Some(watched) = service_notify::watch(stores.map(|store| probe(&store)).collect()) else { return };
+        let probes: Vec<Probe> = stores.map(|store| probe(&store)).collect();
+        health.alive_if(&probes);
+        let watched = service_notify::watch(probes);
         if opened.changed().await.is_err() {
             return;
         }
-        watched.abort();
+        if let Some(watched) = watched {
+            watched.abort();
+        }
     }
 }
 

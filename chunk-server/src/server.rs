@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::collector::{Generations, MovedCopies};
-use crate::disk_set::DiskSet;
+use crate::disk_set::{DiskSet, DiskSlot};
 use crate::re_replication::{Replicator, Traffic};
 use crate::report::leader::LeaderError;
 use crate::report::{Introduction, MetadataLeader, Reporter, TableKeeper};
@@ -56,6 +56,7 @@ pub struct ChunkServer {
     reporter: JoinHandle<()>,
     moved_copies: JoinHandle<()>,
     registered: watch::Receiver<bool>,
+    disks: Arc<DiskSet>,
     /// None: mounts of this machine read and write over the network, too.
     local_mounts: Option<(LocalServer, LocalServer)>,
 }
@@ -99,13 +100,14 @@ impl ChunkServer {
             address,
             failure_domain: settings.failure_domain,
         };
-        let reporter = Reporter::new(introduction, leader, disks, tables, replicator);
+        let reporter = Reporter::new(introduction, leader, disks.clone(), tables, replicator);
         let registered = reporter.registered();
         Ok(Self {
             quic,
             reporter: tokio::spawn(reporter.run()),
             moved_copies: tokio::spawn(moved_copies.run()),
             registered,
+            disks,
             local_mounts: local_mounts.ok(),
         })
     }
@@ -115,9 +117,25 @@ impl ChunkServer {
         self.quic.local_address()
     }
 
-    /// Turns true when the cluster knows the server.
+    /// Is true while the metadata leader knows the server and answers its reports.
     pub fn registered(&self) -> watch::Receiver<bool> {
         self.registered.clone()
+    }
+
+    /// Returns a check that the server has a usable disk and is registered. Its error says what is missing.
+    pub fn readiness(&self) -> impl Fn() -> Result<(), String> + Send + Sync + use<> {
+        let (registered, disks) = (self.registered.clone(), self.disks.clone());
+        move || {
+            if !disks.slots().iter().filter_map(DiskSlot::store).any(|store| store.failure().is_none()) {
+                return Err("no disk is usable: each has failed or is being opened".to_owned());
+            }
+            if !*registered.borrow() {
+                return Err(
+                    "this server is not registered: no metadata leader answers, or it refuses the server".to_owned()
+                );
+            }
+            Ok(())
+        }
     }
 
     /// Takes no more requests and answers those under way.

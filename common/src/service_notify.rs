@@ -78,9 +78,10 @@ impl Drop for Waiting<'_> {
 }
 
 /// A part of the program's real work that can be asked whether it goes on.
+#[derive(Clone)]
 pub struct Probe {
     name: &'static str,
-    ask: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
+    ask: Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
     disks: Vec<DiskWait>,
 }
 
@@ -90,7 +91,7 @@ impl Probe {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        Self { name, ask: Box::new(move || Box::pin(ask())), disks: Vec::new() }
+        Self { name, ask: Arc::new(move || Box::pin(ask())), disks: Vec::new() }
     }
 
     /// Its silence does not count while one of these threads waits for its disk. May be called again for others.
@@ -100,7 +101,11 @@ impl Probe {
         self
     }
 
-    async fn answers(&self, patience: Duration) -> bool {
+    pub(crate) fn name(&self) -> &'static str {
+        self.name
+    }
+
+    pub(crate) async fn answers(&self, patience: Duration) -> bool {
         let answered = tokio::time::timeout(patience, (self.ask)()).await.is_ok();
         if !answered && !self.disks.iter().any(DiskWait::goes_on) {
             tracing::error!(part = self.name, ?patience, "does not answer: it hangs, or the machine is overloaded");

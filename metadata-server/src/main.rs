@@ -15,17 +15,17 @@ use cairn_common::client::{RENEWED, follow_access_list, keep_renewed};
 use cairn_common::clock::SystemClock;
 use cairn_common::config::{self, NodeConfig};
 use cairn_common::durable_file;
+use cairn_common::exit_status::{self, Misconfigured};
 use cairn_common::identity::{ACCESS_FILE, AccessList, Identity};
 use cairn_common::ids::MetadataNodeId;
 use cairn_common::listen_address;
 use cairn_common::locked_storage;
-use cairn_common::printable::PrintableLines;
 use cairn_common::printable::ShellPath;
 use cairn_common::program_version;
 use cairn_common::protocol::Role;
 use cairn_common::protocol::admin::MetadataMember;
 use cairn_common::service_notify::{self, Probe};
-use cairn_common::telemetry::{self, AuditLog, metric_names};
+use cairn_common::telemetry::{self, AuditLog, Health, metric_names};
 use cairn_common::transport::quic::{QuicServer, QuicTransport};
 use cairn_common::workers;
 use cairn_meta::arguments::{Arguments, Command, FormatArguments, RecoverArguments, RestoreArguments};
@@ -44,9 +44,6 @@ const FAILURE: &str = "failure";
 /// Requests under way get so long to end when the server stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
-/// Exit code of a server that somebody must look after (EX_CONFIG): its unit does not start it again.
-const NOT_AGAIN: u8 = 78;
-
 // Each commit allocates in many places, on several threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -54,9 +51,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let begun = Instant::now();
     let Err(error) = start() else { return ExitCode::SUCCESS };
-    eprintln!("Error: {}", PrintableLines(format!("{error:?}")));
+    telemetry::print_error(format!("Error: {error:?}"));
     if is_final(&error) {
-        return ExitCode::from(NOT_AGAIN);
+        return ExitCode::from(exit_status::CONFIGURATION);
     }
     service_notify::before_another_try(begun);
     ExitCode::FAILURE
@@ -69,6 +66,7 @@ fn is_final(error: &anyhow::Error) -> bool {
         identity.is_some_and(|error| !matches!(error, IdentityError::File(_) | IdentityError::Folder { .. }))
             || matches!(cause.downcast_ref(), Some(GroupError::Refused(_)))
             || cause.is::<TestTimeoutsError>()
+            || exit_status::is_configuration_error(cause)
     })
 }
 
@@ -125,9 +123,11 @@ fn recover(arguments: &RecoverArguments) -> anyhow::Result<()> {
     let newest = end.newest.map_or_else(|| "at a time that is not known".to_owned(), |time| time.to_string());
     let mut text = format!("{name} knows of changes up to entry {} of term {}, made {newest}\n", end.index, end.term);
     text += &match arguments.alone {
-        true => "It is the only metadata server now: start it. Empty the data folders of the others before they run again, and \
+        true => {
+            "It is the only metadata server now: start it. Disable the others, or empty their data directories and \
                  add them with `cairnctl join` or `cairnctl node add`\n"
-            .to_owned(),
+                .to_owned()
+        }
         false => format!(
             "Later changes are lost with the others, also those that fsync had acknowledged. If several servers are left, \
              go on with the one that has the highest term, then the highest entry:\n  cairn-meta recover --alone --config {file}\n"
@@ -153,8 +153,8 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
     let restoring = restore::restore(data, file, access_list.as_ref(), cluster, config.name.clone(), address);
     let head = runtime.block_on(restoring).with_context(within)?;
     let mut text = format!(
-        "{} has the metadata of {}. Start it, then add the others with `cairnctl join` or `cairnctl node add`, with empty \
-         data directories. Changes since the backup are lost, and all tokens were removed.\n",
+        "{} has the metadata of {}. Disable the former metadata servers, start this one, and add others with `cairnctl join` \
+         or `cairnctl node add`, with empty data directories. Changes since the backup are lost, and all tokens were removed.\n",
         config.name, head.made
     );
     if access_list.is_none() {
@@ -179,7 +179,13 @@ async fn run(config: NodeConfig) -> anyhow::Result<()> {
     }
     let server = Server::start(&config).await?;
     service_notify::ready();
-    service_notify::watch(server.probes());
+    let (service, probes) = (server.service.clone(), server.probes());
+    server.health.ready_if(move || {
+        let service = service.clone();
+        async move { service.readiness().await }
+    });
+    server.health.alive_if(&probes);
+    service_notify::watch(probes);
     let mut failure = server.group.failure();
     let signal = tokio::select! {
         _ = terminate.recv() => "SIGTERM",
@@ -189,6 +195,7 @@ async fn run(config: NodeConfig) -> anyhow::Result<()> {
     };
     tracing::info!(signal, "stopping");
     service_notify::stopping();
+    server.health.stopping();
     let (failed, refused) = (failure.borrow().clone(), server.group.is_refused());
     server.stop().await;
     tracing::info!("stopped");
@@ -207,6 +214,7 @@ struct Server {
     service: Arc<MetadataService>,
     transport: Arc<QuicTransport>,
     endpoint: cairn_common::transport::quic::QuicServerHandle,
+    health: Health,
     _metrics: Option<telemetry::MetricsServer>,
 }
 
@@ -267,7 +275,7 @@ impl Server {
             service.audit_to(log.with_context(|| format!("cannot write the audit log {}", path.display()))?);
         }
         if let Some(files) = &config.joining {
-            service.let_join(JoiningAuthority::load(files, &identity, &config.identity.ca)?);
+            service.let_join(JoiningAuthority::load(files, &identity)?);
         }
         if let Some(metrics) = &metrics {
             metrics.show(service.status_page(), config.status_page_hosts.as_deref());
@@ -278,10 +286,11 @@ impl Server {
         let servers = move || running.upgrade().map(|group| group.addresses()).unwrap_or_default();
         keep_renewed(&identity, transport.clone(), servers, renewed, Arc::new(SystemClock));
         tracing::info!(node = %node.node, cluster = %node.cluster, address = %endpoint.local_address(), "ready");
-        Ok(Self { group, service, transport, endpoint, _metrics: metrics })
+        let health = metrics.as_ref().map(telemetry::MetricsServer::health).unwrap_or_default();
+        Ok(Self { group, service, transport, endpoint, health, _metrics: metrics })
     }
 
-    /// What the service manager's watchdog wants to know.
+    /// Returns the parts that `/healthz` and the service manager's watchdog check.
     fn probes(&self) -> Vec<Probe> {
         let service = self.service.clone();
         let serves = move || {
@@ -326,22 +335,27 @@ fn service_timings() -> anyhow::Result<ServiceTimings> {
 }
 
 /// The certificate, the configuration and the data folder must belong together.
-fn check_identity(identity: &Identity, config: &NodeConfig, node: &NodeIdentity, data: &Path) -> anyhow::Result<()> {
+fn check_identity(
+    identity: &Identity,
+    config: &NodeConfig,
+    node: &NodeIdentity,
+    data: &Path,
+) -> Result<(), Misconfigured> {
     let peer = identity.peer();
     let certificate = config.identity.certificate.display();
-    if peer.role != Role::Metadata {
-        bail!("{certificate} is for the role {}; a metadata server needs `metadata`", peer.role.as_str());
-    }
-    if peer.name != config.name {
-        bail!("{certificate} is for {:?}, the configuration names this server {:?}", peer.name, config.name);
-    }
-    if peer.cluster != node.cluster {
-        bail!(
+    let reason = if peer.role != Role::Metadata {
+        format!("{certificate} is for the role {}; a metadata server needs `metadata`", peer.role.as_str())
+    } else if peer.name != config.name {
+        format!("{certificate} is for {:?}, the configuration names this server {:?}", peer.name, config.name)
+    } else if peer.cluster != node.cluster {
+        format!(
             "{certificate} belongs to cluster {}, the data folder {} to cluster {}: check `data` and `[identity]`",
             peer.cluster,
             data.display(),
             node.cluster
-        );
-    }
-    Ok(())
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Misconfigured(reason))
 }

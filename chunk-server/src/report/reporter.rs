@@ -69,7 +69,7 @@ impl Reporter {
         Self { introduction, leader, disks, tables, replicator, registered }
     }
 
-    /// Turns true when the cluster has numbered the disks for the first time.
+    /// Turns true when the cluster has numbered the disks, and is false while registrations or heartbeats fail.
     pub fn registered(&self) -> watch::Receiver<bool> {
         self.registered.subscribe()
     }
@@ -100,11 +100,12 @@ impl Reporter {
                 failure_domain: self.introduction.failure_domain.clone(),
                 disks,
             };
-            match self.leader.call(&ChunkControlRequest::Register(registration), REPORT_BOUND).await {
+            let reply = self.leader.call(&ChunkControlRequest::Register(registration), REPORT_BOUND).await;
+            match reply.inspect_err(|_| self.set_registered(false)) {
                 Ok(ChunkControlReply::Registered { node, disks }) if disks.len() == self.disks.slots().len() => {
                     tracing::info!(%node, ?disks, "registered with the cluster");
                     self.disks.number(&disks);
-                    self.registered.send_replace(true);
+                    self.set_registered(true);
                     return node;
                 }
                 Ok(_) => tracing::error!("the metadata leader answered something else to a registration"),
@@ -133,12 +134,13 @@ impl Reporter {
                 tracing::error!("cannot gather the state of the disks");
                 continue;
             };
-            match self.send(heartbeat).await {
+            match self.send(heartbeat).await.inspect_err(|_| self.set_registered(false)) {
                 Ok(ChunkControlReply::Heard { table, tasks, register }) => {
                     if register {
                         tracing::info!("the metadata leader does not know this server: registering again");
                         return;
                     }
+                    self.set_registered(true);
                     self.confirm(&pending);
                     if table > self.tables.current().epoch {
                         self.tables.announced(table).await;
@@ -156,6 +158,10 @@ impl Reporter {
                 }
             }
         }
+    }
+
+    fn set_registered(&self, is_registered: bool) {
+        self.registered.send_replace(is_registered);
     }
 
     fn sync_micros(&self) -> Vec<(DiskId, u32)> {

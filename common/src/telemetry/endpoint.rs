@@ -1,28 +1,27 @@
-//! The HTTP endpoint of a program: metrics for Prometheus at any path, and pages for people, if the program has some.
-//! It answers one small request a connection, changes nothing, and trusts nobody: no input is kept.
+//! The HTTP endpoint of a program: health checks, pages for people if the program has some, and metrics for Prometheus
+//! at every other path. No request changes anything.
 
-use std::cmp::Reverse;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, Response, StatusCode};
+use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
+use super::health::Health;
 use super::host_names::HostNames;
-use super::prometheus;
+use super::{http_server, prometheus};
+use crate::printable::Printable;
 
-/// One request, from accept to close.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most connections that are kept open. The rest of the program needs its file descriptors.
-const MAX_CONNECTIONS: usize = 64;
 /// The response to a request for a page under a host name that is not this machine's.
 const UNKNOWN_HOST: &str = "The status page is not served under this host name. Use the server's IP address, or add the \
                             name to `status_page_hosts` in its configuration.\n";
-/// Largest request that is read, in bytes.
-const REQUEST_BYTES: usize = 8 << 10;
 /// What scripts of a page may do: talk to this endpoint.
 const PAGE_RIGHTS: &str = "default-src 'none'; connect-src 'self'; img-src data:; script-src 'unsafe-inline'; \
                            style-src 'unsafe-inline'; frame-ancestors 'none'";
@@ -58,17 +57,35 @@ pub trait Pages: Send + Sync + 'static {
     async fn page(&self, path: &str) -> Option<Page>;
 }
 
-/// Set once, when the program has begun to serve.
-type Shown = Arc<OnceLock<(Arc<dyn Pages>, Option<HostNames>)>>;
+/// What the endpoint serves besides the metrics.
+#[derive(Default)]
+struct Routes {
+    health: Health,
+    /// Set once, when the program has begun to serve.
+    pages: OnceLock<(Arc<dyn Pages>, Option<HostNames>)>,
+}
 
 /// The running endpoint; ends when dropped.
 pub struct MetricsServer {
     local_address: SocketAddr,
-    shown: Shown,
+    routes: Arc<Routes>,
     task: JoinHandle<()>,
 }
 
 impl MetricsServer {
+    async fn bind(address: SocketAddr) -> std::io::Result<Self> {
+        let listener = TcpListener::bind(address).await?;
+        let (local_address, routes) = (listener.local_addr()?, Arc::<Routes>::default());
+        let served = routes.clone();
+        let task = tokio::spawn(http_server::serve(listener, move |request| respond(served.clone(), request)));
+        Ok(Self { local_address, routes, task })
+    }
+
+    /// Returns the health that `/healthz` and `/readyz` report.
+    pub fn health(&self) -> Health {
+        self.routes.health.clone()
+    }
+
     /// The bound address, with the real port.
     pub fn local_address(&self) -> SocketAddr {
         self.local_address
@@ -77,7 +94,7 @@ impl MetricsServer {
     /// From here on it shows these pages, too: under the names of this machine and `hosts`, or under any name if that is None.
     pub fn show(&self, pages: Arc<dyn Pages>, hosts: Option<&[String]>) {
         // A program has one set of them.
-        let _ = self.shown.set((pages, hosts.map(HostNames::of_this_machine)));
+        let _ = self.routes.pages.set((pages, hosts.map(HostNames::of_this_machine)));
     }
 }
 
@@ -92,95 +109,75 @@ pub async fn serve_metrics(address: SocketAddr) -> Result<MetricsServer, Telemet
     if !prometheus::is_installed() {
         return Err(TelemetryError::NotInstalled);
     }
-    let failed = |source| TelemetryError::Bind { address, source };
-    let listener = TcpListener::bind(address).await.map_err(failed)?;
-    let local_address = listener.local_addr().map_err(failed)?;
-    let shown = Shown::default();
-    let task = tokio::spawn(serve(listener, shown.clone()));
-    tracing::info!(address = %local_address, "metrics on http://{local_address}/metrics");
-    Ok(MetricsServer { local_address, shown, task })
+    let server = MetricsServer::bind(address).await.map_err(|source| TelemetryError::Bind { address, source })?;
+    let address = server.local_address;
+    tracing::info!(%address, "metrics on http://{address}/metrics");
+    Ok(server)
 }
 
-async fn serve(listener: TcpListener, shown: Shown) {
-    // The oldest comes first.
-    let mut open: Vec<(IpAddr, JoinHandle<()>)> = Vec::new();
-    loop {
-        match listener.accept().await {
-            Ok((stream, peer)) => {
-                let shown = shown.clone();
-                let task = async move { drop(tokio::time::timeout(REQUEST_TIMEOUT, answer(stream, &shown)).await) };
-                open.retain(|(_, task)| !task.is_finished());
-                open.push((peer.ip(), tokio::spawn(task)));
-                if open.len() > MAX_CONNECTIONS {
-                    let (_, task) = open.remove(to_close(&open));
-                    task.abort();
-                    // The descriptor is closed when the task has ended.
-                    let _ = task.await;
-                }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "metrics endpoint cannot accept");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
+/// Responds to HEAD as to GET. hyper leaves out the body.
+async fn respond(routes: Arc<Routes>, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    let (request, _) = request.into_parts();
+    let (status, page) = match request.uri.path() {
+        _ if !matches!(request.method, Method::GET | Method::HEAD) => {
+            (StatusCode::METHOD_NOT_ALLOWED, plain("only GET and HEAD\n"))
         }
-    }
-}
-
-/// Selects the oldest connection of the address that has the most. Refusing new connections instead would let idle ones
-/// lock out a scraper.
-fn to_close<T>(open: &[(IpAddr, T)]) -> usize {
-    let count = |address: IpAddr| open.iter().filter(|(other, _)| *other == address).count();
-    (0..open.len()).min_by_key(|index| Reverse(count(open[*index].0))).unwrap_or_default()
-}
-
-async fn answer(mut stream: TcpStream, shown: &Shown) -> std::io::Result<()> {
-    let mut request = Vec::new();
-    while !request.windows(4).any(|w| w == b"\r\n\r\n") {
-        if request.len() > REQUEST_BYTES || stream.read_buf(&mut request).await? == 0 {
-            return Ok(());
-        }
-    }
-    let (status, page) = match request.strip_prefix(b"GET ") {
-        Some(rest) => found(&String::from_utf8_lossy(rest), shown).await,
-        None => ("405 Method Not Allowed", Page { content_type: "text/plain", body: "only GET\n".to_owned() }),
+        "/healthz" => checked(routes.health.liveness().await),
+        "/readyz" => checked(routes.health.readiness().await),
+        _ => page_or_metrics(&routes, &request).await,
     };
-    let Page { content_type, body } = page;
-    let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\n\
-         Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nContent-Security-Policy: {PAGE_RIGHTS}\r\n\r\n",
-        body.len()
-    );
-    stream.write_all(head.as_bytes()).await?;
-    stream.write_all(body.as_bytes()).await?;
-    stream.shutdown().await
+    let mut response = Response::new(Full::from(page.body));
+    *response.status_mut() = status;
+    let headers = [
+        (header::CONTENT_TYPE, page.content_type),
+        (header::ALLOW, "GET, HEAD"),
+        (header::CONNECTION, "close"),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CONTENT_SECURITY_POLICY, PAGE_RIGHTS),
+    ];
+    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
 }
 
-/// What is at the path that a request begins with. Metrics are everywhere, also at the root, unless a browser asks.
-async fn found(request: &str, shown: &Shown) -> (&'static str, Page) {
-    let path = request.split([' ', '?']).next().unwrap_or_default();
-    let request = request.to_ascii_lowercase();
-    let is_browser = request.contains("text/html");
+fn plain(text: impl Into<String>) -> Page {
+    Page { content_type: "text/plain", body: text.into() }
+}
+
+fn checked(result: Result<(), String>) -> (StatusCode, Page) {
+    match result {
+        Ok(()) => (StatusCode::OK, plain("ok\n")),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, plain(format!("{}\n", Printable(&reason)))),
+    }
+}
+
+/// Metrics are served wherever there is no page, and also at the root unless a browser asks.
+async fn page_or_metrics(routes: &Routes, request: &Parts) -> (StatusCode, Page) {
+    let values = |name: header::HeaderName| {
+        let values = request.headers.get_all(name).into_iter();
+        values.map(|value| String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase())
+    };
+    let path = request.uri.path();
+    let is_browser = values(header::ACCEPT).any(|accepted| accepted.contains("text/html"));
     if (path != "/" || is_browser)
-        && let Some((pages, names)) = shown.get()
+        && let Some((pages, names)) = routes.pages.get()
         && let Some(page) = pages.page(path).await
     {
         // Browsers always send the header.
-        let mut hosts = request.lines().filter_map(|line| line.strip_prefix("host:"));
-        return match names.as_ref().is_none_or(|names| hosts.all(|host| names.accept(host.trim()))) {
-            true => ("200 OK", page),
-            false => ("403 Forbidden", Page { content_type: "text/plain", body: UNKNOWN_HOST.to_owned() }),
+        let mut hosts = values(header::HOST).chain(request.uri.host().map(str::to_owned));
+        return match names.as_ref().is_none_or(|names| hosts.all(|host| names.accept(&host))) {
+            true => (StatusCode::OK, page),
+            false => (StatusCode::FORBIDDEN, plain(UNKNOWN_HOST)),
         };
     }
-    ("200 OK", Page { content_type: "text/plain; version=0.0.4; charset=utf-8", body: prometheus::render() })
+    (StatusCode::OK, Page { content_type: "text/plain; version=0.0.4; charset=utf-8", body: prometheus::render() })
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpSocket;
-
     use super::*;
-
-    const SCRAPE: &str = "GET /metrics HTTP/1.1\r\n\r\n";
+    use crate::service_notify::Probe;
+    use crate::telemetry::http_server::tests::{connect, send};
 
     struct Secret;
 
@@ -192,44 +189,60 @@ mod tests {
     }
 
     async fn start() -> MetricsServer {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (local_address, shown) = (listener.local_addr().unwrap(), Shown::default());
-        MetricsServer { local_address, shown: shown.clone(), task: tokio::spawn(serve(listener, shown)) }
+        MetricsServer::bind(([127, 0, 0, 1], 0).into()).await.unwrap()
     }
 
-    /// Connects from 127.0.0.`host`.
-    async fn connect(server: &MetricsServer, host: u8) -> TcpStream {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
-        socket.connect(server.local_address()).await.unwrap()
+    async fn ask(server: &MetricsServer, request: &str) -> String {
+        send(connect(server.local_address(), 1).await, request).await
     }
 
-    /// Returns the response, which is empty if the server has closed the connection.
-    async fn send(mut stream: TcpStream, request: &str) -> String {
-        let mut response = String::new();
-        let _ = stream.write_all(request.as_bytes()).await;
-        let _ = stream.read_to_string(&mut response).await;
-        response
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn idle_connections_are_limited_and_lock_nobody_out() {
-        // A running blocking task keeps the paused clock from advancing, so no connection times out.
-        let (_running, ended) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || ended.recv());
-        for (count, closed) in [(MAX_CONNECTIONS - 2, 0), (MAX_CONNECTIONS - 1, 1), (MAX_CONNECTIONS + 40, 42)] {
-            let server = start().await;
-            let slow_scraper = connect(&server, 2).await;
-            let mut idle = Vec::new();
-            for _ in 0..count {
-                idle.push(connect(&server, 1).await);
-            }
-            assert!(send(connect(&server, 1).await, SCRAPE).await.starts_with("HTTP/1.1 200 "));
-            assert!(send(slow_scraper, SCRAPE).await.starts_with("HTTP/1.1 200 "));
-            for (number, stream) in idle.into_iter().enumerate() {
-                assert_eq!(send(stream, SCRAPE).await.is_empty(), number < closed, "{number} of {count}");
+    #[tokio::test]
+    async fn head_returns_the_headers_of_get_and_other_methods_are_refused() {
+        let server = start().await;
+        server.show(Arc::new(Secret), None);
+        for (method, body) in [("GET", "secret"), ("HEAD", "")] {
+            let response = ask(&server, &format!("{method} /status.json HTTP/1.1\r\n\r\n")).await;
+            let (head, rest) = response.split_once("\r\n\r\n").unwrap();
+            assert_eq!(rest, body);
+            for expected in [
+                "HTTP/1.1 200 OK",
+                "Content-Type: text/plain",
+                "Content-Length: 6",
+                "Connection: close",
+                "Cache-Control: no-store",
+                "X-Content-Type-Options: nosniff",
+                &format!("Content-Security-Policy: {PAGE_RIGHTS}"),
+            ] {
+                assert_eq!(head.lines().filter(|line| *line == expected).count(), 1, "{expected}: {head}");
             }
         }
+        let refused = ask(&server, "POST /readyz HTTP/1.1\r\n\r\n").await;
+        assert!(refused.starts_with("HTTP/1.1 405 ") && refused.contains("Allow: GET, HEAD"), "{refused}");
+        for path in ["/", "/metrics", "/other?a"] {
+            let response = ask(&server, &format!("GET {path} HTTP/1.0\r\nAccept: */*\r\n\r\n")).await;
+            assert!(response.contains(" 200 OK") && response.contains("version=0.0.4"), "{response}");
+        }
+    }
+
+    #[tokio::test]
+    async fn health_checks_follow_the_program_under_any_host_name() {
+        let server = start().await;
+        server.show(Arc::new(Secret), Some(&[]));
+        let expect = async |path: &str, status: u16, body: &str| {
+            let response = ask(&server, &format!("GET {path} HTTP/1.1\r\nHost: example.net\r\n\r\n")).await;
+            let is_expected = response.starts_with(&format!("HTTP/1.1 {status} ")) && response.ends_with(body);
+            assert!(is_expected, "{path}: {response}");
+        };
+        expect("/healthz", 200, "\nok\n").await;
+        expect("/readyz", 503, "the program is starting\n").await;
+        server.health().alive_if(&[Probe::new("part", || async {})]);
+        server.health().ready_if(|| async { Ok(()) });
+        expect("/readyz?a", 200, "\nok\n").await;
+        server.health().not_ready("two\nlines");
+        expect("/readyz", 503, "two\\nlines\n").await;
+        server.health().stopping();
+        expect("/readyz", 503, "the program is stopping\n").await;
+        expect("/healthz", 200, "\nok\n").await;
     }
 
     #[tokio::test]
@@ -238,7 +251,7 @@ mod tests {
         server.show(Arc::new(Secret), Some(&["status.example.org".to_owned()]));
         let get = async |path: &str, host: &str| {
             let request = format!("GET {path} HTTP/1.1\r\nAccept: text/html\r\nHost: {host}\r\n\r\n");
-            send(connect(&server, 1).await, &request).await
+            ask(&server, &request).await
         };
         let system = rustix::system::uname();
         for path in ["/", "/status.json", "/status.json?a"] {
@@ -248,6 +261,7 @@ mod tests {
             let refused = get(path, "example.net:9001").await;
             assert!(refused.starts_with("HTTP/1.1 403 ") && refused.ends_with(UNKNOWN_HOST), "{refused}");
         }
+        assert!(get("http://example.net/status.json", "localhost").await.starts_with("HTTP/1.1 403 "));
         assert!(get("/metrics", "example.net:9001").await.starts_with("HTTP/1.1 200 "));
     }
 
@@ -256,6 +270,6 @@ mod tests {
         let server = start().await;
         server.show(Arc::new(Secret), None);
         let request = "GET /status.json HTTP/1.1\r\nHost: example.net\r\n\r\n";
-        assert!(send(connect(&server, 1).await, request).await.ends_with("secret"));
+        assert!(ask(&server, request).await.ends_with("secret"));
     }
 }

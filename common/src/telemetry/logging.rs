@@ -6,11 +6,15 @@
 
 use std::io::{self, Write};
 
+use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::time::SystemTime;
+use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::{panics, prometheus};
+use super::harmless_errors::HarmlessErrors;
+use super::{panics, prometheus, stderr};
 use crate::printable::{Printable, PrintableJson};
 
 /// openraft warns twice for every entry that it cannot bring to a dead member: 60,000 lines a minute
@@ -30,9 +34,13 @@ pub fn init(program: &'static str, name: &str) {
     // The default timer writes RFC 3339 in UTC.
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(move || EscapedEvent { json })
+        .with_writer(EscapedEvent { json, level: Level::INFO })
         .with_timer(SystemTime);
-    let started = if json { lines.json().finish().try_init() } else { lines.with_ansi(false).finish().try_init() };
+    let started = if json {
+        lines.json().finish().with(HarmlessErrors).try_init()
+    } else {
+        lines.with_ansi(false).finish().with(HarmlessErrors).try_init()
+    };
     prometheus::install(program, name);
     if started.is_ok() {
         panics::log_and_count(json);
@@ -47,13 +55,26 @@ pub fn init(program: &'static str, name: &str) {
 /// each event in a single call.
 struct EscapedEvent {
     json: bool,
+    level: Level,
+}
+
+impl MakeWriter<'_> for EscapedEvent {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        Self { ..*self }
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
+        Self { level: *event.level(), ..*self }
+    }
 }
 
 impl Write for EscapedEvent {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
-        let line = if self.json { format!("{}\n", PrintableJson(&text)) } else { format!("{}\n", Printable(&text)) };
-        io::stderr().write_all(line.as_bytes())?;
+        let line = if self.json { PrintableJson(&text).to_string() } else { Printable(&text).to_string() };
+        stderr::write_lines(self.level, &line)?;
         Ok(event.len())
     }
 

@@ -1,14 +1,20 @@
-//! Seeing: log lines on stderr, metrics for Prometheus. Nothing here may fail a request or block one.
+//! Seeing: log lines on stderr, metrics for Prometheus, health checks. Nothing here may fail a request or block one.
 
 mod audit_log;
 mod audit_quota;
 mod endpoint;
+mod harmless_errors;
+mod health;
 mod host_names;
+mod http_server;
 mod logging;
 pub mod metric_names;
 mod panics;
 mod prometheus;
+mod stderr;
 
 pub use audit_log::{AuditLog, Deed};
 pub use endpoint::{MetricsServer, Page, Pages, TelemetryError, serve_metrics};
+pub use health::Health;
 pub use logging::init;
+pub use stderr::{JOURNAL_STREAM, print_error, print_warning, stream_id};

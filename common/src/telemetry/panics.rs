@@ -2,10 +2,10 @@
 //! it must be seen here: a log line with its place, and a counter.
 
 use std::backtrace::Backtrace;
-use std::io::Write;
 use std::panic::PanicHookInfo;
 
 use super::metric_names::PANICS;
+use super::stderr;
 
 /// From now on panics of this process are logged and counted, also those that are caught.
 pub(super) fn log_and_count(json: bool) {
@@ -18,7 +18,7 @@ pub(super) fn log_and_count(json: bool) {
         } else {
             tracing::error!(thread, place, message, "a defect: what was under way here has ended");
             // The log would escape the line breaks. A backtrace contains no text from outside the program.
-            let _ = std::io::stderr().write_all(backtrace.to_string().as_bytes());
+            stderr::print_error(backtrace);
         }
         metrics::counter!(PANICS).increment(1);
     }));

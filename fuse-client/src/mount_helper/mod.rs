@@ -15,7 +15,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::ExitCode;
 
-use cairn_common::printable::PrintableLines;
+use cairn_common::telemetry;
 use clap::{CommandFactory, Parser};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
@@ -56,7 +56,7 @@ fn end<C: Parser>(name: &str, arguments: Vec<OsString>, work: fn(C) -> Result<()
         Err(Failure::Call(reason)) => (1, reason),
         Err(Failure::Mount(reason)) => (32, reason),
     };
-    eprintln!("{name}: {}", PrintableLines(reason));
+    telemetry::print_error(format!("{name}: {reason}"));
     ExitCode::from(status)
 }
 

@@ -86,6 +86,12 @@ impl MetadataService {
         self.leader.get().is_ok()
     }
 
+    /// Checks that this server takes part in a working group. The error says why it does not.
+    pub async fn readiness(&self) -> Result<(), String> {
+        self.leader.check_not_superseded().map_err(|error| error.to_string())?;
+        self.context.group.readiness().await
+    }
+
     /// Stops the leader's work; waiting polls return. Requests are then redirected. The group is
     /// shut down by its owner, afterwards.
     pub async fn shutdown(&self) {
@@ -102,6 +108,9 @@ impl MetadataService {
 impl RequestHandler for MetadataService {
     async fn handle(&self, peer: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
         let (context, leader) = (&self.context, &self.leader);
+        if matches!(incoming.service, Service::Metadata | Service::ChunkControl) {
+            leader.check_not_superseded()?;
+        }
         let answer = match incoming.service {
             Service::Raft => return self.raft.handle(peer, incoming).await,
             Service::Metadata => metadata::handle(context, leader, &peer, &incoming).await,

@@ -1,0 +1,75 @@
+//! `/healthz` and `/readyz` of all three programs, while a cluster loses its servers and gets them back.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+use std::time::Duration;
+
+use cairn_cluster_tests::harness::{DevCluster, Shape, free_address, own_loopback, program, wait_for};
+use cairn_common::config;
+use rustix::mount::{UnmountFlags, unmount};
+
+const BOUND: Duration = Duration::from_secs(60);
+const OK: (u16, &str) = (200, "ok\n");
+
+/// Returns the status and the body, or `None` if nothing responds.
+fn request(address: SocketAddr, method: &str, path: &str) -> Option<(u16, String)> {
+    let (mut stream, mut response) = (TcpStream::connect(address).ok()?, String::new());
+    write!(stream, "{method} {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").ok()?;
+    stream.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+}
+
+/// Waits until `/readyz` has this status and text, and `/healthz` says that the program is alive.
+fn becomes(address: SocketAddr, (status, text): (u16, &str)) {
+    for (path, (status, text)) in [("/readyz", (status, text)), ("/healthz", OK)] {
+        wait_for(&format!("{status} {text:?} at {address}{path}"), BOUND, || {
+            request(address, "GET", path).filter(|(seen, body)| *seen == status && body.contains(text))
+        });
+    }
+}
+
+#[test]
+fn programs_are_ready_only_while_they_can_work() {
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::of(1) });
+    let at = |name: &str| cluster.metrics_address(name);
+    let all_are_ready = || cluster.everything().iter().for_each(|name| becomes(at(name), OK));
+    all_are_ready();
+    assert_eq!(request(at("mount1"), "HEAD", "/metrics"), Some((200, String::new())));
+
+    let leader = cluster.leader();
+    let followers: Vec<String> =
+        ["meta1", "meta2", "meta3"].map(str::to_owned).into_iter().filter(|name| *name != leader).collect();
+    cluster.kill9_all(&followers);
+    // The reason depends on whether it still leads.
+    becomes(at(&leader), (503, "lead"));
+    // A leader without a majority still answers heartbeats.
+    cluster.kill9(&leader);
+    becomes(at("chunk1"), (503, "not registered"));
+    becomes(at("mount1"), (503, "session"));
+
+    let (address, point) = (free_address(own_loopback()), cluster.outside().join("late"));
+    fs::create_dir(&point).expect("mkdir");
+    let mut command = Command::new(program("cairn-mount"));
+    command.arg("--config").arg(cluster.config("mount1")).args(["--metrics", &address.to_string()]).arg(&point);
+    let mut late = command.spawn().expect("cairn-mount starts");
+    becomes(address, (503, "not mounted"));
+    late.kill().and_then(|()| late.wait()).expect("it ends");
+
+    cluster.prepare_start(&leader).go();
+    becomes(at(&leader), (503, "not in contact with a leader"));
+    followers.iter().for_each(|name| cluster.prepare_start(name).go());
+    all_are_ready();
+
+    cluster.kill9("chunk1");
+    let disk = config::load(&cluster.config("chunk1")).and_then(|config| config.disks()).expect("disks").remove(0);
+    fs::rename(disk, cluster.outside().join("removed")).expect("rename");
+    cluster.prepare_start("chunk1").go();
+    becomes(at("chunk1"), (503, "no disk is usable"));
+
+    let _open = fs::File::open(cluster.mount(1)).expect("open");
+    unmount(cluster.mount(1), UnmountFlags::DETACH).expect("umount");
+    becomes(at("mount1"), (503, "unmounted"));
+}

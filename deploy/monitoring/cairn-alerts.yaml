@@ -1,11 +1,15 @@
 # Alerts for a Cairn cluster: name this file under `rule_files` of Prometheus (prometheus.yml is an example).
 # critical: programs wait or fail, or data is at risk. warning: all works, and somebody should look in working hours.
 # `cairnctl status` says the same with names and with what to do.
+# The label `cluster` keeps several clusters apart (prometheus.yml sets it). With one cluster it may be missing.
 groups:
   - name: cairn
     rules:
       - alert: CairnNoLeader
-        expr: absent(cairn_metadata_quorum == 1)
+        # `up` names a cluster whose servers are all gone, and `vector` stands in if nothing is scraped at all.
+        expr: |
+          (group by (cluster) (up{job="cairn"} or cairn_metadata_quorum) or on () vector(1))
+          unless on (cluster) cairn_metadata_quorum == 1
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -13,7 +17,7 @@ groups:
           action: Start the metadata servers. A majority must run and reach each other.
 
       - alert: CairnMetadataServerDown
-        expr: max(cairn_metadata_servers_down) > 0
+        expr: max by (cluster) (cairn_metadata_servers_down) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -37,7 +41,7 @@ groups:
           action: Look what fills it, or move the data folder to a larger disk.
 
       - alert: CairnSlowLog
-        expr: histogram_quantile(0.99, sum by (name, le) (rate(cairn_raft_log_fsync_seconds_bucket[10m]))) > 0.05
+        expr: histogram_quantile(0.99, sum by (cluster, name, le) (rate(cairn_raft_log_fsync_seconds_bucket[10m]))) > 0.05
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -45,7 +49,7 @@ groups:
           action: Look at the disk, and at what else runs on that machine.
 
       - alert: CairnChunkServerDown
-        expr: max(cairn_chunk_servers_down) > 0
+        expr: max by (cluster) (cairn_chunk_servers_down) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -53,7 +57,7 @@ groups:
           action: Start them. After 10 minutes their data is copied to others, if there are enough.
 
       - alert: CairnWritesWait
-        expr: max(cairn_unwritable_partitions) > 0
+        expr: max by (cluster) (cairn_unwritable_partitions) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -69,7 +73,7 @@ groups:
           action: If it does not come back by itself, replace it. The server's log says what happened.
 
       - alert: CairnSlowDisk
-        expr: max(cairn_slow_disks) > 0
+        expr: max by (cluster) (cairn_slow_disks) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -85,7 +89,7 @@ groups:
           action: Delete files, or add disks or chunk servers.
 
       - alert: CairnDisksFull
-        expr: max(cairn_write_reserve_budget_bytes) == 0 and on () max(cairn_metadata_quorum) == 1
+        expr: max by (cluster) (cairn_write_reserve_budget_bytes) == 0 and on (cluster) max by (cluster) (cairn_metadata_quorum) == 1
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -93,7 +97,7 @@ groups:
           action: Delete files, or add disks or chunk servers.
 
       - alert: CairnBlocksLost
-        expr: max(cairn_blocks_by_copies{copies="0"}) > 0
+        expr: max by (cluster) (cairn_blocks_by_copies{copies="0"}) > 0
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -101,7 +105,7 @@ groups:
           action: Start the servers and mount the disks that had them. `cairnctl fsck` names the files.
 
       - alert: CairnBlocksWithOneCopy
-        expr: max(cairn_blocks_by_copies{copies="1"}) > 0
+        expr: max by (cluster) (cairn_blocks_by_copies{copies="1"}) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -109,7 +113,7 @@ groups:
           action: Start the chunk servers that are down. Stop none.
 
       - alert: CairnRepairStuck
-        expr: (max(cairn_repair_queue_blocks) > 0) unless on () (sum(increase(cairn_repair_copied_blocks_total[30m])) > 0)
+        expr: (max by (cluster) (cairn_repair_queue_blocks) > 0) unless on (cluster) (sum by (cluster) (increase(cairn_repair_copied_blocks_total[30m])) > 0)
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -124,7 +128,7 @@ groups:
           action: They are repaired from other copies. Replace a disk on which this comes again.
 
       - alert: CairnClocksApart
-        expr: max by (peer) (abs(cairn_clock_skew_seconds)) > 1
+        expr: max by (cluster, peer) (abs(cairn_clock_skew_seconds)) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -132,17 +136,17 @@ groups:
           action: Set the clocks right (NTP). The time of most servers counts meanwhile.
 
       - alert: CairnCertificateEnds
-        expr: cairn_certificate_left_seconds < 60 * 86400
+        expr: cairn_certificate_left_seconds{certificate="own"} < 60 * 86400
         labels: { severity: warning }
         annotations:
-          summary: The {{ $labels.certificate }} certificate of {{ $labels.name }} ends in {{ $value | humanizeDuration }}.
+          summary: The certificate of {{ $labels.name }} ends in {{ $value | humanizeDuration }}.
           action: Make a new one. `cairnctl status` says how.
 
       - alert: CairnCertificateEndsSoon
-        expr: cairn_certificate_left_seconds < 7 * 86400
+        expr: cairn_certificate_left_seconds{certificate="own"} < 7 * 86400
         labels: { severity: critical }
         annotations:
-          summary: In {{ $value | humanizeDuration }} nobody talks to {{ $labels.name }} any more. Its {{ $labels.certificate }} certificate ends.
+          summary: In {{ $value | humanizeDuration }} nobody talks to {{ $labels.name }} any more. Its certificate ends.
           action: Make a new one. `cairnctl status` says how.
 
       - alert: CairnMountWithoutSession

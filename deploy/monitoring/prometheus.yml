@@ -7,6 +7,18 @@ rule_files:
   - cairn-alerts.yaml
 
 scrape_configs:
+  # The alerts and the dashboard expect this job name. Add a further cluster to the same job, with another label.
   - job_name: cairn
     static_configs:
-      - targets: ["192.0.2.1:9001", "192.0.2.2:9001", "192.0.2.3:9001"]
+      - labels: { cluster: main }
+        targets:
+          # Metadata servers
+          - 192.0.2.1:9001
+          - 192.0.2.2:9001
+          - 192.0.2.3:9001
+          # Chunk servers, for the alerts about disks
+          - 192.0.2.1:9101
+          - 192.0.2.2:9101
+          - 192.0.2.3:9101
+          # Clients, for the alert about sessions
+          - 192.0.2.11:9201

@@ -12,10 +12,18 @@ pub(crate) fn read(name: &str) -> String {
     std::fs::read_to_string(folder().join(name)).expect("a file of deploy/monitoring")
 }
 
-/// Expressions of all panels, as Prometheus gets them.
-pub(crate) fn panel_expressions(dashboard: &Value) -> Vec<String> {
+pub(crate) fn dashboard() -> Value {
+    serde_json::from_str(&read("cairn-dashboard.json")).expect("JSON")
+}
+
+/// Returns a panel's query as Prometheus gets it. The cluster is empty if the targets have no such label.
+pub(crate) fn expression(target: &Value, cluster: &str) -> String {
+    target["expr"].as_str().expect("an expression").replace("$__rate_interval", "5m").replace("$cluster", cluster)
+}
+
+/// Returns the queries of all panels.
+pub(crate) fn panel_expressions(dashboard: &Value, cluster: &str) -> Vec<String> {
     let panels = dashboard["panels"].as_array().expect("panels");
     let targets = panels.iter().flat_map(|panel| panel["targets"].as_array().into_iter().flatten());
-    let expression = |target: &Value| target["expr"].as_str().expect("an expression").replace("$__rate_interval", "5m");
-    targets.map(expression).collect()
+    targets.map(|target| expression(target, cluster)).collect()
 }

@@ -2,16 +2,17 @@
 //! each has a case of its own, and none fires on a healthy cluster. What they name is what programs tell.
 
 mod files;
+mod panels;
 mod watched;
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, require_program, wait_for};
 use cairn_common::telemetry::metric_names;
-use files::{folder, panel_expressions, read};
+use files::{dashboard, folder, panel_expressions, read};
 use serde_json::{Value, json};
 
 /// A series, and its values every minute for two hours.
@@ -43,19 +44,26 @@ const HEALTHY: &[Series] = &[
     ("cairn_repair_copied_blocks_total", "0+0x120"),
     ("cairn_chunk_verification_failures_total", "0+0x120"),
     ("cairn_clock_skew_seconds{peer='meta2'}", "0.01+0x120"),
-    ("cairn_certificate_left_seconds", "300000000-60x120"),
+    ("cairn_certificate_left_seconds{certificate='own'}", "300000000-60x120"),
+    ("cairn_certificate_left_seconds{certificate='authority'}", "900000000-60x120"),
     ("cairn_mount_session", "1+0x120"),
     ("cairn_lease_evictions_total", "0+0x120"),
     ("cairn_panics_total", "0+0x120"),
 ];
 /// Once, in the last minutes.
 const ONCE: &str = "0+0x90 1+0x30";
+/// A series that ends long before it is queried.
+const GONE: &str = "1+0x50 stale";
 
 /// Which alerts fire when some series are other than on a healthy cluster.
 const CASES: &[(&[&str], &[Series])] = &[
     (&[], &[]),
     (&["CairnProgramDown"], &[("up{job='cairn'}", "0+0x120")]),
     (&["CairnNoLeader"], &[("cairn_metadata_quorum{name='meta1'}", "0+0x120")]),
+    (
+        &["CairnNoLeader"],
+        &[("cairn_metadata_quorum{name='meta1'}", GONE), ("cairn_metadata_quorum{name='meta2'}", GONE)],
+    ),
     (&["CairnMetadataServerDown"], &[("cairn_metadata_servers_down", "1+0x120")]),
     (&["CairnMetadataDiskFull"], &[("cairn_metadata_disk_free_bytes", "90+0x120")]),
     (&["CairnMetadataDiskFilling"], &[("cairn_metadata_disk_free_bytes", "900-2x120")]),
@@ -73,8 +81,12 @@ const CASES: &[(&[&str], &[Series])] = &[
     (&[], &[("cairn_repair_queue_blocks", "500-1x120"), ("cairn_repair_copied_blocks_total", "0+1x120")]),
     (&["CairnDamageFound"], &[("cairn_chunk_verification_failures_total", ONCE)]),
     (&["CairnClocksApart"], &[("cairn_clock_skew_seconds{peer='meta2'}", "-3+0x120")]),
-    (&["CairnCertificateEnds"], &[("cairn_certificate_left_seconds", "3000000-60x120")]),
-    (&["CairnCertificateEnds", "CairnCertificateEndsSoon"], &[("cairn_certificate_left_seconds", "300000-60x120")]),
+    (&["CairnCertificateEnds"], &[("cairn_certificate_left_seconds{certificate='own'}", "3000000-60x120")]),
+    (
+        &["CairnCertificateEnds", "CairnCertificateEndsSoon"],
+        &[("cairn_certificate_left_seconds{certificate='own'}", "300000-60x120")],
+    ),
+    (&[], &[("cairn_certificate_left_seconds{certificate='authority'}", "3000-60x120")]),
     (&["CairnMountWithoutSession"], &[("cairn_mount_session", "0+0x120")]),
     (&["CairnMountEvicted"], &[("cairn_lease_evictions_total", ONCE)]),
     (&["CairnDefect"], &[("cairn_panics_total", ONCE)]),
@@ -100,31 +112,37 @@ fn promtool(arguments: &[&str], file: &Path) {
     assert!(output.status.success(), "promtool {arguments:?}: {}", String::from_utf8_lossy(&text));
 }
 
-fn case(expected: &[&str], changes: &[Series]) -> Value {
+/// Returns the series of a cluster that is healthy except for these changes. An empty name leaves out the label.
+fn cluster_series(cluster: &str, changes: &[Series]) -> Vec<Value> {
     for (series, _) in changes {
         assert!(HEALTHY.iter().any(|(known, _)| known == series), "{series} is not among the healthy series");
     }
     let changed = |series: &str| changes.iter().find(|(name, _)| *name == series).map(|(_, values)| *values);
-    let input: Vec<Value> = HEALTHY
+    let labelled = |series: &str| match series.split_once('{') {
+        _ if cluster.is_empty() => series.to_owned(),
+        Some((name, labels)) => format!("{name}{{cluster='{cluster}',{labels}"),
+        None => format!("{series}{{cluster='{cluster}'}}"),
+    };
+    let input = |(series, values): &Series| json!({"series": labelled(series).replace('\'', "\""), "values": changed(series).unwrap_or(values)});
+    HEALTHY.iter().map(input).collect()
+}
+
+/// Returns a test that exactly these alerts fire, all for this cluster.
+fn case(expected: &[&str], cluster: &str, input: Vec<Value>) -> Value {
+    let label = if cluster.is_empty() { String::new() } else { format!(",cluster=\"{cluster}\"") };
+    let firing: Vec<Value> = expected
         .iter()
-        .map(|(series, values)| json!({"series": series.replace('\'', "\""), "values": changed(series).unwrap_or(values)}))
+        .map(|alert| json!({"labels": format!("{{alertname=\"{alert}\"{label}}}"), "value": 1}))
         .collect();
-    let firing: Vec<Value> =
-        expected.iter().map(|alert| json!({"labels": format!("{{alertname=\"{alert}\"}}"), "value": 1})).collect();
     let query = json!({
-        "expr": "group by (alertname) (ALERTS{alertstate=\"firing\"})", "eval_time": "100m", "exp_samples": firing
+        "expr": "group by (alertname, cluster) (ALERTS{alertstate=\"firing\"})", "eval_time": "100m", "exp_samples": firing
     });
     json!({"interval": "1m", "input_series": input, "promql_expr_test": [query]})
 }
 
-#[test]
-fn each_alert_fires_when_it_should_and_only_then() {
-    let covered: BTreeSet<String> =
-        CASES.iter().flat_map(|(alerts, _)| *alerts).map(|alert| (*alert).to_owned()).collect();
-    assert_eq!(covered, alerts(), "every alert has a case here");
-    let cases: Vec<Value> = CASES.iter().map(|(expected, changes)| case(expected, changes)).collect();
-    let rules = folder().join("cairn-alerts.yaml");
-    let test = json!({"rule_files": [rules], "evaluation_interval": "1m", "tests": cases});
+/// Runs tests in the format of `promtool test rules`.
+fn run_cases(rules: &[PathBuf], cases: &[Value]) {
+    let test = json!({"rule_files": rules, "evaluation_interval": "1m", "tests": cases});
     let scratch = tempfile::tempdir().expect("folder");
     // JSON is YAML.
     let file = scratch.path().join("cases.yaml");
@@ -133,10 +151,33 @@ fn each_alert_fires_when_it_should_and_only_then() {
 }
 
 #[test]
+fn each_alert_fires_when_it_should_and_only_then() {
+    let covered: BTreeSet<String> =
+        CASES.iter().flat_map(|(alerts, _)| *alerts).map(|alert| (*alert).to_owned()).collect();
+    assert_eq!(covered, alerts(), "every alert has a case here");
+    let mut cases = vec![case(&["CairnNoLeader"], "", Vec::new())];
+    for (expected, changes) in CASES {
+        cases.push(case(expected, "", cluster_series("", changes)));
+        // A healthy cluster with the same names neither hides an alert nor shares it.
+        let other = cluster_series("b", &[("cairn_repair_copied_blocks_total", "0+1x120")]);
+        cases.push(case(expected, "a", [cluster_series("a", changes), other].concat()));
+    }
+    run_cases(&[folder().join("cairn-alerts.yaml")], &cases);
+}
+
+#[test]
+fn the_example_scrapes_every_kind_of_program() {
+    let example = read("prometheus.yml");
+    for expected in [":9001\n", ":9101\n", ":9201\n", "labels: { cluster: "] {
+        assert!(example.contains(expected), "{expected}");
+    }
+}
+
+#[test]
 fn prometheus_reads_the_example_and_every_panel() {
     promtool(&["check", "config"], &folder().join("prometheus.yml"));
-    let dashboard: Value = serde_json::from_str(&read("cairn-dashboard.json")).expect("JSON");
-    let expressions = panel_expressions(&dashboard);
+    let dashboard = dashboard();
+    let expressions = panel_expressions(&dashboard, "a");
     assert!(expressions.len() > 20, "only {} expressions", expressions.len());
     let rules: Vec<Value> = (0..)
         .zip(&expressions)

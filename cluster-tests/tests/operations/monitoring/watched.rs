@@ -12,7 +12,7 @@ use cairn_cluster_tests::harness::{
 };
 use serde_json::{Value, json};
 
-use crate::monitoring::files::{folder, panel_expressions, read};
+use crate::monitoring::files::{dashboard, folder, panel_expressions};
 
 /// Longest time until Prometheus has seen something.
 const BOUND: Duration = Duration::from_secs(60);
@@ -100,8 +100,7 @@ fn prometheus_is_silent_until_servers_die() {
     let prometheus = Prometheus::watch(&cluster);
     move_data(&cluster, &other);
     let (begun, healthy) = (Instant::now(), Duration::from_secs(size("CAIRN_HEALTHY_SECONDS", (10, 3_600)) as u64));
-    let dashboard = serde_json::from_str(&read("cairn-dashboard.json")).expect("JSON");
-    let mut empty = panel_expressions(&dashboard);
+    let mut empty = panel_expressions(&dashboard(), "");
     while begun.elapsed() < healthy || (!empty.is_empty() && begun.elapsed() < BOUND) {
         // Programs work for a while, and rest for a while.
         let meter = PauseMeter::start(&cluster.mount(1).join("work"));

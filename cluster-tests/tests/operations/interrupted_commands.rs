@@ -74,7 +74,11 @@ fn commands_continue_after_an_interruption_at_every_step() {
     machine.refuses("cairnctl disk remove /srv/unused", "it is no disk of a-chunk");
     starts_without_some_disks(&machine);
 
-    // The token can be used once.
+    // Each token can be used once.
+    machine.soon("cairnctl token create --for mount >/srv/token");
+    let files = "a-mount.key a-mount.pem a-mount.toml a-mount.env";
+    persist(&machine, "cairnctl join --name a --mount /mnt/cairn </srv/token", files);
+    machine.must("findmnt /mnt/cairn; systemctl disable --now cairn-mount@a-mount");
     machine.soon("cairnctl status --check && cairnctl token create --for server >/srv/token");
     let join = format!("cairnctl join --name b --address {} </srv/token", own_loopback());
     persist(&machine, &join, "b-meta.key b-meta.pem b-meta.toml b-chunk.pem b-chunk.toml b-meta.members");

@@ -9,7 +9,7 @@ use cairn_cluster_tests::harness::{program, wait_for};
 use cairn_common::identity::{ClusterAuthority, Validity};
 use cairn_common::protocol::Role;
 
-use crate::machines::{BOUND, Machines};
+use crate::machines::{BOUND, Machines, succeeded};
 
 impl Machines {
     /// Gives a program a certificate that has lived for more than half of its time.
@@ -29,10 +29,11 @@ impl Machines {
         let read = || fs::read(config.with_extension("pem")).expect("a certificate");
         let short = read();
         wait_for("the administrator's next certificate", BOUND, || {
-            assert!(self.administrator(&["status"]).status.success());
+            succeeded(&self.administrator(&["status"]));
             (read() != short).then_some(())
         });
-        assert!(self.administrator(&["status"]).status.success(), "it fits the key");
+        // The new certificate fits the key.
+        succeeded(&self.administrator(&["status"]));
     }
 
     /// A chunk server gets the next certificate by itself, and uses it at the latest from its next start on.
@@ -135,7 +136,7 @@ fn machines_join_with_a_token_and_nothing_else() {
     assert!(!refused.status.success() && why.contains("used up"), "{why}");
     assert!(!machines.path("m4/etc/m4-chunk.key").exists(), "nothing is left of a refused machine");
 
-    let status = String::from_utf8(machines.administrator(&["status"]).stdout).expect("text");
+    let status = succeeded(&machines.administrator(&["status"]));
     for server in ["m1-meta", "m2-meta", "m3-meta", "m1-chunk", "m2-chunk", "m3-chunk"] {
         assert!(status.contains(server), "no {server} in\n{status}");
     }

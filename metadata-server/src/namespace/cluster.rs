@@ -217,11 +217,22 @@ pub fn session(view: &dyn ReadView, session: SessionId) -> Result<Option<Session
 /// How many files a session has open. Scans them: for status, not for a request path.
 pub fn open_files(view: &dyn ReadView, session: SessionId) -> Result<u64, StorageError> {
     let mut count = 0;
-    read::scan(view, keys::session_opens(session), Direction::Forward, &mut |_, _| {
-        count += 1;
+    read::scan(view, keys::session_opens(session), Direction::Forward, &mut |key, _| {
+        // The list also has the directories and files that the session only holds a lease on.
+        let open = read::plain::<records::Open>(view, &keys::open(listed_inode(key)?, session))?;
+        count += u64::from(open.is_some());
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(count)
+}
+
+/// Returns the inode in a key of [`keys::session_opens`].
+fn listed_inode(key: &[u8]) -> Result<InodeId, StorageError> {
+    let mut fields = KeyFields::of(key);
+    fields.u64()?;
+    let inode = InodeId(fields.u64()?);
+    fields.end()?;
+    Ok(inode)
 }
 
 /// The session that holds a file exclusively.
@@ -234,10 +245,7 @@ pub fn exclusive_holder(view: &dyn ReadView, inode: InodeId) -> Result<Option<Se
 pub fn held_exclusively(view: &dyn ReadView, session: SessionId, limit: usize) -> Result<Vec<InodeId>, StorageError> {
     let mut held = Vec::new();
     read::scan(view, keys::session_opens(session), Direction::Forward, &mut |key, _| {
-        let mut fields = KeyFields::of(key);
-        fields.u64()?;
-        let inode = InodeId(fields.u64()?);
-        fields.end()?;
+        let inode = listed_inode(key)?;
         if read::exclusive_holder(view, inode)? == Some(session) {
             held.push(inode);
         }

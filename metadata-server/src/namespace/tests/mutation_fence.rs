@@ -280,6 +280,8 @@ fn to_change_names_a_session_holds_what_nobody_else_uses() {
     };
     assert_eq!((inodes, changed), (vec![ROOT, free], Vec::new()));
     assert_eq!([free, open, held, linked].map(|inode| two.holder(inode)), [Some(session), None, Some(one), None]);
+    let open_files = [session, one].map(|session| cluster::open_files(&two.machine.base, session).unwrap());
+    assert_eq!(open_files, [0, 2], "what a session only holds is not open");
     assert!(is_made(&two.apply(&unlink("free"), &[ROOT, free], Some(&[one]))), "another one has it open by now");
     assert_eq!(two.holder(free), Some(session));
     two.machine.mutate(one, Mutation::Release { opens: vec![(free, OpenMode::Read)] }).unwrap();

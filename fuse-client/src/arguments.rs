@@ -11,8 +11,12 @@ use clap::Parser;
 #[command(version = cairn_common::program_version::text())]
 pub struct Arguments {
     /// Configuration file (TOML)
-    #[arg(long)]
-    pub config: PathBuf,
+    #[arg(long, required_unless_present = "protect")]
+    pub config: Option<PathBuf>,
+    /// Do not mount, but keep applications from writing to the local directory: create the mount point, detach a dead
+    /// Cairn mount from it, and make it immutable if it is empty. `chattr -i` reverts that
+    #[arg(long, conflicts_with = "config")]
+    pub protect: bool,
     /// Addresses of the metadata servers, instead of the file's
     #[arg(long, value_delimiter = ',', value_parser = address::one)]
     pub metadata: Vec<SocketAddr>,
@@ -34,6 +38,12 @@ pub struct Arguments {
     /// Reads do not change access times (else they do as with relatime)
     #[arg(long)]
     pub noatime: bool,
+    /// Listings do not change the access times of directories
+    #[arg(long)]
+    pub nodiratime: bool,
+    /// Every write is stored before it returns, as with O_DSYNC. Implies --delay-names=false
+    #[arg(long)]
+    pub sync: bool,
     /// Changes of names, and locks, are told to the cluster up to a second later, or before another mount could notice.
     /// With `false`, each waits for it
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -53,6 +63,9 @@ pub struct Arguments {
     /// No program can be run
     #[arg(long)]
     pub noexec: bool,
+    /// Paths do not follow symbolic links. Only for root
+    #[arg(long)]
+    pub nosymfollow: bool,
     /// Other users get in, too, as they do when root mounts
     #[arg(long)]
     pub allow_other: bool,
@@ -62,6 +75,9 @@ pub struct Arguments {
     /// A program waits until the mount serves: see [`crate::background`]
     #[arg(long, hide = true)]
     pub in_background: bool,
+    /// The file to which the mount helper has connected standard error. A remount compares its `log=` option with this
+    #[arg(long, hide = true)]
+    pub log: Option<PathBuf>,
     /// An empty directory
     pub mount_point: PathBuf,
 }

@@ -9,8 +9,8 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{FlockOperation, flock};
-use rustix::process::geteuid;
+use rustix::fs::{FlockOperation, fcntl_lock, flock};
+use rustix::process::{Flock, FlockType, fcntl_getlk, geteuid};
 
 /// What is written when the process sees that it is unmounted.
 const ENDS: &str = "ends\n";
@@ -57,6 +57,8 @@ impl Lifetime {
         }
         let file = File::options().create_new(true).write(true).mode(0o644).open(&path)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        // This kind of lock tells others the ID of the process.
+        fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Self { file, path })
     }
 
@@ -110,6 +112,14 @@ impl Server {
         let file = File::options().read(true).custom_flags(flags).open(path(user, device)).ok()?;
         let this = file.metadata().is_ok_and(|metadata| metadata.is_file()).then_some(Self(file))?;
         this.lives().then_some(this)
+    }
+
+    /// Returns the command line of the process, which is empty while it exits. Clients of release 0.2.0 and those in
+    /// another process namespace cannot be identified.
+    pub(crate) fn command_line(&self) -> Option<Vec<String>> {
+        let pid = fcntl_getlk(&self.0, &Flock::from(FlockType::ReadLock)).ok()??.pid?;
+        let line = std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok()?;
+        Some(String::from_utf8_lossy(&line).split_terminator('\0').map(str::to_owned).collect())
     }
 
     fn lives(&self) -> bool {

@@ -1,15 +1,16 @@
 //! `cairn-mount`: mounts a cluster at a directory and serves it in the foreground until it is
 //! unmounted or told to stop; then it flushes, within seconds. Exit status 1: data was lost, it
-//! never came up, or it has ended by a fault, and whoever started it is to start it again.
+//! never came up, or it has ended by a fault, and whoever started it is to start it again. Exit status 78: the
+//! configuration is broken.
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use cairn_common::printable::PrintableLines;
 use cairn_common::service_notify::{self, Probe};
-use cairn_common::{config, listen_address, program_version, telemetry, workers};
+use cairn_common::{config, exit_status, listen_address, program_version, telemetry, workers};
 use cairn_mount::arguments::Arguments;
 use cairn_mount::background::Waiting;
 use cairn_mount::fuse_adapter::FuseAdapter;
@@ -18,10 +19,10 @@ use cairn_mount::fuse_adapter::mount::{Mounted, mount};
 use cairn_mount::fuse_adapter::mount_point::check_mount_point;
 use cairn_mount::fuse_adapter::remounts;
 use cairn_mount::lifetime::Lifetime;
-use cairn_mount::mount_helper;
 use cairn_mount::serving::Serving;
 use cairn_mount::settings::{MountSettings, Relatime};
-use cairn_mount::startup::Connector;
+use cairn_mount::startup::{Connector, StartError};
+use cairn_mount::{mount_helper, mount_table, protected_directory};
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -40,10 +41,12 @@ fn main() -> ExitCode {
         return work(called);
     }
     let arguments = Arguments::parse_from(called);
+    // The command line has either a configuration or --protect.
+    let Some(file) = arguments.config.clone() else { return protect(&arguments.mount_point) };
     let mut waiting = match Waiting::for_this_program(arguments.in_background) {
         Ok(waiting) => waiting,
         Err(error) => {
-            eprintln!("cairn-mount: it cannot go into the background: {error}");
+            telemetry::print_error(format!("cairn-mount: it cannot go into the background: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -65,59 +68,77 @@ fn main() -> ExitCode {
     };
     let begun = Instant::now();
     let mut lifetime = None;
-    let result = runtime.block_on(run(arguments, &mut waiting, &mut lifetime));
+    let result = runtime.block_on(run(&file, arguments, &mut waiting, &mut lifetime));
     // Tasks that still wait for servers are not waited for.
     runtime.shutdown_background();
-    let reason = match result {
-        Ok(0) => None,
-        Ok(lost) => {
-            tracing::error!(lost_bytes = lost, "ended with data that could not be written");
-            Some(format!("{lost} bytes that were written could not be stored: its log names the files"))
-        }
-        Err(error) => {
-            tracing::error!("{error:#}");
-            Some(format!("{error:#}"))
-        }
-    };
+    let reason = result.as_ref().err().map(|error| format!("{error:#}"));
+    if let Some(reason) = &reason {
+        tracing::error!("{reason}");
+    }
     if let Some(lifetime) = lifetime {
         lifetime.end(reason.as_deref());
     }
     let Some(reason) = reason else { return ExitCode::SUCCESS };
-    if waiting.failed(&reason) {
-        return ExitCode::FAILURE;
+    let is_reported = waiting.failed(&reason);
+    if result.is_err_and(|error| is_final(&error)) {
+        return ExitCode::from(exit_status::CONFIGURATION);
     }
-    service_notify::before_another_try(begun);
+    if !is_reported {
+        service_notify::before_another_try(begun);
+    }
     ExitCode::FAILURE
 }
 
-async fn run(arguments: Arguments, waiting: &mut Waiting, lifetime: &mut Option<Lifetime>) -> anyhow::Result<u64> {
+/// Returns whether every start fails until an administrator corrects something.
+fn is_final(error: &anyhow::Error) -> bool {
+    error.chain().any(exit_status::is_configuration_error)
+        || error.downcast_ref().is_some_and(StartError::is_configuration_error)
+}
+
+fn protect(mount_point: &Path) -> ExitCode {
+    let Err(error) = protected_directory::prepare(mount_point) else { return ExitCode::SUCCESS };
+    let reason = format!("cannot protect the mount point {}: {error}", mount_point.display());
+    telemetry::print_error(format!("cairn-mount: {reason}"));
+    ExitCode::FAILURE
+}
+
+async fn run(
+    file: &Path,
+    arguments: Arguments,
+    waiting: &mut Waiting,
+    lifetime: &mut Option<Lifetime>,
+) -> anyhow::Result<()> {
     // There is no log before the configuration is read.
-    let mut config =
-        config::load(&arguments.config).inspect_err(|error| eprintln!("cairn-mount: {}", PrintableLines(error)))?;
+    let mut config = config::load(file).inspect_err(|error| telemetry::print_error(format!("cairn-mount: {error}")))?;
     telemetry::init("cairn-mount", &config.name);
     if !arguments.metadata.is_empty() {
         config.metadata = arguments.metadata;
     }
     config.metrics = arguments.metrics.or(config.metrics);
     let mount_point = check_mount_point(&arguments.mount_point).map_err(|reason| anyhow!(reason))?;
-    let _metrics = match config.metrics {
+    let metrics = match config.metrics {
         Some(address) => {
             listen_address::wait_for(address).await?;
             Some(telemetry::serve_metrics(address).await?)
         }
         None => None,
     };
+    let health = metrics.as_ref().map(telemetry::MetricsServer::health).unwrap_or_default();
+    health.not_ready("the file system is not mounted yet: the client is waiting for a session with the cluster");
     let settings = MountSettings {
         dirty_limit_bytes: arguments.dirty_limit_mib.max(8) << 20,
         call_timeout: Duration::from_secs(arguments.call_timeout_s.max(1)),
         relatime: Relatime::new(!arguments.noatime && !arguments.read_only),
         read_only: arguments.read_only,
         noatime: arguments.noatime,
-        delays_names: arguments.delay_names,
+        no_directory_atime: arguments.nodiratime,
+        synchronous: arguments.sync,
+        delays_names: arguments.delay_names && !arguments.sync,
         reads_local_files: arguments.local_files,
         no_suid: arguments.nosuid,
         no_devices: arguments.nodev,
         no_programs: arguments.noexec,
+        no_symlinks: arguments.nosymfollow,
         allow_other: arguments.allow_other,
         source: arguments.source,
         ..MountSettings::default()
@@ -136,7 +157,11 @@ async fn run(arguments: Arguments, waiting: &mut Waiting, lifetime: &mut Option<
     }
     let remounts = tokio::spawn(remounts::follow(mount_point.clone(), serving.clone()));
     service_notify::ready();
-    service_notify::watch(vec![mounted.probe(), core_probe(&serving)]);
+    let (served, probes) = (serving.clone(), vec![mounted.probe(), core_probe(&serving)]);
+    let device = mounted.device().map(str::to_owned);
+    health.ready_if(move || std::future::ready(readiness(&served, device.as_deref())));
+    health.alive_if(&probes);
+    service_notify::watch(probes);
     let sessions = tokio::spawn(connector.keep_serving(serving.clone()));
     let end = match waiting.serves() {
         Ok(()) => wait_for_the_end(&mounted).await?,
@@ -146,21 +171,37 @@ async fn run(arguments: Arguments, waiting: &mut Waiting, lifetime: &mut Option<
         }
     };
     service_notify::stopping();
+    health.stopping();
     if let Some(lifetime) = lifetime {
         lifetime.ends();
     }
     remounts.abort();
+    let stop_requests = mounted.request_stopper();
     let fault = end_mount(mounted, end).await;
+    stop_requests();
     sessions.abort();
-    let lost = serving.core().shut_down().await;
+    let stored = serving.core().shut_down().await;
     if let Some(reason) = fault {
         let shown = mount_point.display();
         return Err(anyhow!(
             "the mount at {shown} has ended by a fault: {reason}; to mount again by hand, run 'umount -l {shown}' first"
         ));
     }
-    tracing::info!(path = %mount_point.display(), lost_bytes = lost, "unmounted");
-    Ok(lost)
+    let lost_bytes = stored.err().map_or(0, |unstored| unstored.bytes);
+    tracing::info!(path = %mount_point.display(), lost_bytes, "unmounted");
+    Ok(stored?)
+}
+
+/// Checks that the file system is still mounted, and that calls do not wait for a session.
+fn readiness(serving: &Serving, device: Option<&str>) -> Result<(), String> {
+    // After `umount -l`, the client runs until the last file is closed.
+    if device.is_some_and(|device| mount_table::has(device).is_ok_and(|is_mounted| !is_mounted)) {
+        return Err("the file system was unmounted".to_owned());
+    }
+    if serving.core().may_have_lost_its_session() {
+        return Err("the cluster has ended this client's session, or has stopped confirming it".to_owned());
+    }
+    Ok(())
 }
 
 /// Whether the locks of the core are free now and then. A cluster that is away is no hang: it is not called.

@@ -3,6 +3,9 @@
 use std::io;
 use std::path::Path;
 
+/// The type of a Cairn mount in the table.
+pub(crate) const CAIRN: &str = "fuse.cairn";
+
 /// A mount in the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TableEntry {
@@ -14,6 +17,17 @@ pub(crate) struct TableEntry {
     pub(crate) is_noatime: bool,
     /// Whose process serves it, if it is one of FUSE; else root.
     pub(crate) user: u32,
+    /// The type of its file system.
+    pub(crate) kind: String,
+    /// The options of the mount and of its file system, separated by commas.
+    pub(crate) options: String,
+}
+
+impl TableEntry {
+    /// Returns whether the kernel shows this option.
+    pub(crate) fn has_option(&self, wanted: &str) -> bool {
+        self.options.split(',').any(|option| option == wanted)
+    }
 }
 
 /// What is mounted at a path. None: nothing is. `path`: absolute, without symlinks.
@@ -22,7 +36,7 @@ pub(crate) fn find(path: &Path) -> io::Result<Option<TableEntry>> {
 }
 
 /// Whether a device is mounted anywhere that this process sees.
-pub(crate) fn has(device: &str) -> io::Result<bool> {
+pub fn has(device: &str) -> io::Result<bool> {
     let table = std::fs::read_to_string("/proc/self/mountinfo")?;
     Ok(table.lines().any(|line| line.split(' ').nth(2) == Some(device)))
 }
@@ -40,11 +54,13 @@ fn find_in(table: &str, path: &Path) -> Option<TableEntry> {
         is_read_only: [own, shared].iter().any(|options| options.split(',').any(|option| option == "ro")),
         is_noatime: own.split(',').any(|option| option == "noatime"),
         user: user.unwrap_or(0),
+        kind: (*fields.iter().skip_while(|field| **field != "-").nth(1)?).to_owned(),
+        options: format!("{own},{shared}"),
     })
 }
 
 /// Space, tab, newline and backslash are octal in the kernel's table.
-fn unescape(text: &str) -> String {
+pub(crate) fn unescape(text: &str) -> String {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }
 
@@ -59,10 +75,12 @@ mod tests {
             31 22 0:51 / /mnt/a\\040b ro,noatime - fuse.cairn work:/a\\040b rw,user_id=1000,group_id=1000\n\
             32 22 0:52 / /mnt/c rw,relatime shared:1 - fuse.cairn cairn ro,user_id=0\n";
         let at = |path: &str| find_in(table, Path::new(path));
-        let first = TableEntry { device: "0:51".into(), is_read_only: true, is_noatime: true, user: 1000 };
-        assert_eq!(at("/mnt/a b"), Some(first));
-        let second = TableEntry { device: "0:52".into(), is_read_only: true, is_noatime: false, user: 0 };
-        assert_eq!(at("/mnt/c"), Some(second));
+        let summary = |entry: TableEntry| (entry.device, entry.is_read_only, entry.is_noatime, entry.user);
+        assert_eq!(at("/mnt/a b").map(summary), Some(("0:51".into(), true, true, 1000)));
+        assert_eq!(at("/mnt/c").map(summary), Some(("0:52".into(), true, false, 0)));
+        let (root, cairn) = (at("/").unwrap(), at("/mnt/c").unwrap());
+        assert_eq!([root.kind.as_str(), cairn.kind.as_str()], ["ext4", CAIRN]);
+        assert!(cairn.has_option("relatime") && cairn.has_option("user_id=0") && !cairn.has_option("atime"));
         assert_eq!(at("/mnt"), None);
     }
 }

@@ -66,6 +66,12 @@ pub struct MountSettings {
     pub no_devices: bool,
     /// Programs do not run.
     pub no_programs: bool,
+    /// Paths do not follow symbolic links.
+    pub no_symlinks: bool,
+    /// Listings do not change the access times of directories.
+    pub no_directory_atime: bool,
+    /// The kernel treats every write as if its file had been opened with `O_DSYNC`.
+    pub synchronous: bool,
     /// Other users get in, too, where that is not so anyway.
     pub allow_other: bool,
     /// What the kernel's table of mounts shows as the source.
@@ -88,7 +94,7 @@ pub struct MountSettings {
     pub cache: CacheLimits,
     /// Longest time that a request of the kernel takes.
     pub call_timeout: Duration,
-    /// Longest time that an unmount takes to flush.
+    /// The longest time that an unmount takes to release files and close the session, after everything is stored.
     pub shutdown_timeout: Duration,
 }
 
@@ -120,6 +126,9 @@ impl Default for MountSettings {
             no_suid: false,
             no_devices: false,
             no_programs: false,
+            no_symlinks: false,
+            no_directory_atime: false,
+            synchronous: false,
             allow_other: false,
             source: "cairn".to_owned(),
             access_time_delay: Duration::from_secs(1),

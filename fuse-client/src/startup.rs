@@ -10,6 +10,7 @@ use cairn_common::client::{
 };
 use cairn_common::clock::SystemClock;
 use cairn_common::config::NodeConfig;
+use cairn_common::exit_status;
 use cairn_common::identity::{Identity, IdentityError};
 use cairn_common::ids::InodeId;
 use cairn_common::telemetry::metric_names::{
@@ -57,6 +58,13 @@ pub enum StartError {
         /// What came back.
         error: ClientError,
     },
+}
+
+impl StartError {
+    /// Returns whether every start fails until an administrator corrects the configuration.
+    pub fn is_configuration_error(&self) -> bool {
+        matches!(self, Self::Identity(error) if exit_status::is_configuration_error(error))
+    }
 }
 
 /// Opens the sessions of a mount, one after the other.

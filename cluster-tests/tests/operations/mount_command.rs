@@ -16,14 +16,14 @@ const BOUND: Duration = Duration::from_secs(30);
 const USER: u32 = 1500;
 
 /// A cluster with a second way into it, under the name `work`.
-struct Machine {
-    cluster: DevCluster,
+pub(crate) struct Machine {
+    pub(crate) cluster: DevCluster,
     // Behind the cluster, which must be gone first.
-    files: OwnFiles,
+    pub(crate) files: OwnFiles,
 }
 
 impl Machine {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let files = OwnFiles::with_helpers();
         let cluster = DevCluster::with_shape(Shape::of(1));
         files.configure(&cluster, "work");
@@ -36,27 +36,63 @@ impl Machine {
         must(Command::new("mount").args(["-t", "cairn", "-o", options, source]).arg(&point));
         point
     }
+
+    /// Mounts a new directory of the cluster at a place of the same name, with a log file.
+    pub(crate) fn client(&self, name: &str, options: &str) -> Client {
+        fs::create_dir(self.cluster.mount(1).join(name)).expect("mkdir");
+        let (point, log) = (self.files.mount_point(name), self.files.path(&format!("{name}.log")));
+        let (source, options) = (format!("work:/{name}"), format!("{options},log={}", log.display()));
+        let text = must(Command::new("mount").args(["-v", "-t", "cairn", "-o", &options, &source]).arg(&point));
+        Client { point, log, pid: process_in(&text) }
+    }
+}
+
+/// A client that `mount` has started. It is detached when this is dropped.
+pub(crate) struct Client {
+    pub(crate) point: PathBuf,
+    pub(crate) pid: i32,
+    log: PathBuf,
+}
+
+impl Client {
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(&self.log).expect("the client's log")
+    }
+
+    pub(crate) fn wait_for_exit(&self) {
+        wait_for("the client to exit", 2 * BOUND, || (!is_alive(self.pid)).then_some(()));
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("--- {}\n{}", self.log.display(), self.log());
+        }
+        // The test may have unmounted it.
+        let _ = rustix::mount::unmount(&self.point, rustix::mount::UnmountFlags::DETACH);
+    }
 }
 
 /// It has to succeed; answers what it said.
-fn must(command: &mut Command) -> String {
+pub(crate) fn must(command: &mut Command) -> String {
     let (status, text) = said(command);
     assert_eq!(status, 0, "{command:?}: {text}");
     text
 }
 
 /// It has to fail with this exit status; answers why.
-fn refused(status: i32, command: &mut Command) -> String {
+pub(crate) fn refused(status: i32, command: &mut Command) -> String {
     let (found, text) = said(command);
     assert_eq!(found, status, "{command:?}: {text}");
     text
 }
 
-fn umount(point: &Path) {
+pub(crate) fn umount(point: &Path) {
     must(Command::new("umount").arg(point));
 }
 
-fn shown(point: &Path, column: &str) -> String {
+pub(crate) fn shown(point: &Path, column: &str) -> String {
     must(Command::new("findmnt").args(["-n", "-o", column]).arg(point)).trim_end().to_owned()
 }
 
@@ -95,6 +131,7 @@ fn a_line_in_fstab_is_mounted_and_umount_waits_until_everything_is_stored() {
     wait_for("the end of the mount's process", BOUND, || (!is_alive(process)).then_some(()));
     assert!(fs::read(whole.join("file")).expect("read") == vec![7; 3_000_000], "what was written is lost");
     assert!(fs::read_dir(&point).expect("readdir").next().is_none(), "nothing is mounted there any more");
+    assert_eq!(error_of(fs::write(point.join("local"), b"x")), ErrorKind::PermissionDenied, "it is in fstab");
 
     // mount(8) calls the helper of umount only if it has written down options such as `_netdev`. Without it nobody
     // waits for the process, and yet nothing needs it any more.
@@ -298,6 +335,7 @@ fn suid_devices_and_programs_count_unless_they_are_not_to() {
         assert_eq!(error_of(Command::new(point.join("id")).output()), ErrorKind::PermissionDenied);
         assert!(fs::read(point.join("id")).is_ok(), "it can be read");
     });
+    fs::write(machine.files.path("x/local"), b"x").expect("a directory that is not in fstab stays writable");
 }
 
 #[test]
@@ -352,6 +390,8 @@ fn an_ordinary_user_mounts_and_is_told_where_that_is_not_allowed() {
 
     let text = refused(32, as_user("/sbin/mount.cairn").arg(&source).arg(&point).args(["-o", "allow_other"]));
     assert!(text.contains("/etc/fuse.conf"), "{text}");
+    let text = refused(32, as_user("/sbin/mount.cairn").arg(&source).arg(&point).args(["-o", "nosymfollow"]));
+    assert!(text.contains("only root"), "{text}");
     let text = refused(32, as_user("/sbin/mount.cairn").arg(&source).arg("/mnt"));
     assert!(text.contains("a directory of your own") || text.contains("not empty"), "{text}");
 }

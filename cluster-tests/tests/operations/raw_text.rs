@@ -23,7 +23,7 @@ fn errors_escape_the_paths_that_they_name() {
     ] {
         let mut command = Command::new(program(name));
         let (status, text) = said(command.current_dir(&directory).args(before).args(["--config", NAME]).args(after));
-        assert_eq!(status, 1, "{name}: {text}");
+        assert_eq!(status, if name == "cairnctl" { 1 } else { 78 }, "{name}: {text}");
         assert_escaped(&text);
     }
 }

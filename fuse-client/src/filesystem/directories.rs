@@ -246,7 +246,9 @@ impl Filesystem {
         // Whether attributes that came along with entries were requested by this call.
         let mut fresh = false;
         if after == 0 {
-            self.accessed(inode);
+            if !self.settings.no_directory_atime {
+                self.accessed(inode);
+            }
             (*stream, fresh) = self.begin(caller.request, inode, D::ATTRIBUTES).await?;
         }
         let mut taken = 0;

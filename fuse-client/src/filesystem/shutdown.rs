@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_common::client::ClientError;
 use cairn_common::ids::RequestId;
 use tokio::time::Instant;
 
@@ -12,33 +13,89 @@ use super::lost::Lost;
 use super::release_idle::release_idle;
 use crate::outlive::{Bound, keep, outlive};
 
+/// How long an unmount waits for a cluster that makes no progress while something is not stored. It outlasts an election.
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The mount has ended without storing everything that it had acknowledged to applications.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the last changes, with {bytes} written bytes, could not be stored: see the client's log")]
+pub struct Unstored {
+    /// The written bytes among the changes. Names and attributes have none.
+    pub bytes: u64,
+}
+
 impl Filesystem {
-    /// Ends the file system within `settings.shutdown_timeout`, in which the time counts that nothing moves. Answers the bytes that were lost.
-    pub async fn shut_down(self: &Arc<Self>) -> u64 {
-        let bound = self.settings.shutdown_timeout;
-        let deadline = Instant::now() + bound;
-        let request = RequestId::random();
+    /// Returns whether the cluster lacks names, bytes or attributes that were acknowledged to applications.
+    pub(crate) fn has_unstored(&self) -> bool {
+        self.has_unstored_names() || self.files.dirty_files().iter().any(|file| Lost::of(&file.lock()) != Lost::Nothing)
+    }
+
+    /// A test in constant time that is true whenever [`Self::has_unstored`] is.
+    pub(crate) fn may_have_unstored(&self) -> bool {
+        self.files.any_dirty() || self.has_unstored_names()
+    }
+
+    fn has_unstored_names(&self) -> bool {
+        let position = self.log_position();
+        position.made > position.stored
+    }
+
+    /// Stores everything that was acknowledged to applications. Time in which data moves does not count as `timeout`.
+    pub(crate) async fn store_within(self: &Arc<Self>, timeout: Duration) -> Result<(), ClientError> {
         let filesystem = self.clone();
         let flush = async move {
-            if let Err(error) = filesystem.flush_all(request).await {
-                tracing::error!(%request, %error, "the last flush failed");
-            }
+            filesystem.flush_all(RequestId::random()).await?;
+            // Calls that were in progress may have added something.
+            if filesystem.has_unstored() { filesystem.flush_all(RequestId::random()).await } else { Ok(()) }
+        };
+        outlive(self.bound().of(timeout), "the flush for an unmount", flush, keep).await
+    }
+
+    /// Stores what is not stored yet, and then ends the file system within `settings.shutdown_timeout`. Only time in which
+    /// no data moves counts.
+    pub async fn shut_down(self: &Arc<Self>) -> Result<(), Unstored> {
+        let stored = if self.has_unstored() { self.store_within(STORE_TIMEOUT).await } else { Ok(()) };
+        if let Err(error) = &stored {
+            tracing::error!(%error, "the last flush failed");
+        }
+        let bound = self.settings.shutdown_timeout;
+        let deadline = Instant::now() + bound;
+        let filesystem = self.clone();
+        let release = async move {
+            // This turns bytes that fsync has put into the metadata into blocks.
+            let flushed = filesystem.flush_all(RequestId::random()).await;
             release_idle(&filesystem, true).await;
             filesystem.send_accesses(Duration::ZERO).await;
-            Ok(())
+            flushed
         };
-        let flushed = outlive(Bound::new(bound.mul_f64(0.8), self.backend.transport()), "the last flush", flush, keep);
-        if let Err(error) = flushed.await {
-            tracing::error!(%request, %error, "the cluster did not take the last flush in time");
+        let released = outlive(Bound::new(bound.mul_f64(0.8), self.backend.transport()), "the release", release, keep);
+        if let Err(error) = released.await {
+            tracing::warn!(%error, "files could not be released; the cluster releases them when the session ends");
         }
-        for file in self.files.dirty_files() {
-            let lost = Lost::of(&file.lock());
-            lost.report(file.inode, &"the mount ends");
-        }
+        // After any other error the file's changes were discarded.
+        let is_kept = matches!(stored, Ok(()) | Err(ClientError::TimedOut { .. } | ClientError::NoSpace { .. }));
+        let is_complete = is_kept && !self.has_unstored();
+        let bytes = self.report_losses();
         let left = deadline.saturating_duration_since(Instant::now()).max(bound.mul_f64(0.2));
         if let Ok(Err(error)) = tokio::time::timeout(left, self.backend.close(left)).await {
             tracing::warn!(%error, "the session could not be closed; the cluster ends it by itself");
         }
-        self.dirty_bytes()
+        if is_complete { Ok(()) } else { Err(Unstored { bytes }) }
+    }
+
+    /// Logs what is not stored, and returns the number of written bytes among it.
+    fn report_losses(&self) -> u64 {
+        if self.has_unstored_names() {
+            tracing::error!("the last changes of names could not be stored and are lost");
+        }
+        let mut bytes = 0;
+        for file in self.files.dirty_files() {
+            let lost = Lost::of(&file.lock());
+            lost.report(file.inode, &"the mount ends");
+            if let Lost::Bytes(lost) = lost {
+                bytes += lost;
+            }
+        }
+        bytes
     }
 }

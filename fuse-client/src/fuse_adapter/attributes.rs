@@ -77,14 +77,17 @@ impl FuseAdapter {
         }
         let (serving, caller) = (self.serving.clone(), caller(request));
         let (pid, is_root, ttls) = (request.pid(), ino == INodeNo::ROOT, self.cache_ttls());
-        let kernel = self.kernel.clone();
+        let (kernel, guard) = (self.kernel.clone(), is_root.then(|| self.unmount_guard.clone()));
         let work = async move {
             kernel.names_forgotten(inode(ino)).await;
             let attributes = async { serving.ready().await.attributes(caller.request, inode(ino)).await };
-            if is_root {
-                return bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
+            let Some(guard) = guard else { return attributes.await };
+            let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
+            // After an error `umount` does not ask for the free space.
+            if answer.is_err() && guard.applies(&serving.core(), pid) {
+                Box::pin(guard.store(&serving.core(), pid)).await?;
             }
-            attributes.await
+            answer
         };
         self.run(R::OPERATION, caller.request, work, move |result| match result {
             Ok(attributes) if reads && ttls.core().answer_drops_pages(attributes.inode) => {

@@ -20,6 +20,7 @@ mod locks;
 mod making;
 mod meters;
 pub mod mount;
+mod mount_call;
 pub mod mount_point;
 mod name_ttls;
 pub mod notifier;
@@ -44,6 +45,7 @@ use self::abilities::Abilities;
 use self::cpu_affinity::CpuAffinity;
 use self::kernel::Kernel;
 use self::space::Space;
+use self::unmounting::UnmountGuard;
 use crate::filesystem::{Caller, Filesystem};
 use crate::outlive::Bound;
 use crate::serving::Serving;
@@ -56,6 +58,7 @@ pub struct FuseAdapter {
     kernel: Arc<Kernel>,
     cpu_affinity: Arc<CpuAffinity>,
     space: Arc<Space>,
+    unmount_guard: Arc<UnmountGuard>,
     abilities: Abilities,
     /// The kernel has unmounted it.
     ended: Arc<AtomicBool>,
@@ -66,9 +69,9 @@ impl FuseAdapter {
     pub fn new(filesystem: Arc<Filesystem>, runtime: tokio::runtime::Handle) -> Self {
         let bound = filesystem.bound();
         let (kernel, cpu_affinity, space) = (Arc::default(), CpuAffinity::start(), Arc::default());
-        let (abilities, ended) = (Abilities::default(), Arc::default());
+        let (unmount_guard, abilities, ended) = (Arc::default(), Abilities::default(), Arc::default());
         let serving = Arc::new(Serving::new(filesystem));
-        Self { serving, runtime, bound, kernel, cpu_affinity, space, abilities, ended }
+        Self { serving, runtime, bound, kernel, cpu_affinity, space, unmount_guard, abilities, ended }
     }
 
     /// Who serves its requests: another core may take over.

@@ -8,16 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_common::service_notify::Probe;
-use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
+use fuser::BackgroundSession;
 
 use super::guarded::Guarded;
 use super::notifier::Notifier;
 use super::readers::Readers;
-use super::{FuseAdapter, mount_point};
-use crate::mount_table::{self, TableEntry};
+use super::{FuseAdapter, mount_call, mount_point};
+use crate::mount_table;
 
-/// Threads that read the kernel's queue; they never block, so few are enough.
-const THREADS: usize = 2;
 /// The kernel's read-ahead, in KiB: one block.
 const READ_AHEAD_KIB: u32 = 4096;
 
@@ -34,38 +32,14 @@ pub struct Mounted {
     device: Option<String>,
 }
 
-/// Mounts at an empty directory. As root every user gets in, and suid and devices count unless the settings say otherwise.
+/// Mounts at an empty directory.
 pub fn mount(adapter: FuseAdapter, path: &Path) -> io::Result<Mounted> {
-    let root = rustix::process::geteuid().is_root();
-    let mut config = Config::default();
-    let core = adapter.core();
-    let settings = &core.settings;
-    config.mount_options = vec![
-        MountOption::FSName(settings.source.clone()),
-        // With it the type is `fuse.cairn`, by which umount(8) finds what to call. fuser gives its own option for that to
-        // fusermount only.
-        MountOption::CUSTOM("subtype=cairn".into()),
-        MountOption::DefaultPermissions,
-    ];
-    if settings.noatime {
-        config.mount_options.push(MountOption::NoAtime);
-    }
-    if settings.read_only {
-        config.mount_options.push(MountOption::RO);
-    }
-    if settings.no_programs {
-        config.mount_options.push(MountOption::NoExec);
-    }
-    // fusermount, for everybody else, allows neither.
-    config.mount_options.push(if root && !settings.no_suid { MountOption::Suid } else { MountOption::NoSuid });
-    config.mount_options.push(if root && !settings.no_devices { MountOption::Dev } else { MountOption::NoDev });
-    config.acl = if root || settings.allow_other { SessionACL::All } else { SessionACL::Owner };
-    config.n_threads = Some(THREADS);
-    config.clone_fd = true;
-    let (filesystem, kernel, ended) = (core, adapter.kernel.clone(), adapter.ended.clone());
-    let (adapter, path) = (Guarded::new(adapter), path.canonicalize()?);
+    let (filesystem, kernel, ended) = (adapter.core(), adapter.kernel.clone(), adapter.ended.clone());
+    let path = path.canonicalize()?;
+    adapter.unmount_guard.mounted(path.clone());
+    let adapter = Guarded::new(adapter);
     let readers = adapter.readers();
-    let session = Session::new(adapter, &path, &config).map_err(mount_point::explained)?;
+    let session = mount_call::mount(adapter, &path, &filesystem.settings).map_err(mount_point::explained)?;
     // Served only from the next step on: the kernel has nothing cached before this.
     kernel.mounted(Notifier::new(&session)?);
     kernel.releases.mounted(session.as_fd().try_clone_to_owned()?, readers.clone());
@@ -104,14 +78,26 @@ impl Mounted {
             session.join().map_err(|error| format!("requests of the kernel cannot be read from /dev/fuse: {error}"))?;
         }
         let begun = Instant::now();
-        let is_there = |entry: Option<TableEntry>| entry.is_some_and(|entry| Some(entry.device) == self.device);
-        while mount_table::find(&self.path).is_ok_and(is_there) {
+        while self.is_at_its_path() {
             if begun.elapsed() >= FORCED_UNMOUNT {
                 return Err("the kernel's connection with it was cut, and nobody has unmounted it".to_owned());
             }
             std::thread::sleep(Duration::from_millis(10));
         }
         Ok(())
+    }
+
+    /// Returns whether the path still leads to this mount.
+    fn is_at_its_path(&self) -> bool {
+        let top = mount_table::find(&self.path).ok().flatten();
+        top.is_some_and(|entry| Some(entry.device) == self.device)
+    }
+
+    /// Returns a function after which every request fails. Applications that have files open can otherwise write to a
+    /// detached mount, and would be told that their writes succeeded after the last flush.
+    pub fn request_stopper(&self) -> impl FnOnce() + Send + use<> {
+        let readers = self.readers.clone();
+        move || readers.dismiss()
     }
 
     /// Answers every call with an error from now on; the mount point stays until this process ends, and longer.
@@ -132,6 +118,10 @@ impl Mounted {
 
     /// Unmounts, within a few seconds, also while programs use it: those get errors from then on.
     pub fn unmount(mut self) {
+        if !self.is_over() && !self.is_at_its_path() {
+            // It was detached, or another file system covers it. That one must stay mounted.
+            return self.abandon();
+        }
         let Some(session) = self.session.take() else { return };
         if self.is_over() {
             if let Err(error) = session.join() {

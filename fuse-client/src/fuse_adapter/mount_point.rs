@@ -48,7 +48,9 @@ pub fn check_mount_point(path: &Path) -> Result<PathBuf, String> {
     }
     let mut entries = std::fs::read_dir(&path).map_err(|error| format!("mount point {shown}: {error}"))?;
     if entries.next().is_some() {
-        return Err(format!("mount point {shown} is not empty: its files would be hidden; give an empty directory"));
+        return Err(format!(
+            "mount point {shown} is not empty: its files would be hidden; move them away, or give an empty directory"
+        ));
     }
     Ok(path)
 }

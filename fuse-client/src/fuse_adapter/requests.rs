@@ -30,7 +30,7 @@ use super::dispatch::finish;
 use super::locks::KernelLockRequest;
 use super::replies::{reply_attr, reply_cached, reply_empty, reply_lookup, reply_made, reply_written, reply_xattr};
 use super::space::reply_space;
-use super::unmounting::{bounded_for_unmount, store_for_unmount, unstored_at_unmount};
+use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, fuse_errno, meters};
 use crate::errno::{errno, fs_errno};
 use crate::filesystem::Caller;
@@ -544,25 +544,25 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
         let begun = self.begun(req);
-        let unstored = unstored_at_unmount(self.core(), req.pid());
-        if unstored.is_none()
-            && let Some(known) = self.space.fresh(begun)
-        {
+        let stores_first = self.unmount_guard.applies(&self.core(), req.pid());
+        if !stores_first && let Some(known) = self.space.fresh(begun) {
             return reply_space(reply, known);
         }
-        let (serving, caller, pid, bound) = (self.serving.clone(), caller(req), req.pid(), self.bound.clone());
+        let (serving, caller, pid, guard) = (self.serving.clone(), caller(req), req.pid(), self.unmount_guard.clone());
         let work = async move {
-            if let Some(core) = unstored {
-                store_for_unmount(core, bound).await?;
+            if stores_first {
+                guard.store(&serving.core(), pid).await?;
             }
             bounded_for_unmount(pid, "space", async { serving.ready().await.statfs(caller).await }).await
         };
-        let space = self.space.clone();
+        let (space, guard) = (self.space.clone(), self.unmount_guard.clone());
         self.run("statfs", caller.request, work, move |result| match result {
             Ok(answer) => {
                 space.answered(begun, answer);
                 reply_space(reply, answer);
             }
+            // The helper program of `umount` recognizes this error.
+            Err(_) if stores_first && guard.is_holding() => reply.error(Errno::EBUSY),
             Err(errno) => reply.error(errno),
         });
     }

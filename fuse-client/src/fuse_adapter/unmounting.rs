@@ -1,33 +1,99 @@
-//! An unmount must not wait for servers that are gone: `umount` looks at the mount point first, and
-//! goes on when that look fails. So a program that unmounts gets its ETIMEDOUT early; everybody else
-//! waits as long as every call does. Nobody gets an old answer (P1). Nor does the kernel wait at an unmount until
-//! everything is stored; so that is done before `umount` gets to it.
+//! What the client does for `umount`. The kernel neither announces an unmount nor waits for the client, but `umount` asks
+//! for the attributes and the free space of the mount point first. The client stores everything before it responds.
+//! `umount` ignores an error of these requests, so the client also keeps the mount busy while it cannot store.
+//!
+//! With nothing to store, an unmount must not wait for unreachable servers: it gets ETIMEDOUT early, and continues.
 
+use std::collections::HashMap;
 use std::future::Future;
-use std::sync::Arc;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_common::client::ClientError;
-use cairn_common::ids::RequestId;
+use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 use crate::filesystem::Filesystem;
-use crate::outlive::{Bound, keep, outlive};
+use crate::filesystem::shutdown::STORE_TIMEOUT;
 
 /// How long a program that unmounts waits for an answer about the mount point.
 const PATIENCE: Duration = Duration::from_millis(1500);
 /// What such programs are called: the kernel keeps 15 bytes.
 const PROGRAMS: [&str; 6] = ["umount", "fusermount3", "fusermount", "umount.fuse", "umount.fuse.cai", "umount.cairn"];
+/// The time between two checks whether a process has exited, if the kernel cannot report it.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The core, if it has something to store and the process `pid` is there to unmount: all that asks for the space first.
-pub(super) fn unstored_at_unmount(core: Arc<Filesystem>, pid: u32) -> Option<Arc<Filesystem>> {
-    (core.files.any_dirty() && unmounts(pid)).then_some(core)
+/// Makes an unmount fail with EBUSY while something is not stored.
+#[derive(Debug, Default)]
+pub(super) struct UnmountGuard {
+    mount_point: OnceLock<PathBuf>,
+    /// A descriptor of the mount point for each process that must not unmount it.
+    holds: Mutex<HashMap<u32, OwnedFd>>,
 }
 
-/// Stores everything that is pending. While data moves, that takes as long as it takes; where nothing moves, whoever
-/// unmounts is not kept for long.
-pub(super) async fn store_for_unmount(core: Arc<Filesystem>, bound: Bound) -> Result<(), ClientError> {
-    let flush = async move { core.flush_all(RequestId::random()).await };
-    outlive(bound.of(PATIENCE), "the flush before an unmount", flush, keep).await
+impl UnmountGuard {
+    /// Sets the mount point.
+    pub(super) fn mounted(&self, path: PathBuf) {
+        self.mount_point.get_or_init(|| path);
+    }
+
+    /// Returns whether [`Self::store`] must precede the response to this process.
+    pub(super) fn applies(&self, core: &Filesystem, pid: u32) -> bool {
+        (core.may_have_unstored() || self.is_holding()) && unmounts(pid) && !is_forced(pid)
+    }
+
+    /// Returns whether an unmount fails at the moment.
+    pub(super) fn is_holding(&self) -> bool {
+        !self.holds.lock().is_empty()
+    }
+
+    /// Stores everything. Until that has succeeded, the mount is busy for as long as the process lives.
+    pub(super) async fn store(self: &Arc<Self>, core: &Arc<Filesystem>, pid: u32) -> Result<(), ClientError> {
+        if core.has_unstored() {
+            // One unmount sends several requests, and only the first waits long.
+            let timeout = if self.is_holding() { PATIENCE } else { STORE_TIMEOUT };
+            if let Err(error) = self.hold(pid) {
+                tracing::warn!(%error, "the mount cannot be kept busy until everything is stored");
+            }
+            core.store_within(timeout).await.inspect_err(|error| {
+                tracing::warn!(%error, "an unmount is refused, because the last changes could not be stored");
+            })?;
+        }
+        self.holds.lock().clear();
+        Ok(())
+    }
+
+    fn hold(self: &Arc<Self>, pid: u32) -> io::Result<()> {
+        let Some(path) = self.mount_point.get() else { return Ok(()) };
+        // With O_PATH the kernel sends no request, neither now nor when the descriptor is closed.
+        let root = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        self.holds.lock().insert(pid, root);
+        let guard = self.clone();
+        tokio::spawn(async move {
+            if exit_of(pid).await.is_err() {
+                while unmounts(pid) {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            }
+            guard.holds.lock().remove(&pid);
+        });
+        Ok(())
+    }
+}
+
+/// Waits until a process has exited.
+async fn exit_of(pid: u32) -> io::Result<()> {
+    let pid = Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::InvalidInput)?;
+    let process = pidfd_open(pid, PidfdFlags::empty())?;
+    // SAFETY: the descriptor is owned, and stays open until both are dropped.
+    let process = unsafe { AsyncFd::register_with_interest(process, Interest::READABLE) }?;
+    process.readable().await.map(drop)
 }
 
 /// Waits for `work`, but not for long if the process `pid` is there to unmount.
@@ -51,11 +117,33 @@ fn unmounts(pid: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| PROGRAMS.contains(&name.trim_end()))
 }
 
+/// Returns whether the process was told to unmount regardless of the mount's state.
+fn is_forced(pid: u32) -> bool {
+    let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    String::from_utf8_lossy(&arguments).split('\0').any(is_forcing_option)
+}
+
+fn is_forcing_option(argument: &str) -> bool {
+    match argument.strip_prefix("--") {
+        Some(long) => matches!(long, "force" | "lazy"),
+        // The letters behind -t, -O and -N are a value.
+        None => argument.strip_prefix('-').is_some_and(|letters| {
+            letters.chars().take_while(|letter| !"tON".contains(*letter)).any(|letter| "flz".contains(letter))
+        }),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::process::Command;
 
     use super::*;
+
+    #[test]
+    fn only_force_and_lazy_override_the_guard() {
+        assert!(["-f", "-l", "-vfl", "-uz", "--force", "--lazy"].into_iter().all(is_forcing_option));
+        assert!(!["-v", "-u", "--", "--all", "-tfuse.cairn", "/mnt/files"].into_iter().any(is_forcing_option));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_program_that_unmounts_is_answered_early() {

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use cairn_common::config::{self, ConfigError};
 use cairn_common::printable::PrintableLines;
+use cairn_common::telemetry;
 use clap::Parser;
 
 use super::log_target::LogTarget;
@@ -15,7 +16,7 @@ use super::options::Options;
 use super::source::Source;
 use super::{Failure, enter, remount};
 use crate::arguments::Arguments;
-use crate::background;
+use crate::{background, protected_directory};
 
 /// Mounts a Cairn cluster: mount(8) calls this for the type cairn
 #[derive(Debug, Parser)]
@@ -54,6 +55,15 @@ pub(super) fn mount(call: MountCall) -> Result<(), Failure> {
     if options.remounts {
         return if call.fake { Ok(()) } else { remount::remount(&call.directory, &options) };
     }
+    if !call.fake
+        && rustix::process::geteuid().is_root()
+        && let Err(error) = protected_directory::protect_if_in_fstab(&call.directory)
+        // The client reports a mount point that is missing.
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        let warning = format!("{} stays writable while nothing is mounted: {error}", call.directory.display());
+        telemetry::print_warning(format!("mount.cairn: {warning}"));
+    }
     let source = Source::parse(&call.source).map_err(Failure::Call)?;
     let config = config::load(&source.config).map_err(|error| {
         Failure::Mount(match error {
@@ -79,6 +89,9 @@ pub(super) fn mount(call: MountCall) -> Result<(), Failure> {
     let mut command = Command::new(program);
     command.arg0("cairn-mount").args(flags);
     let log = LogTarget::open(options.log.as_deref(), &config.name).map_err(Failure::Mount)?;
+    if let Some(stream) = &log.journal_stream {
+        command.env(telemetry::JOURNAL_STREAM, stream);
+    }
     let process = background::start(command, log.end, &log.shown).map_err(Failure::Mount)?;
     if call.verbose {
         let (source, point) = (&call.source, point.display());

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 /// What others care for: mount(8), systemd, the kernel where it tells of a mount. So do words that ask for what is so anyway.
-const OF_OTHERS: [&str; 29] = [
+const OF_OTHERS: [&str; 24] = [
     "_netdev",
     "auto",
     "noauto",
@@ -20,20 +20,18 @@ const OF_OTHERS: [&str; 29] = [
     "comment",
     "uhelper",
     "helper",
-    "rw",
-    "async",
-    "nodiratime",
-    "diratime",
+    // Times are always kept in memory first, and stored within a second.
+    "lazytime",
+    "nolazytime",
+    "nostrictatime",
     "norelatime",
     "silent",
     "loud",
-    "user_id",
-    "group_id",
     "default_permissions",
-    "max_read",
-    "blksize",
     "subtype",
 ];
+/// Options that cannot be chosen. mount(8) copies them from the kernel's table into a remount.
+const OF_THE_KERNEL: [&str; 4] = ["user_id", "group_id", "max_read", "blksize"];
 /// Flags of `cairn-mount` that are options with a value.
 const VALUES: [&str; 5] = ["metadata", "metrics", "dirty-limit-mib", "call-timeout-s", "local-files"];
 
@@ -45,6 +43,9 @@ pub(super) struct Options {
     pub(super) noatime: bool,
     /// None: as if nothing was said.
     pub(super) delay_names: Option<bool>,
+    pub(super) sync: bool,
+    pub(super) nodiratime: bool,
+    pub(super) nosymfollow: bool,
     pub(super) nosuid: bool,
     pub(super) nodev: bool,
     pub(super) noexec: bool,
@@ -57,15 +58,24 @@ pub(super) struct Options {
 impl Options {
     /// Reads lists with commas. `sloppy`: what is not known is left out.
     pub(super) fn parse(lists: &[String], sloppy: bool) -> Result<Self, String> {
-        let mut options = Self::default();
-        for option in lists.iter().flat_map(|list| list.split(',')).filter(|option| !option.is_empty()) {
-            if !options.take(option) && !sloppy {
-                return Err(format!(
-                    "the option {option:?} is not known; there are ro, rw, noatime, dirsync, nosuid, nodev, noexec, allow_other, \
-                     log=FILE, {}=…, and those of mount(8) and systemd",
-                    VALUES.join("=…, ")
-                ));
+        let given = || lists.iter().flat_map(|list| list.split(',')).filter(|option| !option.is_empty());
+        let mut options = Self { remounts: given().any(|option| option == "remount"), ..Self::default() };
+        for option in given() {
+            if options.take(option) || sloppy {
+                continue;
             }
+            return Err(match option {
+                "strictatime" => {
+                    "the option \"strictatime\" is not supported, because the metadata servers update access \
+                                  times as with relatime: use relatime, nodiratime or noatime"
+                        .to_owned()
+                }
+                _ => format!(
+                    "the option {option:?} is not known; there are ro, rw, noatime, nodiratime, lazytime, sync, dirsync, \
+                     nosuid, nodev, noexec, nosymfollow, allow_other, log=FILE, {}=…, and those for mount(8) and systemd",
+                    VALUES.join("=…, ")
+                ),
+            });
         }
         Ok(options)
     }
@@ -73,15 +83,19 @@ impl Options {
     fn take(&mut self, option: &str) -> bool {
         let (key, value) = option.split_once('=').map_or((option, None), |(key, value)| (key, Some(value)));
         match (key, value) {
-            ("remount", None) => self.remounts = true,
+            ("remount", None) => {}
             ("ro" | "rw", None) => self.read_only = key == "ro",
             ("noatime" | "atime" | "relatime", None) => self.noatime = key == "noatime",
             ("delay_names" | "dirsync", None) => self.delay_names = Some(key == "delay_names"),
+            ("sync" | "async", None) => self.sync = key == "sync",
+            ("nodiratime" | "diratime", None) => self.nodiratime = key == "nodiratime",
+            ("nosymfollow" | "symfollow", None) => self.nosymfollow = key == "nosymfollow",
             ("nosuid" | "suid", None) => self.nosuid = key == "nosuid",
             ("nodev" | "dev", None) => self.nodev = key == "nodev",
             ("noexec" | "exec", None) => self.noexec = key == "noexec",
             ("allow_other", None) => self.allow_other = true,
             ("log", Some(file)) => self.log = Some(PathBuf::from(file)),
+            _ if OF_THE_KERNEL.contains(&key) => return self.remounts,
             _ => {
                 let flag = key.replace('_', "-");
                 match value {
@@ -100,13 +114,37 @@ impl Options {
             ("--noatime", self.noatime),
             ("--delay-names", self.delay_names == Some(true)),
             ("--delay-names=false", self.delay_names == Some(false)),
+            ("--sync", self.sync),
+            ("--nodiratime", self.nodiratime),
+            ("--nosymfollow", self.nosymfollow),
             ("--nosuid", self.nosuid),
             ("--nodev", self.nodev),
             ("--noexec", self.noexec),
             ("--allow-other", self.allow_other),
         ];
         let switches = switches.iter().filter(|(_, is_on)| *is_on).map(|(flag, _)| (*flag).to_owned());
-        switches.chain(self.values.iter().cloned()).collect()
+        switches.chain(self.flags_with_values()).collect()
+    }
+
+    fn flags_with_values(&self) -> impl Iterator<Item = String> {
+        self.values.iter().cloned().chain(self.log.iter().map(|file| format!("--log={}", file.display())))
+    }
+
+    /// Returns the options that differ from the command line of a running client, and that it cannot change.
+    pub(super) fn unchangeable(&self, command_line: &[String]) -> Vec<String> {
+        let has = |flag: &str| command_line.iter().any(|argument| argument == flag);
+        let dirsync = self.delay_names.map(|delays| !delays);
+        // mount(8) passes on `async` and `diratime` by leaving out their opposites.
+        let switches = [
+            (Some(self.sync), has("--sync"), ["async", "sync"]),
+            (dirsync, has("--sync") || has("--delay-names=false"), ["delay_names", "dirsync"]),
+            (Some(self.nodiratime), has("--nodiratime"), ["diratime", "nodiratime"]),
+        ];
+        let switches = switches.into_iter().filter_map(|(wanted, is_on, names)| {
+            wanted.filter(|wanted| *wanted != is_on).map(|wanted| names[usize::from(wanted)].to_owned())
+        });
+        let values = self.flags_with_values().filter(|flag| !has(flag));
+        switches.chain(values.map(|flag| flag.trim_start_matches('-').to_owned())).collect()
     }
 }
 
@@ -127,6 +165,31 @@ mod tests {
         assert_eq!(flags("call-timeout-s=5,dirty_limit_mib=9"), "--call-timeout-s=5 --dirty-limit-mib=9");
         assert_eq!(flags("local_files=false"), "--local-files=false");
         assert!(Options::parse(&["rw".to_owned(), "remount,ro".to_owned()], false).unwrap().remounts);
+    }
+
+    #[test]
+    fn options_of_every_file_system_take_effect_or_are_refused() {
+        assert_eq!(flags("sync,nodiratime,nosymfollow,lazytime"), "--sync --nodiratime --nosymfollow");
+        assert_eq!(flags("sync,async,nodiratime,diratime,nosymfollow,symfollow"), "");
+        let parse = |list: &str| Options::parse(&[list.to_owned()], false);
+        assert!(parse("strictatime").unwrap_err().contains("use relatime"));
+        assert!(parse("max_read=4096").is_err() && parse("max_read=4096,remount").is_ok());
+    }
+
+    #[test]
+    fn a_remount_may_only_repeat_what_a_client_cannot_change() {
+        let changed = |list: &str, running: &str| {
+            let running: Vec<_> = flags(running).split(' ').map(str::to_owned).collect();
+            Options::parse(&[list.to_owned()], false).unwrap().unchangeable(&running).join(",")
+        };
+        let all = "sync,dirsync,nodiratime,call-timeout-s=5,log=/a";
+        assert_eq!(changed(all, "rw"), all);
+        assert_eq!(
+            [changed(all, all), changed("ro,noexec,nosymfollow,sync,nodiratime", all), changed("sync,dirsync", "sync")],
+            ["", "", ""]
+        );
+        let others = "async,delay_names,diratime,call-timeout-s=6,log=/b";
+        assert_eq!(changed(others, all), others);
     }
 
     #[test]

@@ -5,14 +5,22 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use cairn_common::telemetry;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount_remount};
 
 use super::Failure;
 use super::options::Options;
+use crate::lifetime::Server;
+use crate::mount_table::{self, TableEntry};
 
 pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     let shown = point.display();
+    let failed = |reason: String| Failure::Mount(format!("{shown}: {reason}"));
+    let found = point.canonicalize().and_then(|point| mount_table::find(&point));
+    let mounted = found.map_err(|error| failed(error.to_string()))?;
+    let mounted = mounted.ok_or_else(|| failed("nothing is mounted there".to_owned()))?;
+    check_changes(&mounted, options).map_err(failed)?;
     // Of a directory of Cairn, fsync stores everything that the mount has pending.
     let store = || -> io::Result<()> { if options.read_only { File::open(point)?.sync_all() } else { Ok(()) } };
     let stored = |result: io::Result<()>| {
@@ -27,6 +35,9 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
         (options.nosuid, MountFlags::NOSUID),
         (options.nodev, MountFlags::NODEV),
         (options.noexec, MountFlags::NOEXEC),
+        (options.nosymfollow, MountFlags::NOSYMFOLLOW),
+        (mounted.has_option("nodiratime"), MountFlags::NODIRATIME),
+        (mounted.has_option("sync"), MountFlags::SYNCHRONOUS),
     ];
     let flags = flags.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag).collect();
     mount_remount(point, flags, c"").map_err(|error| {
@@ -37,5 +48,27 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
             error => format!("{shown}: {error}"),
         })
     })?;
+    // Linux ignores the flags that it does not know.
+    let follows_symlinks = |entry: Option<TableEntry>| entry.is_some_and(|entry| !entry.has_option("nosymfollow"));
+    if options.nosymfollow && mount_table::find(point).is_ok_and(follows_symlinks) {
+        return Err(failed("nosymfollow needs Linux 5.10 or later".to_owned()));
+    }
     stored(store())
+}
+
+/// Refuses options that only a new client could apply. mount(8) also passes on the unchanged options of /etc/fstab.
+fn check_changes(mounted: &TableEntry, options: &Options) -> Result<(), String> {
+    let command_line = Server::find(mounted.user, &mounted.device).and_then(|client| client.command_line());
+    let mut changed = options.unchangeable(command_line.as_deref().unwrap_or_default());
+    if command_line.is_none() && !changed.is_empty() {
+        let unknown = std::mem::take(&mut changed).join(", ");
+        telemetry::print_warning(format!("mount.cairn: a remount does not change {unknown}"));
+    }
+    if options.allow_other && !mounted.has_option("allow_other") {
+        changed.push("allow_other".to_owned());
+    }
+    if changed.is_empty() {
+        return Ok(());
+    }
+    Err(format!("a remount cannot change {}: unmount it, and mount it again", changed.join(", ")))
 }

@@ -1,5 +1,5 @@
-//! `umount`: returns when the mount's process has stored everything and ended. Nothing here asks the mount itself, which
-//! may have no servers any more.
+//! `umount`: has the client store everything, unmounts, and returns when the client has exited. If the client cannot
+//! store everything, the mount stays.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -52,9 +52,19 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
     let found = mount_table::find(&call.directory).map_err(|error| failed(error.to_string()))?;
     let mounted = found.ok_or_else(|| failed("nothing is mounted there".to_owned()))?;
     let server = Server::find(mounted.user, &mounted.device);
+    // The client recognizes this program, and stores everything before it responds. Other errors are no obstacle: the
+    // client is dead, or has nothing to store and no cluster.
+    if !call.force && !call.lazy && matches!(rustix::fs::statfs(&call.directory), Err(Errno::BUSY)) {
+        return Err(failed(
+            "it stays mounted, because the last changes cannot be stored: try again when the cluster is available \
+             (see 'cairnctl status'), or discard them with 'umount -f'"
+                .to_owned(),
+        ));
+    }
     match detach(&call) {
         Err(Errno::BUSY) if call.read_only => {
-            return remount::remount(&call.directory, &Options { read_only: true, ..Options::default() });
+            let current = Options::parse(&[mounted.options], true).map_err(failed)?;
+            return remount::remount(&call.directory, &Options { read_only: true, ..current });
         }
         Err(Errno::BUSY) => {
             return Err(failed(format!("it is in use: 'fuser -vm {}' shows by whom", call.directory.display())));

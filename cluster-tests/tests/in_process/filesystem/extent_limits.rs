@@ -119,7 +119,7 @@ async fn two_clients_see_the_same_bytes_as_a_model() {
             }
         }
         for filesystem in &clients {
-            assert_eq!(filesystem.shut_down().await, 0);
+            assert_eq!(filesystem.shut_down().await, Ok(()));
         }
         assert!(cluster.contents(inode) == model, "the stored bytes differ");
     }

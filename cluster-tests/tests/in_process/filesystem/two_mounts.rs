@@ -81,7 +81,7 @@ async fn run(steps: Vec<(bool, Step)>) {
         for file in 0..3 {
             apply(&cluster, filesystem, &mut model, Step::Read { file }, &format!("the end, mount {index}")).await;
         }
-        assert_eq!(filesystem.shut_down().await, 0);
+        assert_eq!(filesystem.shut_down().await, Ok(()));
     }
 }
 

@@ -72,7 +72,7 @@ async fn what_was_acknowledged_takes_from_the_reserve_and_ends_buffering() {
     until("writes are buffered again", || filesystem.granted_bytes() > 0).await;
     write(&filesystem, handle, 0, &[5; 10_000]).await;
     assert_eq!(filesystem.dirty_bytes(), 10_000);
-    assert_eq!(filesystem.shut_down().await, 0);
+    assert_eq!(filesystem.shut_down().await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -190,7 +190,7 @@ async fn run(steps: Vec<Step>) {
     }
     cluster.failing_puts.store(0, Ordering::SeqCst);
     cluster.failing_reads.store(0, Ordering::SeqCst);
-    assert_eq!(filesystem.shut_down().await, 0, "nothing is lost");
+    assert_eq!(filesystem.shut_down().await, Ok(()), "nothing is lost");
     assert_eq!(filesystem.dirty_bytes(), 0);
     let second = mount(&cluster).await.filesystem;
     for (inode, _, model) in &files {

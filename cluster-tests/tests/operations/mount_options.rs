@@ -1,0 +1,71 @@
+//! An option of `mount` takes effect or is refused, both for a new mount and for a remount.
+
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use cairn_cluster_tests::harness::Stopped;
+
+use crate::mount_command::{Machine, must, refused, shown, umount};
+
+#[test]
+fn options_take_effect_or_are_refused() {
+    let machine = Machine::new();
+    let client = machine.client("options", "sync,lazytime,nodiratime,nosymfollow,nosuid,call_timeout_s=40");
+    let point = &client.point;
+    let remount = |options: &str| {
+        let mut command = Command::new("mount");
+        command.args(["-o", &format!("remount,{options}")]).arg(point);
+        command
+    };
+    fs::create_dir(point.join("directory")).expect("mkdir");
+    fs::write(point.join("directory/file"), b"x").expect("write");
+    std::os::unix::fs::symlink("directory/file", point.join("link")).expect("symlink");
+    // A remount keeps the options that it does not name.
+    must(&mut remount("noexec,dirsync,call_timeout_s=40"));
+    assert_eq!(fs::read(point.join("link")).unwrap_err().raw_os_error(), Some(libc::ELOOP));
+    let accessed = || fs::metadata(point.join("directory")).and_then(|found| found.accessed()).expect("stat");
+    let before = accessed();
+    assert_eq!(fs::read_dir(point.join("directory")).expect("readdir").count(), 1);
+    assert_eq!(accessed(), before);
+
+    // With `sync`, writes and new names wait for the cluster.
+    let outputs = ["a", "b", "c", "d"].map(|name| File::create(point.join(name)).expect("create"));
+    let script = "read go; echo written";
+    let mut waiting = Vec::from(outputs.map(|output| {
+        Command::new("sh").args(["-c", script]).stdin(Stdio::piped()).stdout(output).spawn().expect("sh starts")
+    }));
+    let stopped = Stopped::new(machine.cluster.pid("meta1").unwrap());
+    waiting.iter_mut().for_each(|writer| drop(writer.stdin.take()));
+    waiting.push(Command::new("mkdir").arg(point.join("directory/new")).spawn().expect("mkdir starts"));
+    std::thread::sleep(Duration::from_millis(500));
+    for application in &mut waiting {
+        assert_eq!(application.try_wait().unwrap(), None, "it did not wait for the cluster");
+        application.kill().unwrap();
+    }
+    drop(stopped);
+    for application in &mut waiting {
+        application.wait().unwrap();
+    }
+
+    for option in ["async", "delay_names", "call_timeout_s=41", "log=/dev/null"] {
+        let text = refused(32, &mut remount(option));
+        assert!(text.contains("cannot change") && text.contains("mount it again"), "{text}");
+    }
+    let in_use = File::open(point).expect("open");
+    must(Command::new("/sbin/umount.fuse.cairn").arg("-r").arg(point));
+    drop(in_use);
+    let options = shown(point, "OPTIONS");
+    for kept in ["ro", "sync", "nodiratime", "nosymfollow", "nosuid", "noexec"] {
+        assert!(options.split(',').any(|option| option == kept), "{options}");
+    }
+    umount(point);
+    assert!(!client.log().contains("ERROR"), "applications that were killed are no error");
+
+    let plain = machine.client("plain", "rw");
+    for (status, option) in [(32, "dirsync"), (32, "sync"), (1, "strictatime")] {
+        let text = refused(status, Command::new("mount").args(["-o", &format!("remount,{option}")]).arg(&plain.point));
+        assert!(text.contains(option), "{text}");
+    }
+    umount(&plain.point);
+}

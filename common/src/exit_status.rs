@@ -1,0 +1,38 @@
+//! Tells a broken configuration from failures that can pass. The units restart a program after every exit status except
+//! [`CONFIGURATION`].
+
+use std::error::Error;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use crate::config::ConfigError;
+use crate::identity::IdentityError;
+use crate::locked_storage;
+
+/// `EX_CONFIG` of sysexits.h: every start fails until an administrator corrects something.
+pub const CONFIGURATION: u8 = 78;
+
+/// A configuration whose parts do not belong together, such as a certificate of another role.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Misconfigured(pub String);
+
+/// Returns whether this cause is an error in the configuration or in the certificate files that it names.
+pub fn is_configuration_error(cause: &(dyn Error + 'static)) -> bool {
+    match (cause.downcast_ref::<ConfigError>(), cause.downcast_ref::<IdentityError>()) {
+        (Some(ConfigError::Read { file, source }), _) => stays_unreadable(file, source),
+        (_, Some(IdentityError::File(error))) => stays_unreadable(&error.path, &error.source),
+        (None, None) => cause.is::<Misconfigured>(),
+        _ => true,
+    }
+}
+
+/// An I/O error can pass, and a missing file can appear when its volume is mounted or unlocked.
+fn stays_unreadable(file: &Path, error: &io::Error) -> bool {
+    let is_wrong_path = matches!(
+        error.kind(),
+        ErrorKind::NotFound | ErrorKind::PermissionDenied | ErrorKind::IsADirectory | ErrorKind::NotADirectory
+    );
+    let file = std::path::absolute(file).unwrap_or_default();
+    is_wrong_path && file.parent().is_none_or(|directory| locked_storage::check(directory).is_ok())
+}

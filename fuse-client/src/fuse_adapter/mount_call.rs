@@ -1,0 +1,93 @@
+//! Makes the mount. fuser does that, unless the settings need flags of mount(2) that it cannot pass on.
+
+use std::ffi::CString;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+use fuser::{Config, MountOption, Session, SessionACL};
+use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::process::{geteuid, getgid, getuid};
+
+use super::guarded::Guarded;
+use crate::mount_table;
+use crate::settings::MountSettings;
+
+/// Threads that read the kernel's queue; they never block, so few are enough.
+const THREADS: usize = 2;
+
+/// Mounts at a canonical path. When root mounts, every user has access, and setuid programs and devices work unless the
+/// settings say otherwise.
+pub(super) fn mount(adapter: Guarded, path: &Path, settings: &MountSettings) -> io::Result<Session<Guarded>> {
+    let is_root = geteuid().is_root();
+    let mut config = Config::default();
+    config.acl = if is_root || settings.allow_other { SessionACL::All } else { SessionACL::Owner };
+    config.n_threads = Some(THREADS);
+    config.clone_fd = true;
+    if is_root && (settings.no_symlinks || settings.no_directory_atime) {
+        return mount_directly(adapter, path, settings, config);
+    }
+    if settings.no_symlinks {
+        return Err(io::Error::other("only root can mount with nosymfollow: mount as root, or omit the option"));
+    }
+    config.mount_options = vec![
+        MountOption::FSName(settings.source.clone()),
+        // With it the type is `fuse.cairn`, by which umount(8) finds what to call. fuser gives its own option for that to
+        // fusermount only.
+        MountOption::CUSTOM("subtype=cairn".into()),
+        MountOption::DefaultPermissions,
+        // fusermount, for everybody else, allows neither.
+        if is_root && !settings.no_suid { MountOption::Suid } else { MountOption::NoSuid },
+        if is_root && !settings.no_devices { MountOption::Dev } else { MountOption::NoDev },
+    ];
+    let switches = [
+        (settings.noatime, MountOption::NoAtime),
+        (settings.read_only, MountOption::RO),
+        (settings.no_programs, MountOption::NoExec),
+        (settings.synchronous, MountOption::Sync),
+    ];
+    config.mount_options.extend(switches.into_iter().filter_map(|(is_on, option)| is_on.then_some(option)));
+    Session::new(adapter, path, &config)
+}
+
+/// The flags are set by the call that mounts, because a later remount would not reach the copies of the mount in other
+/// mount namespaces.
+fn mount_directly(
+    adapter: Guarded,
+    path: &Path,
+    settings: &MountSettings,
+    config: Config,
+) -> io::Result<Session<Guarded>> {
+    let switches = [
+        (settings.noatime, MountFlags::NOATIME),
+        (settings.no_directory_atime, MountFlags::NODIRATIME),
+        (settings.read_only, MountFlags::RDONLY),
+        (settings.no_suid, MountFlags::NOSUID),
+        (settings.no_devices, MountFlags::NODEV),
+        (settings.no_programs, MountFlags::NOEXEC),
+        (settings.no_symlinks, MountFlags::NOSYMFOLLOW),
+        (settings.synchronous, MountFlags::SYNCHRONOUS),
+    ];
+    let flags = switches.into_iter().filter_map(|(is_on, flag)| is_on.then_some(flag)).collect();
+    let device = File::options().read(true).write(true).open("/dev/fuse")?;
+    let (descriptor, user, group) = (device.as_raw_fd(), getuid().as_raw(), getgid().as_raw());
+    let options = format!("fd={descriptor},rootmode=40000,user_id={user},group_id={group}");
+    let options = CString::new(options + ",default_permissions,allow_other")?;
+    rustix::mount::mount(settings.source.as_str(), path, mount_table::CAIRN, flags, options.as_c_str())?;
+    let session = check_symlink_flag(path, settings)
+        .and_then(|()| Session::from_fd(adapter, device.into(), SessionACL::All, config));
+    if session.is_err() {
+        // The first error is the one to report.
+        let _ = rustix::mount::unmount(path, UnmountFlags::DETACH);
+    }
+    session
+}
+
+/// Linux ignores the flags that it does not know.
+fn check_symlink_flag(path: &Path, settings: &MountSettings) -> io::Result<()> {
+    if settings.no_symlinks && !mount_table::find(path)?.is_some_and(|entry| entry.has_option("nosymfollow")) {
+        return Err(io::Error::other("nosymfollow needs Linux 5.10 or later"));
+    }
+    Ok(())
+}

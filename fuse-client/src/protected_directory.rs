@@ -1,0 +1,108 @@
+//! Keeps applications from writing to the local directory under a mount point while the client is not running. Such files
+//! would not reach the cluster, and would block the next mount.
+//!
+//! The directory gets the immutable attribute, which also stops root and lasts across a reboot. It can still be mounted on.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{IFlags, Mode, OFlags, StatVfsMountFlags, ioctl_getflags, ioctl_setflags};
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
+
+use crate::lifetime::Server;
+use crate::mount_table;
+
+/// Creates a mount point, detaches dead Cairn mounts from it, and protects it. A directory with files, and anything else
+/// that is mounted there, stay as they are.
+pub fn prepare(path: &Path) -> io::Result<()> {
+    let path = match real_path(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            fs::create_dir_all(path).and_then(|()| real_path(path))
+        }
+        found => found,
+    }?;
+    while has_dead_mount(&path)? {
+        unmount(&path, UnmountFlags::FORCE | UnmountFlags::DETACH)?;
+    }
+    if is_unused(&path)? && make_immutable(&path).is_err() {
+        // The file system lacks the attribute, or a container lacks the capability. This lasts until the next boot.
+        mount_bind(&path, &path)?;
+        mount_remount(&path, MountFlags::BIND | MountFlags::RDONLY, c"")?;
+    }
+    Ok(())
+}
+
+/// Protects a mount point if /etc/fstab has root mount Cairn there at boot. It is never covered with a bind mount, which
+/// systemd would mistake for that mount.
+pub(crate) fn protect_if_in_fstab(path: &Path) -> io::Result<()> {
+    let path = real_path(path)?;
+    let fstab = fs::read("/etc/fstab").unwrap_or_default();
+    let is_listed = boot_mount_points(&String::from_utf8_lossy(&fstab))
+        .any(|listed| real_path(&listed).is_ok_and(|listed| listed == path));
+    if is_listed && is_unused(&path)? { make_immutable(&path) } else { Ok(()) }
+}
+
+/// Ordinary users can only mount on a directory that they can write to, so their lines do not count.
+fn boot_mount_points(fstab: &str) -> impl Iterator<Item = PathBuf> {
+    fstab.lines().filter_map(|line| {
+        let mut fields = line.split_ascii_whitespace();
+        let (source, point, kind) = (fields.next()?, fields.next()?, fields.next()?);
+        let mut options = fields.next().unwrap_or_default().split(',');
+        let is_manual = options.any(|option| matches!(option, "noauto" | "user" | "users" | "owner" | "group"));
+        let is_cairn = !source.starts_with('#') && matches!(kind, "cairn" | mount_table::CAIRN);
+        (is_cairn && !is_manual).then(|| mount_table::unescape(point).into())
+    })
+}
+
+/// Resolves a path without a request to the file system that is mounted there, which may be dead.
+fn real_path(path: &Path) -> io::Result<PathBuf> {
+    let opened = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))
+}
+
+fn has_dead_mount(path: &Path) -> io::Result<bool> {
+    let Some(mount) = mount_table::find(path)?.filter(|mount| mount.kind == mount_table::CAIRN) else {
+        return Ok(false);
+    };
+    // A killed client cannot finish exiting while one of its threads waits for a request that it should have answered.
+    // Its mount then hangs until it is unmounted with force.
+    let command_line = Server::find(mount.user, &mount.device).and_then(|client| client.command_line());
+    let is_exiting = command_line.is_some_and(|line| line.is_empty());
+    Ok(is_exiting || matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED)))
+}
+
+/// Returns whether this is an empty directory on a writable file system, with nothing mounted on it.
+fn is_unused(path: &Path) -> io::Result<bool> {
+    Ok(mount_table::find(path)?.is_none()
+        && fs::read_dir(path)?.next().is_none()
+        && !rustix::fs::statvfs(path)?.f_flag.contains(StatVfsMountFlags::RDONLY))
+}
+
+fn make_immutable(path: &Path) -> io::Result<()> {
+    let directory = File::open(path)?;
+    let flags = ioctl_getflags(&directory)?;
+    if !flags.contains(IFlags::IMMUTABLE) {
+        ioctl_setflags(&directory, flags | IFlags::IMMUTABLE)?;
+        directory.sync_all()?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_cairn_mounts_at_boot_count() {
+        let fstab = "a:/ /mnt/a\\040b cairn _netdev,nofail 0 0\n\
+            a:/ /mnt/short fuse.cairn\n\
+            #a:/ /mnt/comment cairn _netdev 0 0\n\
+            a:/ /mnt/manual cairn _netdev,noauto 0 0\n\
+            a:/ /home/a/work cairn user 0 0\n\
+            a:/ /mnt/other nfs _netdev 0 0\n";
+        assert_eq!(Vec::from_iter(boot_mount_points(fstab)), ["/mnt/a b", "/mnt/short"].map(PathBuf::from));
+    }
+}

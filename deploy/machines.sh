@@ -5,6 +5,7 @@
 
 # Units that are of no use there, or would touch the machine around.
 MASKED=(systemd-{udevd,udev-trigger,logind,sysctl,modules-load,random-seed,update-utmp,tmpfiles-setup,tmpfiles-setup-dev})
+MASKED+=(console-getty getty@)
 # For each machine that runs, the process whose child is its systemd.
 declare -A RUNNING=()
 
@@ -27,7 +28,7 @@ begin_machines() {
 }
 
 end_machines() {
-    local code=$? machine _
+    local code=$? machine
     trap - EXIT
     [ "$code" = 0 ] || tail -n 40 "$LOG" 2>/dev/null || true
     for machine in "${!RUNNING[@]}"; do
@@ -35,15 +36,22 @@ end_machines() {
         power_off "$machine"
     done
     wait 2>/dev/null || true
-    # Their processes may still be ending.
-    for _ in {1..50}; do
-        [ -d "$GROUP" ] || break
-        find "$GROUP" -depth -type d -exec rmdir {} \; 2>/dev/null || true
-        sleep 0.1
-    done
+    remove_groups "$GROUP"
     awk -v work="$WORK/" 'index($5, work) == 1 {print $5}' /proc/self/mountinfo | sort -r | xargs -r -n 1 umount -l
+    # The unit of a mount has made its mount point immutable.
+    chattr -f -i "$WORK"/*/{mnt,srv}/cairn || true
     rm -rf --one-file-system "$WORK"
     exit "$code"
+}
+
+# remove_groups DIRECTORY: removes a tree of control groups, whose processes may still be exiting.
+remove_groups() {
+    local _
+    for _ in {1..300}; do
+        [ -d "$1" ] || break
+        find "$1" -depth -type d -exec rmdir {} \; 2>/dev/null || true
+        sleep 0.1
+    done
 }
 
 # first_process MACHINE: prints its systemd.
@@ -119,14 +127,16 @@ make_machine() {
     mount --rbind /dev "$root/dev"
 }
 
-# power_on MACHINE: it has no network but loopback.
+# power_on MACHINE: it has no network but loopback, and starts no service that is enabled.
 power_on() {
+    remove_groups "$GROUP/$1"
     mkdir "$GROUP/$1"
     (
         echo $BASHPID >"$GROUP/$1/cgroup.procs"
         ROOT="$WORK/$1" exec unshare --mount --uts --ipc --net --cgroup --pid --fork --kill-child sh -c '
             set -e
             umount -l "$ROOT/proc"
+            mount -t tmpfs tmpfs "$ROOT/run"
             mount -t proc proc "$ROOT/proc"
             mount -t sysfs sysfs "$ROOT/sys"
             mount -t cgroup2 cgroup2 "$ROOT/sys/fs/cgroup"
@@ -139,6 +149,26 @@ power_on() {
     ) </dev/null >"$WORK/$1.console" 2>&1 &
     RUNNING[$1]=$!
     soon "$1" "$1 runs" sh -c '[ -d /packages ] && systemctl is-system-running | grep -E "running|degraded"'
+}
+
+# boot MACHINE ADDRESS/PREFIX: starts a machine again, with the services that are enabled. It does not wait for them.
+boot() {
+    power_on "$1"
+    plug_in "$1" "$2"
+    must "$1" "$1 starts its services" systemctl start --no-block multi-user.target remote-fs.target
+}
+
+# shut_down MACHINE: stops all units in their order.
+shut_down() {
+    local end=$((SECONDS + 300))
+    # The command may be killed with the machine.
+    on "$1" systemctl exit >"$LOG" 2>&1 || true
+    while kill -0 "${RUNNING[$1]}" 2>/dev/null; do
+        [ $SECONDS -lt $end ] || refuse "$1 does not shut down" "Its journal follows."
+        sleep 0.2
+    done
+    power_off "$1"
+    say "$1 is off"
 }
 
 # power_off MACHINE: with process 1 the kernel ends all others.
@@ -155,6 +185,8 @@ plug_in() {
         touch "$WORK/switch"
         unshare --net="$WORK/switch" ip link add switch up type bridge
     fi
+    # The kernel removes the link of the machine's last run with a delay.
+    "${switch[@]}" ip link delete "$1" 2>/dev/null || true
     "${switch[@]}" ip link add "$1" up master switch type veth peer name eth0 netns "$(first_process "$1")"
     on "$1" ip address add "$2" dev eth0
     on "$1" ip link set eth0 up

@@ -1,0 +1,123 @@
+//! The shipped units on a machine that has both servers and mounts: the order at shutdown, and the mount point while the
+//! client is not running.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use cairn_cluster_tests::harness::{BootedMachine, OwnFiles, own_loopback, program, wait_for};
+
+use crate::machines::BOUND;
+use crate::mount_command::must;
+
+/// Does what the packages do, in directories that only this test sees. `$1` has the programs, and `$2` the units.
+const INSTALL: &str = r#"
+mount --bind "$1" /usr/local/bin
+cp "$2"/*.service /etc/systemd/system
+for directory in /var/lib /mnt; do mount -t tmpfs -o mode=755 tmpfs $directory; done
+mkdir /var/lib/systemd
+getent passwd cairn || /usr/sbin/useradd --system cairn
+rm -rf /etc/cairn
+install -d -o cairn -g cairn -m 700 /var/lib/cairn
+"#;
+/// A service that writes to a mount of a unit and to one of /etc/fstab while it stops. Servers that stop too early have
+/// time to exit.
+const SERVICE: &str = r#"[Unit]
+After=cairn-mount@a-mount.service
+RequiresMountsFor=/mnt/fstab
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=/bin/true
+ExecStop=/bin/sh -ec 'sleep 3; for at in unit fstab; do mkdir /mnt/$$at/$$at; seq 50000 >/mnt/$$at/$$at/state; done'
+"#;
+const UNIT: &str = "cairn-mount@a-mount";
+
+struct Machine(BootedMachine);
+
+impl Machine {
+    fn run(&self, script: &str) -> (i32, String) {
+        self.0.run(&["sh", "-ec", &format!("PATH=/usr/local/bin:/usr/sbin:$PATH; {script}")])
+    }
+
+    fn must(&self, script: &str) -> String {
+        let (status, text) = self.run(script);
+        assert_eq!(status, 0, "{script}: {text}");
+        text
+    }
+
+    fn soon(&self, script: &str) {
+        wait_for(script, BOUND, || (self.run(script).0 == 0).then_some(()));
+    }
+
+    fn assert_protected(&self) {
+        assert_eq!(self.must("! touch /mnt/unit/local 2>/dev/null && ls -A /mnt/unit"), "");
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.run("journalctl -n 60 -u 'cairn-*'").1);
+        }
+    }
+}
+
+#[test]
+fn a_shutdown_loses_nothing_and_the_mount_point_is_never_a_writable_local_directory() {
+    let files = OwnFiles::with_helpers();
+    let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
+    must(Command::new("sh").args(["-ec", INSTALL, "sh"]).arg(program("cairnctl").parent().unwrap()).arg(units));
+    fs::write("/etc/systemd/system/application.service", SERVICE).expect("write");
+    fs::write("/etc/fstab", "a-mount:/ /mnt/fstab cairn _netdev,nofail,noauto 0 0\n").expect("write");
+
+    let machine = Machine(BootedMachine::start(&files));
+    machine.must(&format!("cairnctl cluster create --name a --address {} --replicas 1", own_loopback()));
+    machine.soon("cairnctl status --check && cairnctl token create --for mount >/run/token");
+    machine.must("cairnctl join --name a --mount /mnt/unit </run/token");
+    machine.must("systemctl start application");
+    machine.run("systemctl poweroff");
+    wait_for("the machine to be off", 2 * BOUND, || (machine.0.run(&["true"]).0 == -1).then_some(()));
+    drop(machine);
+
+    // No unit is enabled at this boot, so the client can start before its cluster.
+    let machine = Machine(BootedMachine::start(&files));
+    machine.assert_protected();
+    machine.must(&format!("systemctl start --no-block {UNIT}"));
+    machine.soon(&format!("journalctl -u {UNIT} | grep starting"));
+    machine.must("systemctl start cairn-meta@a-meta cairn-chunk@a-chunk");
+    machine.soon(&format!("systemctl is-active {UNIT}"));
+    machine.must("for at in unit fstab; do seq 50000 | cmp - /mnt/unit/$at/state; done");
+
+    a_crash_leaves_no_local_file(&machine);
+    a_refused_start_leaves_another_file_system_mounted(&machine);
+
+    machine.must(&format!("echo no_such_key = 1 >/etc/cairn/a-mount.toml; ! systemctl start {UNIT}"));
+    machine.soon(&format!("systemctl is-failed {UNIT}"));
+    machine.assert_protected();
+    machine.must("chattr -i /mnt/unit; rmdir /mnt/unit");
+
+    // A directory with files is not a mount point, and ramfs has no immutable attribute.
+    machine.must("cairn-mount --protect /mnt; touch /mnt/writable");
+    machine.must("mkdir /mnt/ram; mount -t ramfs ramfs /mnt/ram; cairn-mount --protect /mnt/ram/new");
+    machine.must("cairn-mount --protect /mnt/ram/new; ! touch /mnt/ram/new/local");
+    machine.must("umount /mnt/ram/new; rmdir /mnt/ram/new");
+}
+
+fn a_crash_leaves_no_local_file(machine: &Machine) {
+    machine.must("systemd-run --unit writer sh -c 'while :; do date >>/mnt/unit/log; sleep 0.05; done'");
+    machine.must(&format!("kill -KILL $(systemctl show -P MainPID {UNIT})"));
+    machine.soon(&format!("[ $(systemctl show -P NRestarts {UNIT}) -gt 0 ] && systemctl is-active {UNIT}"));
+    machine.must(&format!("systemctl stop writer; systemctl stop {UNIT}"));
+    machine.assert_protected();
+}
+
+fn a_refused_start_leaves_another_file_system_mounted(machine: &Machine) {
+    let refusals = format!("journalctl -u {UNIT} | grep 'something is mounted' | wc -l");
+    for other in ["-t tmpfs other", "-t cairn a-mount:/"] {
+        let before = machine.must(&format!("journalctl --sync; {refusals}"));
+        machine.must(&format!("mount {other} /mnt/unit; systemctl start --no-block {UNIT}"));
+        machine.soon(&format!("[ $({refusals}) -gt {} ]", before.trim()));
+        machine.must(&format!("systemctl stop {UNIT}; echo other >/mnt/unit/other; umount /mnt/unit"));
+    }
+}

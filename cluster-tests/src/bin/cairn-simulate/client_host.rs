@@ -40,9 +40,10 @@ pub(crate) async fn run(
     workload: Arc<Workload>,
     seeds: Vec<u64>,
     planted: Option<Planted>,
+    commits_late: bool,
 ) {
     let chance = seeds.iter().fold(0_u64, |sum, seed| sum ^ seed);
-    let transport: Arc<dyn Transport> = match chance.is_multiple_of(4) {
+    let transport: Arc<dyn Transport> = match commits_late || chance.is_multiple_of(4) {
         true => Arc::new(SlowCommits::new(transport, chance)),
         false => transport,
     };

@@ -57,7 +57,11 @@ pub(crate) fn run(options: Options) -> Report {
     let layout = story.layout(&mut dice);
     let is_alone = story.is_alone(&mut dice);
     let faults = if is_alone { Vec::new() } else { plan(layout, FAULTS.0, FAULTS.1, &mut dice) };
-    let world = World::new(layout, dice.random(), options.planted, options.tell, folder.path(), is_alone);
+    let mut world = World::new(layout, dice.random(), options.planted, options.tell, folder.path(), is_alone);
+    if story == Story::FewContents {
+        // Only a late commit can refer to a block that was deleted after its upload.
+        world.late_clients = 2;
+    }
     let mut run = Run::new(world, dice, faults);
     run.work((story != Story::Plain).then_some(|run: &mut Run| story::play(story, run)));
     let longest_wait = is_alone.then(|| bounded_waiting::longest(&run.world));

@@ -36,6 +36,13 @@ pub(crate) struct Worker {
     open: BTreeMap<Inode, u64>,
 }
 
+/// Waits until the next round begins, and returns its number.
+async fn next_round() -> i128 {
+    let round = process::true_time() / ROUND_NANOS + 1;
+    tokio::time::sleep(Duration::from_nanos((round * ROUND_NANOS - process::true_time()) as u64)).await;
+    round
+}
+
 type Answer = Result<Reply, ClientError>;
 
 impl Worker {
@@ -50,6 +57,7 @@ impl Worker {
                 Activity::Anything => self.do_anything().await,
                 Activity::WatchNames | Activity::RemoveOpenFiles => self.watch().await,
                 Activity::SwapFiles => self.swap_files().await,
+                Activity::ShareContent => self.share_content().await,
             }
         }
         self.inspect().await;
@@ -69,13 +77,9 @@ impl Worker {
 
     /// Creates a file, then writes to another worker's file in each round. All workers begin a round at the same moment.
     async fn swap_files(&mut self) {
-        let name = format!("f{}", self.dice.random::<u32>());
-        let Reply::Node(own) = self.record(Call::Create { directory: ROOT, name, exclusive: true }).await else {
-            return;
-        };
+        let Some(own) = self.create_own_file().await else { return };
         while self.workload.activity() == Activity::SwapFiles {
-            let round = process::true_time() / ROUND_NANOS + 1;
-            tokio::time::sleep(Duration::from_nanos((round * ROUND_NANOS - process::true_time()) as u64)).await;
+            let round = next_round().await;
             let inode = self.workload.swapped_file((self.life.client, own), round as usize);
             for cell in (0..MAX_CELLS - 4).step_by(2) {
                 let (value, cells) = self.workload.content(1, &mut self.dice);
@@ -84,6 +88,28 @@ impl Worker {
             if self.open.contains_key(&inode) {
                 self.record(Call::Sync { inode }).await;
             }
+        }
+    }
+
+    /// Creates a file, then stores each round's content in it and truncates it. When a commit is late, the block that it
+    /// refers to has been committed by the others, has lost its references and has been deleted.
+    async fn share_content(&mut self) {
+        let Some(inode) = self.create_own_file().await else { return };
+        while self.workload.activity() == Activity::ShareContent {
+            let value = self.workload.shared_value(next_round().await);
+            self.record(Call::Write { inode, cell: 0, cells: MAX_CELLS, value }).await;
+            if self.open.contains_key(&inode) {
+                self.record(Call::Sync { inode }).await;
+            }
+            self.record(Call::Truncate { inode, cells: 0 }).await;
+        }
+    }
+
+    async fn create_own_file(&mut self) -> Option<Inode> {
+        let name = format!("f{}", self.dice.random::<u32>());
+        match self.record(Call::Create { directory: ROOT, name, exclusive: true }).await {
+            Reply::Node(own) => Some(own),
+            _ => None,
         }
     }
 

@@ -59,6 +59,8 @@ pub(crate) enum Activity {
     RemoveOpenFiles,
     /// They pass files from client to client.
     SwapFiles,
+    /// They all store the same content at the same time, and remove it again.
+    ShareContent,
 }
 
 /// Shared by all workers of all clients.
@@ -76,6 +78,8 @@ struct State {
     lately: VecDeque<(Value, u32)>,
     /// The contents, if programs write few.
     few: Vec<(Value, u32)>,
+    /// The content that all programs store in each round.
+    shared: BTreeMap<i128, Value>,
     activity: Activity,
     /// The files that are passed around, one for each worker, by client.
     swapped: BTreeSet<(u32, Inode)>,
@@ -97,6 +101,7 @@ impl Workload {
             last_value: 0,
             lately: VecDeque::new(),
             few: Vec::new(),
+            shared: BTreeMap::new(),
             activity: Activity::Anything,
             swapped: BTreeSet::new(),
             directories: vec![ROOT],
@@ -138,6 +143,15 @@ impl Workload {
         swapped.insert(own);
         let place = (swapped.range(..own).count() + round * WORKERS as usize) % swapped.len();
         swapped.iter().nth(place).map_or(own.1, |(_, inode)| *inode)
+    }
+
+    /// Returns the value that all programs write in a round. No other write has it.
+    pub(crate) fn shared_value(&self, round: i128) -> Value {
+        let State { shared, last_value, .. } = &mut *self.state.lock();
+        *shared.entry(round).or_insert_with(|| {
+            *last_value += 1;
+            *last_value
+        })
     }
 
     /// From now on most writes write one of a few contents.

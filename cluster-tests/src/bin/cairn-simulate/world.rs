@@ -52,6 +52,8 @@ pub(crate) struct World {
     pub(crate) workload: Arc<Workload>,
     /// What has gone wrong so far.
     pub(crate) struck: Vec<Fault>,
+    /// How many clients always commit late. Of the others, one in four does.
+    pub(crate) late_clients: u32,
     logics: Vec<Arc<Observed>>,
     lives: Vec<u32>,
     /// Machines that stay off.
@@ -140,6 +142,7 @@ impl World {
             observer,
             workload,
             struck: Vec::new(),
+            late_clients: 0,
             logics,
             lives,
             off: layout.twin().into_iter().collect(),
@@ -177,7 +180,8 @@ impl World {
         } else {
             let seeds = (0..WORKERS).map(|_| self.dice.random()).collect();
             let (life, workload, planted) = (self.life(node), self.workload.clone(), self.planted);
-            handle.spawn(client_host::run(transport, life, metadata, workload, seeds, planted));
+            let is_late = life.client < self.late_clients;
+            handle.spawn(client_host::run(transport, life, metadata, workload, seeds, planted, is_late));
         }
     }
 

@@ -1,9 +1,11 @@
-//! Programs write the same few contents again and again: blocks are condemned, revived, deleted and stored anew at the
-//! same time. In between the power of chunk servers fails, often of all at once.
+//! Programs write the same few contents again and again, so that blocks are condemned, revived, deleted and stored again at
+//! the same time. In between the power of chunk servers fails, often of all at once. Finally they store and remove one
+//! content together in each round, which makes late commits refer to deleted blocks.
 
 use rand::Rng;
 
 use crate::run::{Over, Run, SECOND};
+use crate::workload::Activity;
 
 /// All is well again within this time.
 const BOUND: u64 = 60 * SECOND;
@@ -23,5 +25,9 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
             run.until_heard(node)?;
         }
     }
+    run.world.workload.set_activity(Activity::ShareContent);
+    let passed = run.pass(10 * SECOND);
+    run.world.workload.set_activity(Activity::Anything);
+    passed?;
     run.until_nothing_lacks(BOUND)
 }

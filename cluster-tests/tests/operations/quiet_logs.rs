@@ -9,7 +9,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Slowed, wait_for};
 use rand::RngCore;
 use rand::rngs::StdRng;
 
@@ -17,6 +17,8 @@ const ROUNDS: u64 = 3;
 const WRITERS: u64 = 4;
 const FILES_PER_WRITER: usize = 15;
 const FILE_BYTES: usize = 100_000;
+/// Several times as many as the repair tasks of one heartbeat.
+const SMALL_FILES: usize = 1500;
 /// The leader repeats a repair task after 5 s. Waiting less only makes the test less sensitive.
 const AFTERMATH: Duration = Duration::from_secs(6);
 
@@ -57,6 +59,18 @@ fn work(directory: &Path, other: &Path, mut rng: StdRng) {
     }
 }
 
+/// Writes many small files and deletes them at once, while a slower server still lacks some of their blocks.
+fn unpack_and_delete(directory: &Path, mut rng: StdRng) {
+    fs::create_dir(directory).expect("mkdir");
+    let mut bytes = vec![0; 8000];
+    for number in 0..SMALL_FILES {
+        rng.fill_bytes(&mut bytes);
+        fs::write(directory.join(number.to_string()), &bytes).expect("write");
+    }
+    File::open(directory).and_then(|directory| directory.sync_all()).expect("fsync");
+    fs::remove_dir_all(directory).expect("remove");
+}
+
 /// Runs the workload once, and returns the warnings, errors and elections that were logged meanwhile.
 fn round(cluster: &DevCluster, mounts: &[PathBuf; 2], seed: Seed, number: u64) -> Vec<String> {
     cluster.wait_healthy();
@@ -76,8 +90,12 @@ fn round(cluster: &DevCluster, mounts: &[PathBuf; 2], seed: Seed, number: u64) -
             });
         }
     });
-    let files = WRITERS as f64 * FILES_PER_WRITER as f64;
+    // Writes do not wait for the slowest server, so repair and garbage collection meet.
+    let slowed = Slowed::new(cluster.pid("chunk3").expect("it runs"));
+    unpack_and_delete(&mounts[0].join("small"), seed.rng(ROUNDS * WRITERS + number));
+    let files = SMALL_FILES as f64;
     wait_for("garbage collection", Duration::from_secs(120), || (condemned() >= before + files).then_some(()));
+    drop(slowed);
     std::thread::sleep(AFTERMATH);
     let mut found = Vec::new();
     for (name, start) in names.iter().zip(starts) {

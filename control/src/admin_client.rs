@@ -1,10 +1,10 @@
 //! Requests of an administrator to the metadata servers. Reads go to all servers at once, so that dead
-//! ones cost no time; changes go to the leader alone, once.
+//! ones cost no time; changes go to the leader alone.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_common::block::BlockId;
 use cairn_common::client::KnownServers;
@@ -20,6 +20,7 @@ use cairn_common::protocol::{Service, ServiceError};
 use cairn_common::transport::{Transport, TransportError, request};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::time::Instant;
 
 use crate::error::ControlError;
 
@@ -27,6 +28,10 @@ use crate::error::ControlError;
 pub(crate) const STATUS_WAIT: Duration = Duration::from_secs(5);
 /// Between two looks at how far long work is.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Every command waits this long for an election that is in progress.
+const ELECTION_WAIT: Duration = Duration::from_secs(3);
+/// The pause before a server that does not lead is asked again.
+const ELECTION_POLL: Duration = Duration::from_millis(200);
 /// So long nobody may lead while such work is waited for.
 const ELECTION_PATIENCE: Duration = Duration::from_secs(60);
 /// A change of the member list moves a snapshot: it may take this long.
@@ -146,29 +151,36 @@ impl AdminClient {
         message: &AdminRequest,
         timeout: Duration,
     ) -> Result<(SocketAddr, AdminReply), ControlError> {
-        let send = |address: SocketAddr| async move { (address, self.send(address, message, timeout).await) };
-        let mut waiting: FuturesUnordered<_> = self.metadata.list().into_iter().map(send).collect();
-        let (mut tried, mut asked, mut refused) = (Vec::new(), self.metadata.list(), None);
+        let begun = Instant::now();
+        let send = |address: SocketAddr, pause: Duration| async move {
+            tokio::time::sleep(pause).await;
+            (address, self.send(address, message, timeout).await)
+        };
+        let mut asked = self.metadata.list();
+        let mut waiting: FuturesUnordered<_> = asked.iter().map(|address| send(*address, Duration::ZERO)).collect();
+        let (mut tried, mut refused) = (Vec::new(), None);
         while let Some((address, answer)) = waiting.next().await {
-            match answer {
+            let error = match answer {
                 Ok(reply) => return Ok((address, reply)),
-                Err(error) => {
-                    if let TransportError::Refused { error: ServiceError::NotLeader { leader: Some(leader) }, .. } =
-                        &error
-                        && !asked.contains(leader)
-                    {
-                        asked.push(*leader);
-                        waiting.push(send(*leader));
+                Err(error) => error,
+            };
+            tried.retain(|(other, _)| *other != address);
+            tried.push((address, reason(&error)));
+            match error {
+                TransportError::Refused { error: ServiceError::NotLeader { leader }, .. } => {
+                    if let Some(leader) = leader.filter(|leader| !asked.contains(leader)) {
+                        asked.push(leader);
+                        waiting.push(send(leader, Duration::ZERO));
                     }
-                    tried.push((address, reason(&error)));
-                    if let TransportError::Refused {
-                        error: error @ (ServiceError::Invalid { .. } | ServiceError::Forbidden { .. }),
-                        ..
-                    } = error
-                    {
-                        refused = Some(ControlError::Refused { address, what, error });
+                    if refused.is_none() && begun.elapsed() + ELECTION_POLL < ELECTION_WAIT.min(timeout) {
+                        waiting.push(send(address, ELECTION_POLL));
                     }
                 }
+                TransportError::Refused {
+                    error: error @ (ServiceError::Invalid { .. } | ServiceError::Forbidden { .. }),
+                    ..
+                } => refused = Some(ControlError::Refused { address, what, error }),
+                _ => {}
             }
         }
         // Who does not lead says only that.
@@ -254,14 +266,24 @@ impl AdminClient {
         }
     }
 
-    /// Asks whoever leads, once.
+    /// Sends a request to the leader. If that server has just lost its leadership, the request goes to the next one.
     pub(crate) async fn ask_leader(
         &self,
         what: &'static str,
         message: &AdminRequest,
     ) -> Result<AdminReply, ControlError> {
-        let (leader, _) = self.status(STATUS_WAIT).await?;
-        self.change(leader, what, message).await
+        let begun = Instant::now();
+        loop {
+            let (leader, _) = self.status(STATUS_WAIT).await?;
+            match self.change(leader, what, message).await {
+                Err(ControlError::Refused { error: ServiceError::NotLeader { .. }, .. })
+                    if begun.elapsed() < ELECTION_WAIT =>
+                {
+                    tokio::time::sleep(ELECTION_POLL).await;
+                }
+                response => return response,
+            }
+        }
     }
 
     /// Asks all servers for what only the leader knows, and that takes no time.
@@ -337,7 +359,7 @@ pub(crate) fn reason(error: &TransportError) -> String {
         TransportError::Invalid { reason, .. } => format!("invalid answer: {reason}"),
         TransportError::TooOld { .. } => error.to_string(),
         TransportError::Refused { error: ServiceError::NotLeader { leader: None }, .. } => {
-            "runs, but the group has no leader: no majority of the metadata servers is up".to_owned()
+            "runs, but the group has no leader: no majority of the metadata servers is up and in contact".to_owned()
         }
         TransportError::Refused { error: ServiceError::NotLeader { leader: Some(leader) }, .. } => {
             format!("runs, and says that {leader} leads")
@@ -416,6 +438,44 @@ mod tests {
         let error = client.status(Duration::from_millis(50)).await.unwrap_err().to_string();
         for part in ["127.0.0.1:1: no answer", "127.0.0.1:2: runs, but", "127.0.0.1:3: no answer", "majority"] {
             assert!(error.contains(part), "{part} is missing in: {error}");
+        }
+    }
+
+    /// The first server is dead. The second refuses requests until it is elected, except for the status if it `flaps`.
+    struct Electing {
+        elected: Instant,
+        flaps: bool,
+    }
+
+    #[async_trait]
+    impl Transport for Electing {
+        async fn call(&self, server: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+            if server == address(1) {
+                return std::future::pending().await;
+            }
+            let is_elected = Instant::now() >= self.elected;
+            let reply = match codec::decode(&call.header).unwrap() {
+                AdminRequest::Status if is_elected || self.flaps => AdminReply::Status(Box::new(empty_status())),
+                _ if is_elected => AdminReply::Done,
+                _ => {
+                    return Err(TransportError::Refused {
+                        address: server,
+                        error: ServiceError::NotLeader { leader: None },
+                    });
+                }
+            };
+            Ok(Answer::message(&reply).unwrap())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_waits_for_a_short_election() {
+        for flaps in [false, true] {
+            for (election, succeeds) in [(ELECTION_WAIT / 2, true), (ELECTION_WAIT * 2, false)] {
+                let servers = Arc::new(Electing { elected: Instant::now() + election, flaps });
+                let client = AdminClient::new(servers, vec![address(1), address(2)].into());
+                assert_eq!(client.tell("a test", &AdminRequest::Tokens).await.is_ok(), succeeds, "{election:?}");
+            }
         }
     }
 

@@ -25,9 +25,9 @@ mod monitoring;
 mod mount_command;
 mod mount_ends;
 mod mount_options;
+mod next_authority;
 #[cfg(target_arch = "x86_64")]
 mod old_processor;
-mod next_authority;
 mod program_version;
 mod quiet_logs;
 mod raw_text;

@@ -65,11 +65,9 @@ impl Options {
                 continue;
             }
             return Err(match option {
-                "strictatime" => {
-                    "the option \"strictatime\" is not supported, because the metadata servers update access \
-                                  times as with relatime: use relatime, nodiratime or noatime"
-                        .to_owned()
-                }
+                "strictatime" => "the option \"strictatime\" is not supported, because the client does not see \
+                                  reads from the page cache: use relatime, nodiratime or noatime"
+                    .to_owned(),
                 _ => format!(
                     "the option {option:?} is not known; there are ro, rw, noatime, nodiratime, lazytime, sync, dirsync, \
                      nosuid, nodev, noexec, nosymfollow, allow_other, log=FILE, {}=…, and those for mount(8) and systemd",

@@ -141,6 +141,11 @@ impl CurrentLeader {
         })
     }
 
+    /// Returns an error if this server leads a group that the chunk servers have left.
+    pub(crate) fn check_not_superseded(&self) -> Result<(), ServiceError> {
+        self.leader.read().as_ref().map_or(Ok(()), |leader| leader.second_group.check_not_superseded())
+    }
+
     /// Begins or ends a leadership; requests that wait under the old one return.
     pub(crate) fn set(&self, leader: Option<Arc<Leader>>) {
         let old = std::mem::replace(&mut *self.leader.write(), leader);

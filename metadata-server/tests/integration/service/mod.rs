@@ -1,6 +1,7 @@
 //! The metadata service over real QUIC, Raft and RocksDB, in one process.
 
 mod audit;
+mod backups;
 mod chunk_control;
 mod collection;
 mod leases;

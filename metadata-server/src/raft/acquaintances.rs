@@ -1,10 +1,10 @@
-//! With whom this server has exchanged entries and votes, in `acquaintances.toml`. A member that lost its
-//! data does not know that it ever had any; those who counted on it do, and say so when it introduces
-//! itself ([`super::admission`]).
+//! Records in `acquaintances.toml` the peers with which this server has exchanged entries and votes. A member that lost
+//! its data cannot know that it ever had any. The peers that relied on it do know, and they report this when the member
+//! introduces itself ([`super::admission`]).
 //!
-//! Promise: a peer is on stable storage here before its first vote or acknowledgement is counted, and
-//! before this server answers it as a leader or votes for it. How far a member's log went is written down
-//! now and then only: it finds most data folders that were put back from an older copy, not all.
+//! A peer is recorded on stable storage before its first vote or acknowledgement is counted, and before this server
+//! accepts it as a leader or votes for it. The length of each member's log is recorded only periodically. The record
+//! therefore detects most data directories that were restored from an older copy, but not all.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,24 +19,24 @@ use serde::{Deserialize, Serialize};
 use super::wire::MemberIncarnation;
 
 const FILE: &str = "acquaintances.toml";
-/// How far logs go is written down this often, while it changes.
+/// The interval at which the log positions of the peers are written to the file, if they have changed.
 pub(super) const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What this server knows of the others.
+/// This server's record of its peers.
 pub(super) struct Acquaintances {
     file: PathBuf,
     known: Mutex<Known>,
-    /// One writer at a time.
+    /// Ensures that only one thread writes the file at a time.
     writing: Mutex<()>,
 }
 
 #[derive(Default)]
 struct Known {
-    /// Lives, and the last committed entry that each is known to have had.
+    /// For each known incarnation of a peer, the last committed entry that it is known to have had.
     peers: BTreeMap<MemberIncarnation, u64>,
-    /// All of `peers` is in the file.
+    /// Whether the file contains the current contents of `peers`.
     written: bool,
-    /// Lives that are in the file.
+    /// The incarnations that are recorded in the file.
     durable: Vec<MemberIncarnation>,
 }
 
@@ -53,12 +53,12 @@ struct Text {
 struct MemberText {
     node: u64,
     incarnation: String,
-    /// The last committed entry that it is known to have had.
+    /// The last committed entry that the member is known to have had.
     held: u64,
 }
 
 impl Acquaintances {
-    /// Reads what a data folder has; a folder without the file has met nobody.
+    /// Reads the file from a data directory. If the file does not exist, no peers are known.
     pub(super) fn open(data: &Path) -> io::Result<Self> {
         let file = data.join(FILE);
         let broken = |reason: String| io::Error::other(format!("{}: {reason}", file.display()));
@@ -81,7 +81,7 @@ impl Acquaintances {
         Ok(Self { file, known: Mutex::new(Known { peers, written: true, durable }), writing: Mutex::default() })
     }
 
-    /// From now on `peer` is known, durably. Costs something once for each peer.
+    /// Records `peer` durably. Only the first call for each peer writes to the disk.
     pub(super) async fn meet(self: &std::sync::Arc<Self>, peer: MemberIncarnation) -> io::Result<()> {
         if self.known.lock().durable.contains(&peer) {
             return Ok(());
@@ -91,7 +91,7 @@ impl Acquaintances {
         cairn_common::blocking::run(move || this.write()).await.map_err(io::Error::other)?
     }
 
-    /// `peer` has all up to the committed entry `index`.
+    /// Notes that `peer` has all entries up to the committed entry `index`.
     pub(super) fn holds(&self, peer: MemberIncarnation, index: u64) {
         let mut known = self.known.lock();
         if let Some(held) = known.peers.get_mut(&peer)
@@ -102,17 +102,17 @@ impl Acquaintances {
         }
     }
 
-    /// The last committed entry that `peer` is known to have had; None: never met.
+    /// Returns the last committed entry that `peer` is known to have had, or `None` if the peer is unknown.
     pub(super) fn held(&self, peer: MemberIncarnation) -> Option<u64> {
         self.known.lock().peers.get(&peer).copied()
     }
 
-    /// All that were met.
+    /// Returns all known peers.
     pub(super) fn peers(&self) -> Vec<MemberIncarnation> {
         self.known.lock().peers.keys().copied().collect()
     }
 
-    /// Brings the file up to date if something is new. Blocks for the duration of the IO.
+    /// Updates the file if anything has changed. Blocks for the duration of the I/O.
     pub(super) fn write(&self) -> io::Result<()> {
         let _writing = self.writing.lock();
         let peers: Vec<(MemberIncarnation, u64)> = {

@@ -1,6 +1,6 @@
-//! Whether this server may vote. One that has just been started has forgotten what it promised to the
-//! leader (openraft does not keep the moment of the last heartbeat), so it waits as long as any leader
-//! may still trust that promise: the leader's lease is shorter than `election_min`.
+//! Decides whether this server may vote. After a restart, a server has forgotten its promise to the leader not to vote,
+//! because openraft does not persist the time of the last heartbeat. The server therefore waits `election_min`, which
+//! is longer than any leader lease that may rely on that promise.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,20 +10,20 @@ use cairn_common::protocol::ServiceError;
 
 use super::options::GroupTimings;
 
-/// Opens some time after the start.
+/// Allows voting once enough time has passed since the server started.
 pub(super) struct Ballot {
     clock: Arc<dyn Clock>,
     opens: Duration,
 }
 
 impl Ballot {
-    /// Counts from now. A server without a past has promised nothing.
+    /// Starts the waiting period. A server without Raft state has promised nothing and does not wait.
     pub(super) fn new(has_past: bool, clock: Arc<dyn Clock>, timings: &GroupTimings) -> Arc<Self> {
         let opens = clock.monotonic() + if has_past { timings.election_min } else { Duration::ZERO };
         Arc::new(Self { clock, opens })
     }
 
-    /// Refuses while an older promise may still hold.
+    /// Returns an error while a promise from before the restart may still be in force.
     pub(super) fn check(&self) -> Result<(), ServiceError> {
         if self.clock.monotonic() >= self.opens {
             return Ok(());

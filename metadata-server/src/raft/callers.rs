@@ -1,4 +1,4 @@
-//! How far those who ask are from each metadata server, as mounts tell it now and then.
+//! The round-trip times from the clients to each metadata server, which the clients report periodically.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -8,28 +8,28 @@ use cairn_common::ids::SessionId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// What a mount has told counts for so long: a few times the interval at which it does.
+/// How long a client's report remains valid. This is a few times the reporting interval.
 const MEMORY: Duration = Duration::from_secs(70);
-/// However much a mount asks, it weighs no more than one that asks so often: nobody pulls the leader to itself alone.
+/// The cap on the request count that weights a report, so that one client alone cannot pull the leader towards itself.
 const MOST_ASKED: u32 = 10_000;
 
-/// What one mount has told.
+/// The report of one client.
 #[derive(Clone, Debug)]
 pub struct CallerReport {
-    /// Questions and changes since it last said so.
+    /// The number of queries and mutations since the client's previous report.
     pub asked: u32,
-    /// A round trip to the leader.
+    /// The round-trip time to the leader.
     pub leader: Duration,
-    /// Round trips to others.
+    /// The round-trip times to the other metadata servers.
     pub others: HashMap<SocketAddr, Duration>,
 }
 
-/// What all have told.
+/// The latest report of each client.
 #[derive(Debug, Default)]
 pub struct Callers(Mutex<HashMap<SessionId, (Instant, CallerReport)>>);
 
 impl Callers {
-    /// A mount has told.
+    /// Records a client's report.
     pub fn told(&self, session: SessionId, told: CallerReport) {
         let now = Instant::now();
         let mut all = self.0.lock();
@@ -37,15 +37,15 @@ impl Callers {
         all.insert(session, (now, told));
     }
 
-    /// A round trip of who asks to this leader, and to another server which is so far from the leader; by how much each
-    /// asks. None: nobody does.
+    /// Returns the clients' mean round-trip times to this leader and to the server `other`, weighted by request count.
+    /// `between` is the round-trip time between the two servers. Returns `None` if no client has reported any requests.
     pub(super) fn distances(&self, other: SocketAddr, between: Duration) -> Option<(Duration, Duration)> {
         let now = Instant::now();
         let all = self.0.lock();
         let (mut asked, mut here, mut there) = (0, Duration::ZERO, Duration::ZERO);
         for (_, told) in all.values().filter(|(when, _)| now.duration_since(*when) < MEMORY) {
             let weight = told.asked.min(MOST_ASKED);
-            // A mount that is near the leader does not look how far the others are: as far as from here.
+            // A client near the leader does not measure the other servers, so assume a path through the leader.
             let other = told.others.get(&other).copied().unwrap_or(between + told.leader);
             asked += weight;
             here += told.leader * weight;
@@ -54,7 +54,7 @@ impl Callers {
         (asked > 0).then(|| (here / asked, there / asked))
     }
 
-    /// Forgets everything: what was told to an earlier leadership was about another leader.
+    /// Discards all reports. Reports from an earlier period of leadership do not describe the current leader.
     pub(super) fn clear(&self) {
         self.0.lock().clear();
     }

@@ -1,6 +1,6 @@
-//! Compares this machine's wall clock with those of the other members, so that none of them can lead the
-//! group's time away ([`HybridClock::agree`]). Every member does it, always: whoever comes to lead stamps
-//! with a time that most share.
+//! Compares this machine's wall clock with the clocks of the other members, so that one wrong clock cannot affect
+//! cluster time ([`HybridClock::agree`]). Every member does this continuously, so any new leader timestamps commands
+//! with a time on which most members agree.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,23 +20,23 @@ use super::metrics;
 use super::state_store::StateStore;
 use crate::namespace::feature_level::{self, RETURNING_TIME_LEVEL};
 
-/// Pause between two comparisons.
+/// The interval between two comparisons.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The same until a majority has answered once.
+/// The interval until a majority has responded for the first time.
 const FIRST_PERIOD: Duration = Duration::from_millis(100);
-/// The same while no two clocks are alike.
+/// The interval while no two clocks agree.
 const UNSURE_PERIOD: Duration = Duration::from_millis(500);
-/// Longest wait for one clock.
+/// The timeout for reading the clock of one member.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// A leader that cannot compare goes on with what it has after so long.
+/// How long a leader waits for the first comparison before it continues with its own clock.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Whether this server has compared its clock with a majority, or has given up waiting for that.
+/// Whether this server has compared its clock with a majority, or has stopped waiting for that comparison.
 #[derive(Clone)]
 pub(super) struct Compared(watch::Sender<bool>);
 
 impl Compared {
-    /// Waits for the first comparison: only a server that has just started has to.
+    /// Waits for the first comparison. This blocks only on a server that has just started.
     pub(super) async fn wait(&self) {
         if *self.0.borrow() {
             return;
@@ -78,7 +78,7 @@ pub(super) fn start(
                 );
             }
             logged &= error != 0;
-            // A clock that is behind must not lead time back either.
+            // A clock that is behind must not move cluster time backwards either.
             let is_right = group.is_confirmed() || (members.len() == 1 && is_synchronized());
             group.let_return(is_right && keeps_order(&store));
             if !members.is_empty() && reached > members.len() / 2 {
@@ -95,7 +95,7 @@ pub(super) fn start(
     result
 }
 
-/// Sets the gauge of every member. One that does not answer, or is none any more, has no number.
+/// Sets the clock skew gauge of every member. The gauge has no value for unresponsive and former members.
 fn record_skew<'a>(shown: &mut BTreeSet<String>, answers: impl Iterator<Item = (&'a str, &'a Ahead)>) {
     let mut gone = std::mem::take(shown);
     for (peer, answer) in answers {
@@ -107,14 +107,14 @@ fn record_skew<'a>(shown: &mut BTreeSet<String>, answers: impl Iterator<Item = (
     gone.iter().for_each(|peer| metrics::clock_skew(peer, None));
 }
 
-/// Whether all members keep ctimes in order by themselves.
+/// Returns whether the feature level guarantees that all members keep ctimes in order even if time moves backwards.
 fn keeps_order(store: &StateStore) -> bool {
     feature_level::in_force(&*store.engine().view()).is_ok_and(|level| level >= RETURNING_TIME_LEVEL)
 }
 
-/// Whether the kernel knows that something (NTP) keeps its clock right.
+/// Returns whether the kernel reports that its clock is synchronized, for example by NTP.
 fn is_synchronized() -> bool {
-    // SAFETY: all fields are numbers, for which zero is a value; `modes` of 0 changes nothing.
+    // SAFETY: all fields are integers, for which zero is valid. With `modes` set to 0 the call changes nothing.
     let state = unsafe {
         let mut asked: libc::timex = std::mem::zeroed();
         libc::adjtimex(&raw mut asked)
@@ -122,8 +122,8 @@ fn is_synchronized() -> bool {
     (0..libc::TIME_ERROR).contains(&state)
 }
 
-/// By how many nanoseconds a member's wall clock is ahead of this one's, give or take half the time of the
-/// request; None if it answers and does not say. An error: it cannot be reached.
+/// The number of nanoseconds by which a member's wall clock is ahead of the local one, accurate to half the duration of
+/// the request. `None` means that the member responded without its time, and an error means that it is unreachable.
 type Ahead = Result<Option<i128>, ()>;
 
 async fn ahead(transport: &dyn Transport, machine: &dyn Clock, address: SocketAddr) -> Ahead {

@@ -1,5 +1,5 @@
-//! Counts the commands of a run of entries for the metrics, by operation and outcome. Every member counts what it
-//! applies, and after a start what it applies again.
+//! Counts the commands in a batch of entries by operation and outcome, for the metrics. Every member counts the
+//! commands that it applies, including those that it replays after a restart.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +7,19 @@ use cairn_common::protocol::metadata::Mutation;
 
 use crate::namespace::command::{Action, Outcome};
 
-/// Commands by operation and outcome.
+/// The number of commands for each operation and outcome.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct CommandCounts(pub(super) BTreeMap<(&'static str, &'static str), u64>);
 
 impl CommandCounts {
-    /// A command was applied.
+    /// Counts an applied command.
     pub(super) fn add(&mut self, action: &Action, outcome: &Outcome) {
         *self.0.entry((operation(action), outcome_word(outcome))).or_default() += 1;
     }
 }
 
-/// `error`: the program that asked gets an error. `refused`: nothing changed, and the sender asks again or is told
-/// why not.
+/// Returns the label for an outcome. `error` means that the application receives an error. `refused` means that nothing
+/// changed, and the sender either retries or is given the reason.
 fn outcome_word(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Mutated { result: Err(_), .. } => "error",
@@ -38,7 +38,7 @@ fn outcome_word(outcome: &Outcome) -> &'static str {
     }
 }
 
-/// The value of the label `operation`.
+/// Returns the value of the label `operation`.
 pub(super) fn operation(action: &Action) -> &'static str {
     match action {
         Action::Initialize { .. } => "initialize",

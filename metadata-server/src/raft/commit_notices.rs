@@ -1,15 +1,17 @@
-//! openraft tells each follower of each commit with a request of its own, and the next entry waits for the answer to that.
-//! Nothing waits for followers to apply, and every later request says the same. So such a notice is held back for a moment:
-//! a program that syncs again and again then costs one request a follower each time, and not two.
+//! Coalesces commit notifications. openraft notifies each follower of each commit in a separate request, and the next
+//! entry has to wait for the response. Nothing depends on followers applying entries promptly, and every later request
+//! carries the same information, so a notification is delayed briefly. An application that syncs repeatedly then costs
+//! one request per follower for each sync instead of two.
 
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 
-/// So long a notice waits for another request.
+/// How long a notification waits for a request that replaces it.
 const HELD_BACK: Duration = Duration::from_millis(5);
 
-/// The requests, without notices that another request follows soon. The first is never one: it is a heartbeat, or a probe.
+/// Drops each notification that is soon followed by another request. The first request is always kept, because it is a
+/// heartbeat or a probe.
 pub(super) fn coalesced<R>(
     requests: impl Stream<Item = R> + Unpin,
     is_notice: fn(&R) -> bool,

@@ -1,6 +1,6 @@
-//! [`MetadataGroup`]: this server's membership of the Raft group. It opens log and state, runs openraft
-//! on threads of its own, and is what the service sees of all that. Promise: an outcome is returned
-//! only after its entry is on stable storage on a majority and applied here.
+//! [`MetadataGroup`] represents this server's membership of the Raft group. It opens the log and the state, runs
+//! openraft on dedicated threads, and is the service's interface to all of them. An outcome is returned only after its
+//! entry is on stable storage on a majority and has been applied on this server.
 
 use std::io;
 use std::net::SocketAddr;
@@ -57,17 +57,16 @@ pub struct MetadataGroup {
     barrier: ReadBarrier,
     watched: Watched,
     callers: Arc<Callers>,
-    /// Threads that write the log and the state.
+    /// Shows whether the threads that write the log and the state are waiting for the disk.
     disks: Vec<DiskWait>,
     timings: GroupTimings,
     runtime: Mutex<Option<GroupRuntime>>,
 }
 
 impl MetadataGroup {
-    /// Opens log and state, replays what is committed, joins the group. Returns before there is a
-    /// leader.
+    /// Opens the log and the state, replays the committed entries, and joins the group. Does not wait for a leader.
     pub async fn start(options: GroupOptions) -> Result<Arc<Self>, GroupError> {
-        // At the group's priority a compaction would keep requests waiting for as long as it takes.
+        // Start the compaction threads first. At the group's priority, a compaction would delay requests until it ends.
         RocksEngine::start_compactions().map_err(|e| io_error("starting threads", io::Error::other(e)))?;
         let runtime = GroupRuntime::start().map_err(|source| io_error("starting threads", source))?;
         let Some(handle) = runtime.handle() else { return Err(GroupError::Raft("no runtime".into())) };
@@ -84,9 +83,9 @@ impl MetadataGroup {
         }
     }
 
-    /// The same on the caller's runtime, with a state and a log that the caller has opened: for a
-    /// simulation, which owns threads, time and storage. The log must refuse to be purged beyond what
-    /// the state has on stable storage. Ends with the runtime; [`Self::shutdown`] does nothing.
+    /// Starts the group on the caller's runtime, with a state and a log that the caller has opened. This is for
+    /// simulations, which control threads, time and storage. The log must refuse to be purged beyond what the state has
+    /// on stable storage. The group stops with the runtime, and [`Self::shutdown`] does nothing.
     pub async fn start_on(
         options: GroupOptions,
         store: Arc<StateStore>,
@@ -147,7 +146,7 @@ impl MetadataGroup {
             .map_err(|e| fatal(e.to_string()))?;
         network.published.get_or_init(|| raft.metrics());
         let handle = RaftHandle::new(raft, member, cluster);
-        // This comes first: openraft publishes empty metrics until it has started, and it answers only after that.
+        // This comes first because openraft publishes empty metrics until it has started, and only then responds.
         let has_past = handle.has_past().await.map_err(|e| fatal(e.to_string()))?;
         tokio::spawn(new_address::announce(handle.clone(), network.clone(), servers.clone()));
         let ballot = Ballot::new(has_past, machine_clock.clone(), &timings);
@@ -188,25 +187,25 @@ impl MetadataGroup {
         })
     }
 
-    /// Queues the action; the leader drains its queue into one entry, stamps each command with the
-    /// hybrid clock and answers when it is applied. `Unavailable` leaves it open whether it will be.
+    /// Queues the action and returns its outcome once it is applied. The leader drains its queue into one entry and
+    /// timestamps each command with the hybrid clock. After `Unavailable`, the action may or may not be applied.
     pub async fn propose(&self, request: RequestId, action: Action) -> Result<Outcome, ServiceError> {
         self.ready_to_lead().await?;
         self.proposer.propose(request, action).await
     }
 
-    /// After `Ok`, [`Self::view`] shows everything that was committed before this call began.
+    /// Waits until [`Self::view`] shows everything that was committed before this call began.
     pub async fn linearize(&self) -> Result<(), ServiceError> {
         self.ready_to_lead().await?;
         self.barrier.pass().await
     }
 
-    /// The applied state at one point in time. Hold it shortly: it keeps old versions alive.
+    /// Returns a snapshot of the applied state. Hold it only briefly, because it keeps old versions of records alive.
     pub fn view(&self) -> Box<dyn ReadView + Send + Sync> {
         self.store.engine().view()
     }
 
-    /// The group as this server sees it.
+    /// Returns the status of the group as this server sees it.
     pub fn status(&self) -> GroupStatus {
         status::of(&self.raft, self.store.engine().durable_index())
     }
@@ -216,19 +215,20 @@ impl MetadataGroup {
         lineage::of(self.raft.raft().metrics().borrow_watched().last_applied.map_or(0, |last| last.leader_id.term))
     }
 
-    /// The term, while this server leads and has applied an entry of that term (so its state holds
-    /// all that earlier leaders acknowledged); None otherwise.
+    /// Returns a channel that holds the term while this server is the leader and has applied an entry of that term, and
+    /// `None` otherwise. Such a leader's state contains everything that earlier leaders acknowledged.
     pub fn leadership(&self) -> watch::Receiver<Option<u64>> {
         self.watched.leadership.clone()
     }
 
-    /// Why the group stopped on this server for good (a storage error); None while it runs. A server
-    /// whose group stopped must end.
+    /// Returns a channel that holds the reason why the group stopped permanently on this server, such as a storage
+    /// error, or `None` while the group runs. A server whose group has stopped must exit.
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
         self.watched.failure.clone()
     }
 
-    /// Whether it stopped because this server has lost what it promised: trying again does not help.
+    /// Returns whether the group stopped because this server may no longer participate, for example because it lost its
+    /// Raft state. A restart does not help in that case.
     pub fn is_refused(&self) -> bool {
         self.admission.gate.is_refused()
     }
@@ -242,13 +242,13 @@ impl MetadataGroup {
         }
     }
 
-    /// Asks the threads of the group whether they go on.
+    /// Returns a health probe that checks whether the threads of the group are making progress.
     pub fn probe(self: &Arc<Self>) -> Probe {
         let group = self.clone();
         let probe = Probe::new("raft", move || {
             let group = group.clone();
             async move {
-                // Ended or not: it has answered.
+                // Any result, even an error from a stopped instance, shows that the thread is responsive.
                 let _ = group.raft.last_index().await;
                 let engine = group.store.engine();
                 let _ = cairn_common::blocking::run(move || engine.mark()).await;
@@ -257,41 +257,41 @@ impl MetadataGroup {
         self.disks.iter().cloned().fold(probe, Probe::unless_waiting)
     }
 
-    /// How far those who ask are.
+    /// Returns the round-trip times that the clients have reported.
     pub fn callers(&self) -> &Callers {
         &self.callers
     }
 
-    /// Cluster time: ahead of the stamps of all applied commands.
+    /// Returns the cluster clock, which is ahead of the timestamps of all applied commands.
     pub fn clock(&self) -> &HybridClock {
         &self.clock
     }
 
-    /// What most members' clocks say. A server that has just started waits until it knows.
+    /// Returns the time on which most members agree. A server that has just started waits for the first comparison.
     pub async fn agreed_time(&self) -> Timestamp {
         self.compared.wait().await;
         self.clock.truth()
     }
 
-    /// Takes `new` in as a learner, waits until it has caught up, gives it the vote of `lost` and
-    /// removes that one. May be called again after an error or under another leader.
+    /// Adds `new` as a learner, waits until it has caught up, transfers the vote of `lost` to it, and removes `lost`.
+    /// The call may be repeated after an error or on another leader.
     pub async fn replace_member(&self, lost: MetadataNodeId, new: MetadataMember) -> Result<(), ServiceError> {
         membership::replace(&self.raft, lost, new).await
     }
 
-    /// Where the members are.
+    /// Returns the addresses of the members.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.raft.members().iter().map(|member| member.address).collect()
     }
 
-    /// Takes a new server in as a learner, and gives it a vote when it has caught up. May be called again after an error
-    /// or under another leader.
+    /// Adds a new server as a learner and makes it a voter once it has caught up. The call may be repeated after an
+    /// error or on another leader.
     pub async fn add_member(&self, new: MetadataMember) -> Result<(), ServiceError> {
         membership::add(&self.raft, new).await
     }
 
-    /// Takes a server out of the group for good, unless the others could not go on without it. A leader that is to go
-    /// hands over first, and answers `NotLeader`.
+    /// Removes a server from the group permanently, unless the other members could not continue without it. If that
+    /// server is the leader, it first transfers the leadership and returns `NotLeader`.
     pub async fn remove_member(&self, node: MetadataNodeId) -> Result<(), ServiceError> {
         let group = self.status();
         let own = group.members.iter().find(|member| member.member.node == node && node == group.member.node);
@@ -303,12 +303,13 @@ impl MetadataGroup {
         membership::remove(&self.raft, node).await
     }
 
-    /// Moves the leadership to this server, or to the one that is best prepared. Returns when it leads.
+    /// Transfers the leadership to the server `to`, or else to the most up-to-date voter. Returns once that server
+    /// leads.
     pub async fn hand_over(&self, to: Option<MetadataNodeId>) -> Result<(), ServiceError> {
         handover::hand_over(&self.raft, &self.barrier.lease(), &self.callers, to).await
     }
 
-    /// Leaves cleanly: flushes the state and stops every task. Requests fail from now on.
+    /// Shuts down cleanly by flushing the state and stopping every task. All later requests fail.
     pub async fn shutdown(&self) {
         let Some(runtime) = self.runtime.lock().take() else { return };
         if let Err(error) = self.raft.raft().shutdown().await {
@@ -323,12 +324,12 @@ impl MetadataGroup {
         runtime.stop().await;
     }
 
-    /// What [`super::RaftService`] needs.
+    /// Returns the parts that [`super::RaftService`] needs.
     pub(super) fn serving(&self) -> (RaftHandle, Arc<SnapshotInbox>, Admission, Arc<Network>) {
         (self.raft.clone(), self.inbox.clone(), self.admission.clone(), self.network.clone())
     }
 
-    /// Waits while this server leads but is not ready, at most the timeout of a proposal.
+    /// Waits while this server is the leader but is not ready yet, for at most the proposal timeout.
     async fn ready_to_lead(&self) -> Result<(), ServiceError> {
         let mut leadership = self.watched.leadership.clone();
         if leadership.borrow().is_some() {
@@ -368,7 +369,7 @@ fn config(cluster: String, timings: &GroupTimings) -> Result<Config, GroupError>
         enable_leader_restore: Some(false),
         // Replication reads batches by size (`limited_get_log_entries`).
         max_payload_entries: 1024,
-        // Snapshots are asked for by the maintenance task, which flushes first.
+        // The maintenance task requests snapshots, after it has flushed the state.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: timings.keep_entries,
         purge_batch_size: 1,

@@ -1,4 +1,4 @@
-//! The running Raft instance with what its users in this module need to know of it.
+//! A handle to the running Raft instance, with the accessors that the rest of this module needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use openraft::{Raft, RaftState};
 use super::state_machine::StateMachine;
 use super::types::{Member, TypeConfig};
 
-/// Cheap to clone.
+/// A handle to the Raft instance. It is cheap to clone.
 #[derive(Clone)]
 pub(super) struct RaftHandle {
     raft: Raft<TypeConfig, StateMachine>,
@@ -39,26 +39,26 @@ impl RaftHandle {
         self.cluster
     }
 
-    /// What openraft last published.
+    /// Returns the metrics that openraft published last.
     pub(super) fn metrics(&self) -> RaftMetrics<TypeConfig> {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// A member of the newest configuration that this server has in its log.
+    /// Looks up a member in the newest configuration in this server's log.
     pub(super) fn known_member(&self, node: MetadataNodeId) -> Option<MetadataMember> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().get_node(&node.0).map(|member| member.0.clone())
     }
 
-    /// All members of that configuration.
+    /// Returns all members of the newest configuration.
     pub(super) fn members(&self) -> Vec<MetadataMember> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().nodes().map(|(_, member)| member.0.clone()).collect()
     }
 
-    /// Those of them that vote.
+    /// Returns the voters of the newest configuration.
     pub(super) fn voters(&self) -> Vec<MetadataMember> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -67,19 +67,19 @@ impl RaftHandle {
         voters.map(|member| member.0.clone()).collect()
     }
 
-    /// Whether this server has entries, or has voted.
+    /// Returns whether this server has log entries or has voted.
     pub(super) async fn has_past(&self) -> Result<bool, Fatal<TypeConfig>> {
         let past =
             |state: &RaftState<TypeConfig>| state.log_ids.last().is_some() || state.vote_ref().leader_id.term > 0;
         self.raft.with_raft_state(past).await
     }
 
-    /// The last entry of the log, asked of the core itself: what is published lags behind.
+    /// Returns the last log index. It queries the Raft core directly, because the published metrics lag behind.
     pub(super) async fn last_index(&self) -> Result<Option<u64>, Fatal<TypeConfig>> {
         self.raft.with_raft_state(|state| state.log_ids.last().map(|last| last.index)).await
     }
 
-    /// The first members all write the same first entry; whoever has one already leaves it.
+    /// Writes the first log entry, which is identical on all initial members. Does nothing if the log already has one.
     pub(super) async fn initialize(&self, members: &[MetadataMember]) -> Result<(), String> {
         let members: BTreeMap<u64, Member> = members.iter().map(|m| (m.node.0, Member(m.clone()))).collect();
         match self.raft.initialize(members).await {
@@ -88,18 +88,18 @@ impl RaftHandle {
         }
     }
 
-    /// Whether the instance has stopped, or failed.
+    /// Returns whether the instance has stopped or failed.
     pub(super) fn has_ended(&self) -> bool {
         self.raft.metrics().borrow_watched().running_state.is_err()
     }
 
-    /// The leader as far as this server knows.
+    /// Returns the leader, if this server knows it.
     pub(super) fn leader(&self) -> Option<MetadataMember> {
         let leader = self.raft.metrics().borrow_watched().current_leader?;
         self.known_member(MetadataNodeId(leader))
     }
 
-    /// The error for a request that only the leader can answer.
+    /// Returns the error for a request that only the leader can serve.
     pub(super) fn not_leader(&self) -> ServiceError {
         match self.leader() {
             Some(leader) if leader.node == self.own.node => ServiceError::Unavailable {

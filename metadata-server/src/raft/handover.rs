@@ -1,11 +1,12 @@
-//! A leader that is much slower than it should be gives its place to another server: one on an overloaded or throttled
-//! machine would go on sending heartbeats, and hold up every change of the cluster. So does one that is far from those who
-//! ask, or from all others while those are near each other: every change would take its way there and back.
+//! Leadership transfer. A leader that runs much too slowly transfers the leadership to another server. Otherwise a
+//! leader on an overloaded or throttled machine would keep sending heartbeats and delay every change in the cluster. A
+//! leader also transfers the leadership if it has a high latency to the clients, or to the other servers while those
+//! are close to each other, because every change would pay for that round trip.
 //!
-//! An administrator can move the leadership, too.
+//! An administrator can also request a transfer.
 //!
-//! Voters may then vote at once, whatever they have promised. So the leader first gives up its lease for reads, for the
-//! rest of its term ([`LeaderLease::retire`]).
+//! During a transfer, voters may vote immediately despite their promise to the leader. The leader therefore first
+//! releases its read lease for the rest of its term ([`LeaderLease::retire`]).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,34 +26,36 @@ use super::link::{Link, Network};
 use super::status::{self, MemberRole, MemberStatus};
 use super::wire::{Fitness, RaftReply, RaftRequest};
 
-/// A leader looks this often whether it is woken in time.
+/// The interval at which a server checks whether it is woken up on time.
 const TICK: Duration = Duration::from_millis(20);
-/// One moment of sleep counts for so much at most: a pause is no slowness.
+/// The cap on the lateness of one wake-up, so that a single pause does not count as slowness.
 const LONGEST_LATENESS: Duration = Duration::from_millis(250);
-/// What is decided is decided for so long a time.
+/// The length of the window over which lateness is measured.
 const WINDOW: Duration = Duration::from_secs(3);
-/// Of which a slow server sleeps so many of a thousand parts when it should run.
+/// A server is slow if it is late for at least this many thousandths of a window.
 const SLOW_PERMILLE: u32 = 500;
-/// Changes take a round trip to the nearest majority. One that is longer than this ...
+/// Every change takes a round trip to the nearest majority. Below this round-trip time, latency never causes a
+/// transfer.
 const FAR: Duration = Duration::from_millis(3);
-/// ... and so many times as long as another server's is worth a handover.
+/// A transfer is worthwhile if the leader's round trip to a majority is over this many times that of another server.
 const WORSE: u32 = 3;
-/// What a program waits for besides is the way to the leader. A handover that saves so much of both is worth it, too ...
+/// An application also waits for the round trip to the leader. A transfer is worthwhile as well if it shortens the sum
+/// of both round trips by more than this time and by more than the fraction `1 / GAIN_PART`.
 const GAIN: Duration = Duration::from_millis(5);
-/// ... if that is one part of so many.
+/// The denominator of the fraction of the total latency that such a transfer must save.
 const GAIN_PART: u32 = 3;
-/// How often that is compared.
+/// The interval at which the leader compares latencies.
 const COMPARE: Duration = Duration::from_secs(10);
-/// Longest wait for what another server says of itself.
+/// The timeout for requesting another server's fitness.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// A server that is so many entries behind would have to catch up before it leads.
+/// A server that lags by more entries than this must catch up before it can become the leader.
 const MOST_LAG: u64 = 1000;
-/// Longest wait until the successor leads.
+/// The timeout for the election of the successor.
 const ELECTION: Duration = Duration::from_secs(5);
-/// No other handover follows for so long.
+/// The minimum interval between two automatic transfers by this server.
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// How much of its time a task sleeps longer than it wanted to.
+/// Measures the share of time by which a task oversleeps.
 #[derive(Debug, Default)]
 struct Lateness {
     late: Duration,
@@ -60,7 +63,7 @@ struct Lateness {
 }
 
 impl Lateness {
-    /// It wanted to sleep for [`TICK`]. Answers at the end of a window how many of a thousand parts it was late.
+    /// Records how long a sleep of [`TICK`] took. At the end of a window, returns the lateness in thousandths.
     fn slept(&mut self, took: Duration) -> Option<u32> {
         let late = took.saturating_sub(TICK).min(LONGEST_LATENESS);
         self.late += late;
@@ -74,7 +77,7 @@ impl Lateness {
     }
 }
 
-/// Gives leadership away.
+/// The task that transfers the leadership automatically.
 pub(super) struct Handover {
     pub(super) raft: RaftHandle,
     pub(super) network: Arc<Network>,
@@ -84,7 +87,7 @@ pub(super) struct Handover {
 }
 
 impl Handover {
-    /// Watches until the Raft instance ends.
+    /// Starts the task, which runs until the Raft instance stops.
     pub(super) fn start(self) {
         tokio::spawn(async move {
             let (mut lateness, mut next, mut rests_until) = (Lateness::default(), Instant::now() + COMPARE, None);
@@ -107,7 +110,8 @@ impl Handover {
         });
     }
 
-    /// Whether those who ask would wait much less if this server led. The ways to a majority are its and the leader's.
+    /// Returns whether the clients would wait much less if `other` were the leader. `theirs` and `own` are the
+    /// round-trip times to a majority from `other` and from this leader.
     fn is_nearer(&self, other: &MetadataMember, theirs: Duration, own: Duration) -> bool {
         let Some(between) = self.network.transport.shortest_round_trip(other.address) else { return false };
         let Some((here, there)) = self.callers.distances(other.address, between) else { return false };
@@ -115,7 +119,7 @@ impl Handover {
         now.saturating_sub(then) > GAIN.max(now / GAIN_PART)
     }
 
-    /// A server that would lead much better than this one.
+    /// Returns a server that would be a much better leader than this one, if there is any.
     async fn fitter(&self, late: u32) -> Option<MetadataMember> {
         let (own, members) = (fitness(&self.raft, &self.network), self.raft.voters().len());
         let (is_slow, distance) = (late >= SLOW_PERMILLE, own.to_majority(members));
@@ -127,14 +131,14 @@ impl Handover {
         }
         let asked = others(&self.raft).map(|other| async move {
             let link = Link { network: self.network.clone(), target: other.clone() };
-            // A server of an older release does not say.
+            // A server that runs an older release does not report its fitness.
             match link.send(RaftRequest::Fitness, Vec::new(), ANSWER_TIMEOUT).await {
                 Ok(RaftReply::Fitness(fitness)) => Some((fitness, other)),
                 _ => None,
             }
         });
         let is_better = |fitness: &Fitness, other: &MetadataMember| match is_slow {
-            // Where all are slow, as on one busy machine, nothing is gained.
+            // A transfer gains nothing if all servers are slow, for example because they share one busy machine.
             true => fitness.late_permille * 2 < late,
             false => {
                 let ways = fitness.to_majority(members).zip(distance);
@@ -206,7 +210,7 @@ pub(super) async fn hand_over(
 }
 
 impl Fitness {
-    /// A round trip to so many of the others that they are a majority of all `members` together with the server itself.
+    /// Returns the round-trip time to the nearest peers that, together with the server, form a majority of `members`.
     fn to_majority(&self, members: usize) -> Option<Duration> {
         let mut distances: Vec<u32> = self.distances.iter().map(|(_, micros)| *micros).collect();
         distances.sort_unstable();
@@ -215,13 +219,13 @@ impl Fitness {
     }
 }
 
-/// Those who vote besides this server.
+/// Returns the voters other than this server.
 fn others(raft: &RaftHandle) -> impl Iterator<Item = MetadataMember> {
     let own = raft.member().node;
     raft.voters().into_iter().filter(move |member| member.node != own)
 }
 
-/// How well this server leads, or would.
+/// Returns the measurements that show how suitable this server is as a leader.
 pub(super) fn fitness(raft: &RaftHandle, network: &Network) -> Fitness {
     let known = others(raft).filter_map(|member| {
         let distance = network.transport.shortest_round_trip(member.address)?;
@@ -234,7 +238,7 @@ pub(super) fn fitness(raft: &RaftHandle, network: &Network) -> Fitness {
 mod tests {
     use super::*;
 
-    /// Sleeps of this length until the window ends.
+    /// Records sleeps of this length until the window ends.
     fn window(took: Duration) -> u32 {
         let mut lateness = Lateness::default();
         loop {

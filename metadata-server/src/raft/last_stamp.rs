@@ -1,5 +1,6 @@
-//! The time of the newest commands in the log. A server that has just started may know no other: its state is as old as
-//! its last flush. Without it the time of a wrong clock could count until the log is applied.
+//! Finds the timestamp of the newest commands in the log. A server that has just started may have no other recent
+//! timestamp, because its state is as old as its last flush. Without this one, the server could use the time of a wrong
+//! clock until the log has been applied.
 
 use std::io;
 
@@ -9,10 +10,10 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 use super::types::TypeConfig;
 
-/// Entries at the end of the log that are looked at: elections leave some without commands.
+/// The number of entries to examine at the end of the log. Elections append entries that contain no commands.
 const LOOKED_AT: u64 = 64;
 
-/// Lets the clock see the stamps at the end of the log.
+/// Passes the newest timestamp at the end of the log to the clock.
 pub(super) async fn observe(clock: &HybridClock, log: &mut impl RaftLogStorage<TypeConfig>) -> io::Result<()> {
     if let Some(newest) = newest(log).await? {
         clock.observe(newest);
@@ -20,7 +21,7 @@ pub(super) async fn observe(clock: &HybridClock, log: &mut impl RaftLogStorage<T
     Ok(())
 }
 
-/// The newest stamp at the end of the log, if there is one.
+/// Returns the newest timestamp at the end of the log, if there is one.
 pub(super) async fn newest(log: &mut impl RaftLogStorage<TypeConfig>) -> io::Result<Option<Timestamp>> {
     let state = log.get_log_state().await?;
     let Some(last) = state.last_log_id else { return Ok(None) };

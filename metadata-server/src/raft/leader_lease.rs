@@ -1,17 +1,17 @@
-//! For how long this server is surely the only leader, so that a read needs no round of heartbeats
-//! (Raft dissertation, section 6.4.1). A round that began at `t0` and that a majority answered makes
-//! the lease valid until `t0 + length`: every voter of that majority promised, no earlier than `t0`,
-//! to vote for nobody for `election_max`.
+//! The leader lease: the period in which this server is certain to be the only leader, so that a read needs no round of
+//! heartbeats (Raft dissertation, section 6.4.1). If a majority responds to a round that began at `t0`, the lease is
+//! valid until `t0 + length`. Every voter in that majority promised, no earlier than `t0`, not to vote for
+//! `election_max`.
 //!
-//! What makes it sound, where openraft's own lease is not:
-//! - time is CLOCK_BOOTTIME, so a leader whose machine was suspended does not trust an old lease;
-//!   voters count on CLOCK_MONOTONIC, which can only make their promise longer;
-//! - a voter that was restarted has forgotten its promise: it grants no vote, and asks for none,
-//!   within `election_min` of its start (see [`super::service`]; openraft's election timer starts
-//!   anew), and the lease is shorter than that;
-//! - the lease is a sixth shorter than the shortest promise: clocks may drift by that much.
+//! Unlike openraft's own lease, this lease is safe, for these reasons:
+//! - The leader uses CLOCK_BOOTTIME, so it does not trust an old lease after its machine was suspended. Voters use
+//!   CLOCK_MONOTONIC, which can only make their promise longer.
+//! - A restarted voter has forgotten its promise, so it neither grants nor requests a vote within `election_min` of its
+//!   start (see [`super::service`]; openraft's election timer restarts). The lease is shorter than that.
+//! - The lease is one sixth shorter than the shortest promise, which allows for that much clock drift.
 //!
-//! When leadership is handed over ([`super::handover`]), voters vote in spite of their promise: the lease is given up first.
+//! During a leadership transfer ([`super::handover`]), voters vote despite their promise, so the leader releases the
+//! lease first.
 
 use std::time::Duration;
 
@@ -29,17 +29,17 @@ pub(super) struct LeaderLease {
 struct Held {
     term: u64,
     until: Duration,
-    /// There is no lease any more in this term and earlier ones.
+    /// No lease is valid in this term or any earlier one.
     retired: u64,
 }
 
 impl LeaderLease {
-    /// No lease yet.
+    /// Creates a lease that is not valid yet.
     pub(super) fn new(timings: &GroupTimings) -> Self {
         Self { length: timings.election_min * 5 / 6, held: Mutex::default() }
     }
 
-    /// A majority confirmed the leader of `term` in a round that began at `begun`.
+    /// Extends the lease after a majority confirmed the leader of `term` in a round that began at `begun`.
     pub(super) fn confirm(&self, term: u64, begun: Duration) {
         let mut held = self.held.lock();
         let until = begun + self.length;
@@ -53,20 +53,20 @@ impl LeaderLease {
         }
     }
 
-    /// Voters are about to be released from their promise to the leader of `term`.
+    /// Releases the lease for the rest of `term`, before the voters are released from their promise.
     pub(super) fn retire(&self, term: u64) {
         let mut held = self.held.lock();
         (held.retired, held.until) = (held.retired.max(term), Duration::ZERO);
     }
 
-    /// What remains of the lease of `term`; None if it is over.
+    /// Returns the remaining time of the lease for `term`, or `None` if it has expired.
     pub(super) fn remaining(&self, term: u64, now: Duration) -> Option<Duration> {
         let held = *self.held.lock();
         let left = held.until.checked_sub(now).filter(|left| !left.is_zero())?;
         (held.term == term).then_some(left)
     }
 
-    /// Whether so little remains that a round should renew it before readers have to wait.
+    /// Returns whether the lease expires so soon that a round should renew it before readers have to wait.
     pub(super) fn is_short(&self, remaining: Duration) -> bool {
         remaining < self.length * 3 / 5
     }

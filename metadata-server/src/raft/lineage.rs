@@ -1,8 +1,8 @@
 //! The lineage of a group counts how often the cluster was started again from a backup or from one surviving server.
 //!
-//! The servers that were given up may come back with their data and elect a leader of their own. Each restore and each
-//! recovery therefore starts in the next range of terms, and a group gives way to any group of a later range. The lineage
-//! needs no record, and a group that reaches the next range through elections outranks only its own former leaders.
+//! The abandoned servers may return with their data and elect their own leader. Each restore and each recovery
+//! therefore starts in the next range of terms, and a group yields to any group in a later range. The lineage does not
+//! need to be stored, and a group that reaches the next range through elections outranks only its own former leaders.
 
 use std::io;
 use std::path::Path;
@@ -25,7 +25,7 @@ pub(super) fn first_term_after(lineage: u64) -> u64 {
     lineage.saturating_add(1).saturating_mul(TERMS)
 }
 
-/// Returns what a server says when the metadata server `successor` belongs to a later lineage.
+/// Returns the error message for a server that finds the metadata server `successor` in a later lineage.
 pub(super) fn superseded_message(data: &Path, successor: &str) -> String {
     format!(
         "this metadata server was superseded: the cluster was restored or recovered without it, and {successor} belongs \
@@ -35,7 +35,7 @@ pub(super) fn superseded_message(data: &Path, successor: &str) -> String {
     )
 }
 
-/// Keeps the server from starting again, also while its successor is down.
+/// Prevents the server from starting again, even while its successor is down.
 pub(super) fn mark_superseded(data: &Path, reason: &str) -> io::Result<()> {
     durable_file::write(&data.join(SUPERSEDED_FILE), reason.as_bytes()).map_err(io::Error::other)
 }

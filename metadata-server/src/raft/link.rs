@@ -1,4 +1,4 @@
-//! A request to another member over `Transport`, and what its answer or failure is to openraft.
+//! Sends requests to another member over `Transport`, and converts the responses and errors to openraft's types.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
@@ -20,21 +20,21 @@ use super::records::Recorded;
 use super::types::TypeConfig;
 use super::wire::{Envelope, MemberIncarnation, RaftReply, RaftRequest};
 
-/// What all links of this server share.
+/// The state that all links of this server share.
 pub(super) struct Network {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) cluster: ClusterId,
     pub(super) own: MetadataMember,
     pub(super) acquaintances: Arc<Acquaintances>,
-    /// Of a thousand parts of its time, this server slept so many lately when it should have run.
+    /// The thousandths of the last measurement window during which this server was asleep when it should have run.
     pub(super) late_permille: AtomicU32,
-    /// What Raft publishes, once it runs.
+    /// The metrics that Raft publishes. Set once Raft is running.
     pub(super) published: OnceLock<WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>>,
     /// Notified when another server has refused a message, which may mean that this one was superseded.
     pub(super) refused: Notify,
 }
 
-/// The way to one member.
+/// The link to one member.
 #[derive(Clone)]
 pub(super) struct Link {
     pub(super) network: Arc<Network>,
@@ -64,7 +64,7 @@ impl Link {
         response.map(|(reply, _)| reply)
     }
 
-    /// Goes where the member is now: openraft keeps its links when an address changes.
+    /// Updates the target's address. openraft keeps using a link after the address of its member changes.
     pub(super) fn follow_target(&mut self) {
         let Some(published) = self.network.published.get() else { return };
         if let Some(member) = published.borrow_watched().membership_config.membership().get_node(&self.target.node.0) {
@@ -72,12 +72,12 @@ impl Link {
         }
     }
 
-    /// For errors: whom this link reaches.
+    /// Returns the member that this link connects to, for error messages.
     pub(super) fn target(&self) -> &MetadataMember {
         &self.target
     }
 
-    /// Sends one request; a failure in openraft's form.
+    /// Sends one request and converts a failure to openraft's error type.
     pub(super) async fn ask(
         &self,
         message: RaftRequest,
@@ -87,13 +87,13 @@ impl Link {
         self.send(message, payload, timeout).await.map_err(|error| rpc_error(&error))
     }
 
-    /// Remembers the target before what it said counts.
+    /// Records the target durably as a peer. This must happen before its response is counted.
     pub(super) async fn meet(&self) -> Result<(), Failure> {
         let met = self.network.acquaintances.meet(MemberIncarnation::of(&self.target)).await;
         met.map_err(|error| NetworkError::new(&error).into())
     }
 
-    /// The error for an answer that belongs to another request.
+    /// Returns the error for a response of the wrong type.
     pub(super) fn unexpected<T>(&self, reply: &RaftReply) -> Result<T, Failure> {
         let name = &self.target.name;
         Err(NetworkError::from_string(format!("{name} gave an answer to another request: {reply:?}")).into())
@@ -102,7 +102,7 @@ impl Link {
 
 pub(super) type Failure = RPCError<TypeConfig>;
 
-/// `Unreachable` makes openraft wait before it tries again.
+/// Converts a transport error to openraft's error type. `Unreachable` makes openraft wait before it retries.
 pub(super) fn rpc_error(error: &TransportError) -> Failure {
     match error {
         TransportError::Unreachable { .. }
@@ -117,7 +117,7 @@ pub(super) fn rpc_error(error: &TransportError) -> Failure {
     }
 }
 
-/// openraft's form of an answer.
+/// Converts a response to openraft's type.
 pub(super) fn restored<T: Recorded>(record: T::Record) -> Result<T, Failure> {
     T::restore(record).map_err(|error| NetworkError::new(&error).into())
 }

@@ -1,11 +1,11 @@
-//! The seam between the group and what it replicates. The namespace is the real one; tests of the
-//! group use a tiny one.
+//! The interface between the group and the state machine that it replicates. In production this is the namespace, while
+//! the tests of the group use a minimal state machine.
 
 use crate::namespace::command::{Command, Outcome};
 use crate::storage::{StorageError, Transaction};
 
-/// A pure state machine: the same state and command give the same changes and outcome on every
-/// server. No clock, no randomness, no IO but the transaction.
+/// A deterministic state machine: the same state and command produce the same changes and outcome on every server. It
+/// must not use a clock, randomness, or any I/O other than the transaction.
 pub trait StateMachineLogic: Send + Sync + 'static {
     /// Applies one command. An error means that the state cannot be trusted: the server stops.
     fn apply(&self, tx: &mut Transaction<'_>, command: &Command) -> Result<Outcome, StorageError>;

@@ -1,6 +1,6 @@
-//! Bounds what a restart has to replay and what the log holds: flushes the state now and then, makes
-//! a snapshot when the log has grown, after which openraft purges the log. The log itself refuses to
-//! be purged beyond what the state engine has on stable storage.
+//! Limits the size of the log and the work that a restart has to replay. The task flushes the state periodically and
+//! takes a snapshot when the log has grown, after which openraft purges the log. The log itself refuses to be purged
+//! beyond what the state engine has on stable storage.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::handle::RaftHandle;
 use super::options::GroupTimings;
 use super::state_store::StateStore;
 
-/// How often it looks.
+/// The polling interval of the task.
 const PERIOD: Duration = Duration::from_millis(250);
 
 /// Starts the task; it ends with the Raft instance.
@@ -53,7 +53,7 @@ pub(super) fn start(
             if !snapshot_due && !flush_due {
                 continue;
             }
-            // Also before a snapshot: then little is left to flush while nothing can be applied.
+            // Flush before a snapshot too. This leaves little to flush during the snapshot, which blocks applying.
             let engine = store.engine();
             let disk = store.disk_wait().clone();
             let flush = move || {

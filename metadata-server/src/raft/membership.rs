@@ -1,5 +1,5 @@
-//! Changes who belongs to the group. A new member becomes a learner, catches up, and gets a vote of its own, or in one
-//! joint change the vote of a lost one. Each step may be repeated, also by another leader.
+//! Changes the membership of the group. A new member becomes a learner and catches up. It then either becomes an
+//! additional voter or replaces a lost voter in one joint change. Each step may be repeated, even by another leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,13 +17,13 @@ use super::quorum::{MOST_VOTERS, check_removal};
 use super::status::{self, GroupStatus, MemberRole, MemberStatus};
 use super::types::{Member, TypeConfig};
 
-/// Longest time for one call; then the caller asks again and it goes on where it was.
+/// The timeout of one call. The caller then retries, and the change resumes where it stopped.
 const PATIENCE: Duration = Duration::from_secs(25);
-/// A learner that is no more than this behind has caught up, in entries.
+/// A learner has caught up if it lags by no more than this many entries.
 const CAUGHT_UP_ENTRIES: u64 = 100;
-/// A member that works has answered a new leader within this.
+/// The time within which a healthy member responds to a new leader.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
-/// How often the progress is looked at.
+/// The interval at which progress is polled.
 const PERIOD: Duration = Duration::from_millis(20);
 
 type WriteResult = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
@@ -83,7 +83,7 @@ pub(super) async fn remove(raft: &RaftHandle, node: MetadataNodeId) -> Result<()
     Ok(())
 }
 
-/// Notes where a member is.
+/// Records the new address of a member.
 pub(super) async fn set_address(raft: &RaftHandle, moved: MetadataMember) -> Result<(), ServiceError> {
     let nodes = BTreeMap::from([(moved.node.0, Member(moved.clone()))]);
     let change = raft.raft().change_membership(ChangeMembers::SetNodes(nodes), true);
@@ -92,7 +92,8 @@ pub(super) async fn set_address(raft: &RaftHandle, moved: MetadataMember) -> Res
     Ok(())
 }
 
-/// An error if the others could not go on without a member. A leader that has just begun has not heard all of them yet.
+/// Returns an error if the group could not continue without `member`. The check is retried for a while, because a new
+/// leader has not heard from all members yet.
 pub(super) async fn check_remove(raft: &RaftHandle, member: &MemberStatus) -> Result<(), ServiceError> {
     let deadline = Instant::now() + HEARD_WITHIN;
     loop {
@@ -114,7 +115,7 @@ fn without(group: &GroupStatus, member: &MemberStatus) -> Result<(), ServiceErro
         .or_else(|reason| invalid(format!("{} cannot be removed: {reason}", member.member.name)))
 }
 
-/// Takes a member without a vote out of the group, if it is there.
+/// Removes a non-voting member from the group, if it is still a member.
 async fn forget(raft: &RaftHandle, deadline: Instant, node: MetadataNodeId) -> Result<(), ServiceError> {
     if raft.known_member(node).is_none() {
         return Ok(());
@@ -123,7 +124,7 @@ async fn forget(raft: &RaftHandle, deadline: Instant, node: MetadataNodeId) -> R
     finish(raft, deadline, "removing the server", change).await
 }
 
-/// Makes a server a learner, unless it is a member, and waits until it has caught up.
+/// Adds a server as a learner, unless it is already a member, and waits until it has caught up.
 async fn learn(raft: &RaftHandle, deadline: Instant, new: &MetadataMember) -> Result<(), ServiceError> {
     if raft.known_member(new.node).is_none() {
         tracing::info!(new = %new.node, name = %new.name, address = %new.address, "a new metadata server becomes a learner");
@@ -156,7 +157,7 @@ fn check(raft: &RaftHandle, lost: MetadataNodeId, new: &MetadataMember) -> Resul
     Ok(())
 }
 
-/// Refuses a new member that would be taken for another one than the one that it replaces.
+/// Rejects a new member that could be confused with any member other than the one that it replaces.
 fn check_new(raft: &RaftHandle, new: &MetadataMember, lost: Option<MetadataNodeId>) -> Result<(), ServiceError> {
     check_leads(raft)?;
     for member in raft.members() {

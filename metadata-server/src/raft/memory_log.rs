@@ -1,6 +1,6 @@
-//! A Raft log in memory with the crash semantics of the real one, for simulations: what was not synced
-//! is gone after [`LogDisk::crash`], and nothing is reported done before it was synced. A sync takes
-//! simulated time; what is written meanwhile waits for the next one, as in a group commit.
+//! An in-memory Raft log for simulations, with the crash semantics of the real log. [`LogDisk::crash`] discards
+//! unsynced changes, and no write is reported as complete before it is synced. A sync takes simulated time, and writes
+//! that arrive during a sync wait for the next one, as in a group commit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -19,25 +19,25 @@ use tokio::sync::oneshot;
 use super::log::PurgeLimit;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 
-/// How long the next sync takes.
+/// Returns the duration of the next sync.
 pub type SyncTime = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// One replication message carries no more entries than this.
+/// The maximum number of entries in one replication message.
 const REPLICATION_ENTRIES: usize = 64;
 
-/// What survives a crash, and what does not. Shared by the runs of one server.
+/// The simulated disk, with its synced and unsynced changes. It outlives the individual runs of a server.
 pub struct LogDisk {
     state: Mutex<State>,
     sync_time: SyncTime,
     bug: Option<Bug>,
 }
 
-/// What a log can do wrong, for tests of the tests.
+/// A bug that can be injected into the log, to check that the tests detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// Appends are reported done before they are synced.
+    /// Appends are reported as complete before they are synced.
     AcknowledgesEarly,
-    /// A server that starts again trusts what it reads from the page cache.
+    /// A restarted server trusts what it reads from the page cache.
     TrustsCache,
 }
 
@@ -50,7 +50,7 @@ struct State {
     syncing: bool,
     run: u64,
     fails: bool,
-    /// A sync has failed. RocksDB takes nothing more then, and what is behind the hole is not read at the next start.
+    /// Whether a sync has failed. RocksDB then accepts no more writes, and the next start reads nothing after the hole.
     has_hole: bool,
 }
 
@@ -84,35 +84,36 @@ pub struct MemoryLog {
 }
 
 impl LogDisk {
-    /// An empty log.
+    /// Creates an empty log.
     pub fn new(sync_time: SyncTime) -> Arc<Self> {
         Arc::new(Self { state: Mutex::default(), sync_time, bug: None })
     }
 
-    /// An empty log with a bug.
+    /// Creates an empty log with an injected bug.
     pub fn with_bug(sync_time: SyncTime, bug: Bug) -> Arc<Self> {
         Arc::new(Self { state: Mutex::default(), sync_time, bug: Some(bug) })
     }
 
-    /// The next sync fails as Linux has it: an error once; its pages are clean, so that no later sync writes
-    /// them; they are read from the cache until the power fails.
+    /// Makes the next sync fail as it does on Linux. The error is reported once and the pages are marked clean, so no
+    /// later sync writes them. They remain readable from the cache until the power fails.
     pub fn fail_next_sync(&self) {
         self.state.lock().fails = true;
     }
 
-    /// Whether a failure was ordered and has not happened.
+    /// Returns whether a sync failure has been requested and has not happened yet.
     pub fn is_about_to_fail(&self) -> bool {
         self.state.lock().fails
     }
 
-    /// The disk is empty from now on. After [`Self::detach`].
+    /// Erases the disk. Call [`Self::detach`] first.
     pub fn wipe(&self) {
         let mut state = self.state.lock();
         *state = State { run: state.run, ..State::default() };
     }
 
-    /// The process is gone, after [`Self::detach`], and the power is not: the kernel writes what was not synced.
-    /// The next process goes on with what is on the disk, which is less than the cache has after a failed sync.
+    /// Simulates a process restart without a power loss, in which the kernel writes the unsynced changes. Call
+    /// [`Self::detach`] first. The next process continues with the contents of the disk, which after a failed sync are
+    /// less than the contents of the cache.
     pub fn restart(&self) {
         let mut state = self.state.lock();
         state.end_run(usize::MAX);
@@ -121,7 +122,7 @@ impl LogDisk {
         }
     }
 
-    /// The process is about to end: handles that it has work no more.
+    /// Invalidates the handles of a process that is about to exit.
     pub fn detach(&self) {
         let waiting = {
             let mut state = self.state.lock();
@@ -129,19 +130,19 @@ impl LogDisk {
             state.syncing = false;
             std::mem::take(&mut state.waiting)
         };
-        // Who waits may look here again.
+        // Drop the waiters outside the lock, because they may access the disk again.
         drop(waiting);
     }
 
-    /// Power loss, after [`Self::detach`]: of what was not synced only the first `keep` changes are there.
+    /// Simulates a power loss that only the first `keep` unsynced changes survive. Call [`Self::detach`] first.
     pub fn crash(&self, keep: usize) {
         let mut state = self.state.lock();
         state.end_run(keep);
         state.now = state.durable.clone();
     }
 
-    /// Whether a power loss now would leave the command with this stamp. What was purged counts: it is in
-    /// the state.
+    /// Returns whether the command with this timestamp would survive a power loss now. A purged command counts as
+    /// durable, because it is part of the state.
     pub fn has_durably(&self, stamp: Timestamp) -> bool {
         let state = self.state.lock();
         for entry in state.durable.entries.values().rev() {
@@ -150,7 +151,7 @@ impl LogDisk {
             if commands.iter().any(|command| command.time == stamp) {
                 return true;
             }
-            // Stamps grow along the log.
+            // Timestamps increase along the log.
             if commands.iter().all(|command| command.time < stamp) {
                 return false;
             }
@@ -158,14 +159,14 @@ impl LogDisk {
         state.durable.purged.is_some()
     }
 
-    /// Changes that a crash would take back.
+    /// Returns the number of changes that a crash could lose.
     pub fn unsynced(&self) -> usize {
         self.state.lock().unsynced.len()
     }
 }
 
 impl State {
-    /// Of what was not synced the first `keep` changes get to the disk: none behind a hole.
+    /// Writes the first `keep` unsynced changes to the disk, or none if a failed sync has left a hole before them.
     fn end_run(&mut self, keep: usize) {
         let keep = if std::mem::take(&mut self.has_hole) { 0 } else { keep };
         std::mem::take(&mut self.unsynced).into_iter().take(keep).for_each(|change| self.durable.take(change));
@@ -204,7 +205,7 @@ impl Change {
 }
 
 impl MemoryLog {
-    /// Goes on where the disk ends; refuses to purge entries above `purge_limit`.
+    /// Opens the log with the current contents of the disk. The log refuses to purge entries above `purge_limit`.
     pub fn open(disk: Arc<LogDisk>, purge_limit: PurgeLimit) -> Self {
         let run = disk.state.lock().run;
         Self { disk, run, purge_limit }

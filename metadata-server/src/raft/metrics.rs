@@ -1,4 +1,4 @@
-//! Measurements of the group; names in `common::telemetry`.
+//! The metrics of the group. Their names are defined in `common::telemetry`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use metrics::{counter, gauge, histogram};
 
 use super::command_counts::CommandCounts;
 
-/// A sync of the log that served `entries`.
+/// Records a log sync that covered `entries` entries.
 pub(super) fn log_synced(took: Duration, entries: u64) {
     histogram!(names::RAFT_LOG_FSYNC_SECONDS).record(took);
     if entries > 0 {
@@ -16,7 +16,7 @@ pub(super) fn log_synced(took: Duration, entries: u64) {
     }
 }
 
-/// A run of entries was applied.
+/// Records that a batch of entries was applied.
 pub(super) fn applied(took: Duration, counts: &CommandCounts) {
     histogram!(names::NAMESPACE_APPLY_SECONDS).record(took);
     for ((operation, outcome), count) in &counts.0 {
@@ -24,37 +24,37 @@ pub(super) fn applied(took: Duration, counts: &CommandCounts) {
     }
 }
 
-/// A command has taken longer than any earlier one of its operation.
+/// Records a new maximum duration for the commands of an operation.
 pub(super) fn slowest_command(operation: &'static str, took: Duration) {
     gauge!(names::NAMESPACE_SLOWEST_COMMAND_SECONDS, "operation" => operation).set(took);
 }
 
-/// How far a member's wall clock is ahead of this one's, in seconds; None if it does not say.
+/// Records how many seconds a member's wall clock is ahead of the local one. `None` means that this is unknown.
 pub(super) fn clock_skew(peer: &str, ahead: Option<f64>) {
     gauge!(names::CLOCK_SKEW_SECONDS, "peer" => peer.to_owned()).set(ahead.unwrap_or(f64::NAN));
 }
 
-/// An entry was proposed.
+/// Records that an entry was proposed.
 pub(super) fn proposed(commands: usize) {
     histogram!(names::RAFT_COMMANDS_PER_ENTRY).record(commands as f64);
 }
 
-/// A confirmation of leadership served `reads`.
+/// Records a round of leadership confirmation that served `reads` reads.
 pub(super) fn read_round(reads: usize) {
     histogram!(names::RAFT_READS_PER_ROUND).record(reads as f64);
 }
 
-/// A read passed under the leader's lease, without a round.
+/// Records a read that was served under the leader lease, without a round of heartbeats.
 pub(super) fn lease_read() {
     counter!(names::RAFT_LEASE_READS).increment(1);
 }
 
-/// A snapshot was `made`, `sent` or `installed`.
+/// Records that a snapshot was `made`, `sent` or `installed`.
 pub(super) fn snapshot(what: &'static str) {
     counter!(names::RAFT_SNAPSHOTS, "what" => what).increment(1);
 }
 
-/// Where the group stands.
+/// Records the term, role and log positions of this server.
 pub(super) fn position(term: u64, leads: bool, applied: u64, committed: u64, last: u64) {
     gauge!(names::RAFT_TERM).set(term as f64);
     gauge!(names::RAFT_LEADER).set(if leads { 1.0 } else { 0.0 });

@@ -1,6 +1,6 @@
-//! The Raft group: openraft with our log, state machine, network and snapshots. Writes flow
-//! service → leader → raft → namespace → storage. This module knows no request of a mount; it orders commands,
-//! makes them durable on a majority and applies them.
+//! The Raft group: openraft with Cairn's log, state machine, network and snapshots. Writes flow service → leader → raft
+//! → namespace → storage. This module knows nothing about client requests. It orders commands, makes them durable on a
+//! majority, and applies them.
 
 mod acquaintances;
 mod admission;

@@ -1,4 +1,4 @@
-//! openraft's way to the other members: each of its calls is a request over a [`Link`], with a bound.
+//! The network layer for openraft. Each call becomes a request with a timeout over a [`Link`].
 
 use std::future::Future;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use super::state_machine::SnapshotOf;
 use super::types::{Member, TypeConfig, Vote};
 use super::wire::{MemberIncarnation, RaftReply, RaftRequest, encode_entries};
 
-/// Longest wait for the answer to entries: the receiver's disk may be busy.
+/// The timeout of a request that carries entries. It allows for a busy disk on the receiver.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest wait for the answer to a small request.
+/// The timeout of a small request.
 const SMALL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Makes links to members.
+/// Creates links to members.
 pub(super) struct Factory(pub(super) Arc<Network>);
 
 impl RaftNetworkFactory<TypeConfig> for Factory {

@@ -1,7 +1,8 @@
-//! A member that is started at another address has the leader write that into the group's configuration.
+//! A member that starts at a new address asks the leader to record that address in the group's configuration.
 //!
-//! Votes belong to a number and an incarnation, and every message names both: a wrong address reaches nobody, never the
-//! wrong member. What remains to be refused is a copy of a server that runs beside it.
+//! A vote belongs to a node ID and an incarnation, and every message carries both, so a message sent to a wrong address
+//! is never accepted by the wrong member. The remaining case that the leader must reject is a copy of a server that
+//! runs alongside the original.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,20 +19,21 @@ use super::link::{Link, Network};
 use super::membership::{self, invalid};
 use super::wire::RaftRequest;
 
-/// A member that runs has answered within this.
+/// The time within which a running member responds.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
-/// Longest wait for the leader.
+/// The timeout of the request to the leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two attempts.
+/// The interval between two attempts.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Asks until the group knows where this server is. `configured` says whether it has moved: one that listens on all
-/// addresses, or behind a translated one, is rightly known by another address than its own.
+/// Announces this server's address until the group has recorded it. The `configured` addresses show whether the server
+/// has really moved. A server that listens on all addresses, or behind address translation, is correctly known by an
+/// address other than its own.
 pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured: Vec<SocketAddr>) {
     let MetadataMember { node, address, .. } = network.own;
     let mut said = None;
     loop {
-        // Also at first: the log has to be read, and this server has to answer.
+        // Wait before the first attempt too, until the log has been read and this server responds to requests.
         tokio::time::sleep(PAUSE).await;
         let known = raft.known_member(node).map_or(address, |member| member.address);
         if known == address || address.ip().is_unspecified() || raft.has_ended() {
@@ -43,7 +45,7 @@ pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured
             );
             return;
         }
-        // This server is asked too: it may have been elected.
+        // Include this server, because it may have been elected.
         let members = raft.members().into_iter().filter(|member| member.node != node).chain([network.own.clone()]);
         let links: Vec<Link> = members.map(|target| Link { network: network.clone(), target }).collect();
         let asked = links.iter().map(|link| link.send(RaftRequest::Moved(address), Vec::new(), TIMEOUT));
@@ -57,7 +59,7 @@ pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured
     }
 }
 
-/// The leader's side.
+/// Verifies and records the new address of a member. Runs on the leader.
 pub(super) async fn accept(
     raft: &RaftHandle,
     network: &Arc<Network>,

@@ -1,6 +1,6 @@
-//! Who this server is: `identity.toml` in the data folder names cluster, node id and incarnation, and
-//! `members.toml` the first members. Written once, by [`format`]; a folder without them refuses to
-//! start, because a server that lost its log must not vote under its old id.
+//! The identity of this server. In the data directory, `identity.toml` contains the cluster ID, the node ID and the
+//! incarnation, and `members.toml` lists the initial members. [`format`] writes both files once. A server refuses to
+//! start without them, because a server that lost its log must not vote under its old ID.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -13,21 +13,21 @@ use serde::{Deserialize, Serialize};
 const IDENTITY_FILE: &str = "identity.toml";
 const MEMBERS_FILE: &str = "members.toml";
 
-/// Cluster, number and incarnation of this server.
+/// The cluster ID, node ID and incarnation of this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeIdentity {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Its number in the group, never reused.
+    /// The server's ID in the group, which is never reused.
     pub node: MetadataNodeId,
-    /// The incarnation of the data folder.
+    /// The incarnation of the data directory.
     pub incarnation: Incarnation,
 }
 
-/// Why a data folder cannot be formatted or used.
+/// The reason why a data directory cannot be formatted or used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The folder holds no identity: it is new, or was wiped.
+    /// The directory contains no identity: it is new or was wiped.
     #[error(
         "{folder} is not formatted as a metadata server. If its volume is not unlocked or not mounted, mount it and \
          start the server again. A new cluster is made by `cairnctl cluster init` (or `cairnctl dev up`). If this \
@@ -35,38 +35,38 @@ pub enum IdentityError {
          gives it a new id and lets the group copy the state to it"
     )]
     NotFormatted {
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
     },
-    /// The folder has an identity already.
+    /// The directory already has an identity.
     #[error("{folder} is already formatted as metadata server {node}; formatting it again would lose its vote")]
     AlreadyFormatted {
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
-        /// Whose it is.
+        /// The server that the directory belongs to.
         node: MetadataNodeId,
     },
-    /// The folder holds other things.
+    /// The directory contains unrelated files.
     #[error("{folder} is not empty and holds no identity: refusing to format it")]
     NotEmpty {
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
     },
-    /// A file does not say what it must.
+    /// A file has invalid contents.
     #[error("{file}: {reason}. If it cannot be restored, replace this server with `cairnctl node replace`")]
     Broken {
         /// The file.
         file: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         reason: String,
     },
     /// A file operation failed.
     #[error(transparent)]
     File(#[from] DurableFileError),
-    /// The folder cannot be read.
+    /// The directory cannot be read.
     #[error("{folder}: {source}")]
     Folder {
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
         /// The error.
         source: std::io::Error,
@@ -98,7 +98,7 @@ struct MemberText {
     address: SocketAddr,
 }
 
-/// Reads a list of first members (TOML, `[[member]]` tables).
+/// Reads a list of initial members from a TOML file with `[[member]]` tables.
 pub fn read_members(file: &Path) -> Result<Vec<MetadataMember>, IdentityError> {
     let broken = |reason: String| IdentityError::Broken { file: file.to_owned(), reason };
     let text = durable_file::read_to_string(file)?;
@@ -119,7 +119,7 @@ pub fn read_members(file: &Path) -> Result<Vec<MetadataMember>, IdentityError> {
     Ok(members)
 }
 
-/// Formats an empty (or absent) folder, durably. `members` is empty for a server that joins later.
+/// Durably formats an empty or missing directory. `members` is empty for a server that joins later.
 pub fn format(data: &Path, identity: &NodeIdentity, members: &[MetadataMember]) -> Result<(), IdentityError> {
     check_empty(data)?;
     if !members.is_empty() && !members.iter().any(|m| m.node == identity.node && m.incarnation == identity.incarnation)
@@ -132,7 +132,7 @@ pub fn format(data: &Path, identity: &NodeIdentity, members: &[MetadataMember]) 
     write(data, identity, members)
 }
 
-/// Makes the folder if it is absent, and refuses one that has anything in it.
+/// Creates the directory if it is missing, and returns an error if it is not empty.
 pub(super) fn check_empty(data: &Path) -> Result<(), IdentityError> {
     let unreadable = |source| IdentityError::Folder { folder: data.to_owned(), source };
     match load(data) {
@@ -154,7 +154,7 @@ pub(super) fn check_empty(data: &Path) -> Result<(), IdentityError> {
     Ok(())
 }
 
-/// Writes down whose folder it is.
+/// Writes the identity and the initial members to the data directory.
 pub(super) fn write(data: &Path, identity: &NodeIdentity, members: &[MetadataMember]) -> Result<(), IdentityError> {
     let members = MembersText {
         member: members
@@ -173,12 +173,12 @@ pub(super) fn write(data: &Path, identity: &NodeIdentity, members: &[MetadataMem
         node: identity.node.0,
         incarnation: identity.incarnation.to_string(),
     };
-    // The identity comes last: a folder without it counts as not formatted.
+    // Write the identity last, because a directory without it counts as not formatted.
     write_file(&data.join(MEMBERS_FILE), &members)?;
     write_file(&data.join(IDENTITY_FILE), &identity)
 }
 
-/// Who the folder belongs to, and the first members.
+/// Reads the identity and the initial members from the data directory.
 pub fn load(data: &Path) -> Result<(NodeIdentity, Vec<MetadataMember>), IdentityError> {
     let file = data.join(IDENTITY_FILE);
     let text = match durable_file::read_settled_to_string(&file) {

@@ -1,4 +1,4 @@
-//! What a group member needs to start, and why it may refuse.
+//! The options for starting a group member, and the errors that can prevent the start.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,50 +15,50 @@ use super::node_identity::IdentityError;
 
 /// Everything that [`super::MetadataGroup::start`] needs.
 pub struct GroupOptions {
-    /// The formatted data folder (`node_identity::format`). The group keeps `log/`, `state/` and
-    /// `snapshots/` below it.
+    /// The formatted data directory (`node_identity::format`). The group keeps `log/`, `state/` and `snapshots/` in it.
     pub data: PathBuf,
     /// The cluster.
     pub cluster: ClusterId,
-    /// This server: id and incarnation from the identity, name and address from the configuration.
+    /// This server. The ID and incarnation come from its identity, and the name and address from its configuration.
     pub member: MetadataMember,
-    /// The first members of the group, the same list on each; empty for a server that was formatted
-    /// later and waits to be taken in as a learner.
+    /// The initial members of the group. The list is the same on each of them. It is empty for a server that was
+    /// formatted later and is waiting to be added as a learner.
     pub initial_members: Vec<MetadataMember>,
-    /// Where the configuration says that metadata servers are: whom a server asks that is to be taken in.
+    /// The configured addresses of the metadata servers. A server that is waiting to be added contacts them.
     pub servers: Vec<SocketAddr>,
-    /// Reaches the other members.
+    /// The transport for requests to the other members.
     pub transport: Arc<dyn Transport>,
-    /// Time.
+    /// The clock of this machine.
     pub clock: Arc<dyn Clock>,
-    /// What is replicated: `Arc::new(namespace::apply)`.
+    /// The replicated state machine, normally `Arc::new(namespace::apply)`.
     pub logic: Arc<dyn StateMachineLogic>,
     /// Timings and sizes.
     pub timings: GroupTimings,
 }
 
-/// Timings and sizes of a group. The same on every member.
+/// The timings and sizes of a group. They are the same on every member.
 #[derive(Clone, Debug)]
 pub struct GroupTimings {
-    /// A leader sends heartbeats this often. openraft also uses it as their timeout, so it must be longer than a round
-    /// trip between the members.
+    /// The interval between the leader's heartbeats. openraft also uses it as their timeout, so it must be longer than
+    /// a round trip between the members.
     pub heartbeat: Duration,
-    /// A follower that hears nothing for `election_max` (the lease of the leader) plus a random time
-    /// between this and `election_max` asks for an election.
+    /// A follower starts an election if it receives nothing for `election_max` (the leader's lease) plus a random time
+    /// between `election_min` and `election_max`.
     pub election_min: Duration,
     /// See `election_min`.
     pub election_max: Duration,
-    /// Longest time that a proposal waits for its outcome, and a read for its confirmation.
+    /// The timeout for the outcome of a proposal and for the leadership confirmation of a read.
     pub propose_timeout: Duration,
-    /// A snapshot is made, and the log purged, after this many entries.
+    /// The number of entries after which a snapshot is taken and the log is purged.
     pub snapshot_entries: u64,
-    /// A snapshot is made, too, after this many bytes of commands.
+    /// The number of bytes of commands after which a snapshot is taken, regardless of the number of entries.
     pub snapshot_bytes: u64,
-    /// Entries that are kept behind a snapshot, so that a follower that was away shortly needs none.
+    /// The number of entries that the log keeps from before a snapshot, so that a briefly disconnected follower can
+    /// catch up without the snapshot.
     pub keep_entries: u64,
     /// The state is flushed to stable storage at least this often while it changes.
     pub flush_interval: Duration,
-    /// Block cache of the state engine, in bytes.
+    /// The size of the state engine's block cache, in bytes.
     pub cache_bytes: usize,
 }
 
@@ -78,21 +78,21 @@ impl Default for GroupTimings {
     }
 }
 
-/// Why a group does not start. The server must not run without it.
+/// The reason why a group fails to start. The server must not run without its group.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
-    /// The data folder is not formatted, or not this server's.
+    /// The data directory is not formatted or belongs to another server.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// A file operation failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was done to which path.
+        /// The operation that failed.
         what: String,
         /// The error.
         source: std::io::Error,
     },
-    /// This server has lost what it promised or was superseded, and must be replaced.
+    /// This server has lost its Raft state or was superseded, and must be replaced.
     #[error("{0}")]
     Refused(String),
     /// The consensus library refuses to start.

@@ -1,9 +1,9 @@
-//! The queue of proposals. While entries are under way, proposals gather; the next entry takes all
-//! that wait (at most 1 MiB), each stamped with the next tick of the hybrid clock. So one entry and
-//! one log sync serve all who waited.
+//! The queue of proposals. Proposals accumulate while entries are in flight. The next entry takes all waiting
+//! proposals, up to 1 MiB, and each receives the next timestamp of the hybrid clock. One entry and one log sync
+//! therefore serve many callers.
 //!
-//! Stamps grow along the log: only a leader that has applied an entry of its own term (and with it
-//! everything before, whose stamps its clock has seen) proposes, and the entry is tied to that term.
+//! Timestamps increase along the log. A leader proposes only after it has applied an entry of its own term, so its
+//! clock has seen all earlier timestamps, and each proposed entry is tied to that term.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +24,12 @@ use super::metrics;
 use super::types::{CommandBatch, TypeConfig};
 use crate::namespace::command::{Action, Command, Outcome};
 
-/// Entries that are proposed and not yet applied. More would make entries smaller, fewer would leave
-/// the disk idle while an entry travels.
+/// The maximum number of entries that are proposed but not yet applied. A higher limit would make entries smaller, and
+/// a lower one would leave the disk idle while an entry is being replicated.
 const ENTRIES_UNDER_WAY: usize = 4;
-/// Proposals that wait; more are held back at the callers.
+/// The maximum number of queued proposals. Further callers wait for space in the queue.
 const QUEUE_LENGTH: usize = 8192;
-/// What a command takes in an entry besides its action, at most, in bytes.
+/// The maximum number of bytes that a command occupies in an entry in addition to its action.
 const COMMAND_OVERHEAD_BYTES: usize = 32;
 
 type Answer = oneshot::Sender<Result<Outcome, ServiceError>>;
@@ -41,14 +41,14 @@ struct Proposal {
     answer: Answer,
 }
 
-/// Takes proposals.
+/// Accepts proposals.
 pub(super) struct Proposer {
     queue: mpsc::Sender<Proposal>,
     timeout: Duration,
 }
 
 impl Proposer {
-    /// Starts the task that makes entries; it ends with the proposer.
+    /// Starts the task that builds entries. The task ends when the proposer is dropped.
     pub(super) fn start(
         raft: RaftHandle,
         clock: Arc<HybridClock>,
@@ -62,7 +62,7 @@ impl Proposer {
         Self { queue, timeout }
     }
 
-    /// Waits until the action is applied, at most the timeout.
+    /// Proposes the action and waits until it is applied or the timeout expires.
     pub(super) async fn propose(&self, request: RequestId, action: Action) -> Result<Outcome, ServiceError> {
         let invalid = |reason: String| ServiceError::Invalid { reason };
         let bytes = room_for(&action).map_err(|e| invalid(e.to_string()))?;
@@ -80,8 +80,8 @@ impl Proposer {
     }
 }
 
-/// How much of [`MAX_ENTRY_BYTES`] a command takes. An entry must also decode within [`MAX_HEADER_BYTES`], or members of
-/// releases up to 0.2.0 cannot apply it, and a command of many small integers reaches that limit first.
+/// Returns how much of [`MAX_ENTRY_BYTES`] a command uses. An entry must also decode within [`MAX_HEADER_BYTES`], or
+/// members running releases up to 0.2.0 cannot apply it. A command with many small integers reaches that limit first.
 fn room_for(action: &Action) -> Result<usize, CodecError> {
     let decoded = codec::decoded_size(action)?.div_ceil(MAX_HEADER_BYTES / MAX_ENTRY_BYTES);
     Ok(codec::encode(action)?.len().max(decoded) + COMMAND_OVERHEAD_BYTES)
@@ -115,7 +115,7 @@ impl Batcher {
         }
     }
 
-    /// All that wait, up to the size of an entry. Who gave up waiting is left out.
+    /// Collects the waiting proposals, up to the size of an entry. Skips those whose caller has stopped waiting.
     fn gather(&mut self, first: Proposal) -> Vec<Proposal> {
         let mut bytes = 0;
         let mut batch = Vec::new();
@@ -213,7 +213,7 @@ mod tests {
 
     use super::*;
 
-    /// As many commits of one-byte writes as fit into an entry if each takes `room`.
+    /// Returns an entry filled with commits of one-byte writes, assuming that each commit takes `room` bytes.
     fn full_entry(room: impl Fn(&Action) -> usize) -> CommandBatch {
         let extent = |number: usize| NewExtent {
             extent: Extent {

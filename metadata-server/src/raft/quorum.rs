@@ -1,16 +1,16 @@
-//! How many metadata servers may fail, and which of them may therefore be removed.
+//! Computes how many metadata servers may fail, and therefore which of them may be removed.
 
-/// Most servers that vote: each further one makes every change slower, and five do without two.
+/// The maximum number of voters. Each additional voter slows down every change, and five tolerate two failures.
 pub(super) const MOST_VOTERS: usize = 5;
 
-/// So many of the `answering` voters, of all there are, may fail before nothing can be changed any more. Negative: they
-/// are too few already.
+/// Returns how many of the `answering` voters may fail before the group loses its majority. A negative result means
+/// that it has already lost it.
 fn spare(voters: usize, answering: usize) -> isize {
     answering as isize - (voters / 2 + 1) as isize
 }
 
-/// Whether a voter may leave a group of so many, of which so many answer. The reason if not: the group would stop, or
-/// would at the next failure although it would not now.
+/// Checks whether a voter may leave a group of `voters` voters, of which `answering` respond. Returns an error if the
+/// group would lose its majority, or if it tolerates a failure now and would tolerate none afterwards.
 pub(super) fn check_removal(voters: usize, answering: usize, it_answers: bool) -> Result<(), String> {
     let (others, others_answer) = (voters.saturating_sub(1), answering.saturating_sub(usize::from(it_answers)));
     if others == 0 {
@@ -44,7 +44,7 @@ mod tests {
         assert!(!may(3, 2, true) && !may(3, 1, false));
     }
 
-    /// Whatever may be removed: the others can go on, and can do without one more if the group could before.
+    /// After any permitted removal, the group has a majority, and it still tolerates a failure if it did before.
     #[test]
     fn no_removal_stops_a_group() {
         for voters in 1..=MOST_VOTERS {

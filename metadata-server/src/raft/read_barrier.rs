@@ -1,14 +1,13 @@
-//! Linearizable reads. While the leader's lease is valid (see [`super::leader_lease`]) a read passes at
-//! once: nobody else can have changed anything, and what this leader acknowledged it has applied.
-//! Otherwise by ReadIndex (Raft dissertation, section 6.4): the leader notes its committed position,
-//! has a majority confirm by a heartbeat sent afterwards that it still leads, and waits until that
-//! position is applied; which makes a new lease. A view taken then shows everything committed
-//! before the call.
+//! Linearizable reads. While the leader lease is valid (see [`super::leader_lease`]), a read proceeds immediately: no
+//! other server can have changed anything, and this leader has applied everything that it acknowledged. Otherwise the
+//! read uses ReadIndex (Raft dissertation, section 6.4). The leader notes its commit index, sends a round of heartbeats
+//! to confirm with a majority that it is still the leader, and waits until that index is applied. This also starts a
+//! new lease. A view taken afterwards shows everything that was committed before the call.
 //!
-//! Calls that come while a round is under way share the next one, so the price is one heartbeat per
-//! round, not per read. A lease that gets short while it is used is renewed before anybody has to wait.
-//! (A process that is stopped between the check and its view does no harm: what it then shows was the
-//! newest at a moment within the call.)
+//! Calls that arrive during a round share the next round, so the cost is one heartbeat per round and not per read. A
+//! lease that is in use is renewed shortly before it expires, so that readers do not have to wait. It is harmless if
+//! the process is paused between the check and taking the view, because the view still shows a state that was current
+//! at some point during the call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,9 +25,9 @@ use super::metrics;
 use super::options::GroupTimings;
 use super::types::TypeConfig;
 
-/// Rounds that run at once: the second gathers while the first travels.
+/// The maximum number of concurrent rounds. The second round collects readers while the first is in flight.
 const ROUNDS_UNDER_WAY: usize = 2;
-/// Reads that wait for a round; more are held back at the callers.
+/// The maximum number of reads that are queued for a round. Further callers wait for space in the queue.
 const QUEUE_LENGTH: usize = 8192;
 
 type Waiter = oneshot::Sender<Result<(), ServiceError>>;
@@ -40,20 +39,20 @@ pub(super) struct ReadBarrier {
     shared: Arc<Shared>,
 }
 
-/// What calls and rounds share.
+/// The state shared by the callers and the rounds.
 struct Shared {
     raft: RaftHandle,
     clock: Arc<dyn Clock>,
-    /// The term, while this server leads and is ready to.
+    /// The term, while this server is the leader and is ready to serve.
     leadership: watch::Receiver<Option<u64>>,
     lease: Arc<LeaderLease>,
-    /// A round that nobody waits for is on its way.
+    /// Whether a background round to renew the lease is in flight.
     renewing: AtomicBool,
     timeout: Duration,
 }
 
 impl ReadBarrier {
-    /// Starts the task that runs the rounds; it ends with the barrier.
+    /// Starts the task that runs the rounds. The task ends when the barrier is dropped.
     pub(super) fn start(
         raft: RaftHandle,
         clock: Arc<dyn Clock>,
@@ -68,12 +67,13 @@ impl ReadBarrier {
         Self { waiters, timeout, shared }
     }
 
-    /// The lease under which reads pass.
+    /// Returns the leader lease under which reads are served.
     pub(super) fn lease(&self) -> Arc<LeaderLease> {
         self.shared.lease.clone()
     }
 
-    /// Passes under the lease, or waits for a round that begins now or later, at most the timeout.
+    /// Returns immediately if the lease is valid. Otherwise waits, up to the timeout, for a round that begins after
+    /// this call.
     pub(super) async fn pass(&self) -> Result<(), ServiceError> {
         if self.passes_under_lease() {
             return Ok(());
@@ -94,7 +94,7 @@ impl ReadBarrier {
         if self.shared.lease.is_short(left) && !self.shared.renewing.swap(true, Ordering::AcqRel) {
             let (waiter, _nobody) = oneshot::channel();
             if self.waiters.try_send(waiter).is_err() {
-                // So many wait for rounds that the lease will be renewed anyway.
+                // The queue is full of readers, whose rounds will renew the lease anyway.
                 self.shared.renewing.store(false, Ordering::Release);
             }
         }
@@ -122,7 +122,7 @@ async fn round(shared: Arc<Shared>, waiters: Vec<Waiter>, permit: OwnedSemaphore
     let asked = shared.raft.raft().ensure_linearizable(ReadPolicy::ReadIndex);
     let confirmed = tokio::time::timeout(timeout, asked).await;
     drop(permit);
-    // A round that spans two leaderships belongs to neither.
+    // A round that spans two terms of leadership renews the lease of neither.
     if let (Ok(Ok(_)), Some(term)) = (&confirmed, term)
         && *shared.leadership.borrow() == Some(term)
     {

@@ -10,13 +10,13 @@ use super::options::GroupTimings;
 use super::status::{GroupStatus, MemberRole};
 use super::types::TypeConfig;
 
-/// A leader that has been silent for this many election timeouts is out of contact.
+/// The number of election timeouts without a message after which a follower has lost contact with its leader.
 const SILENT_ELECTIONS: u32 = 3;
-/// A follower of a busy leader is always slightly behind. It has caught up if it applies within this time what was
-/// committed when the check began.
+/// A follower of a busy leader is always slightly behind. It counts as caught up if, within this time, it applies
+/// everything that was committed when the check began.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
-/// Checks a member that leads. `is_serving` tells whether it has applied an entry of its own term.
+/// Checks the readiness of a leader. `is_serving` is true if it has applied an entry of its own term.
 pub(super) fn of_leader(group: &GroupStatus, is_serving: bool) -> Result<(), String> {
     let voters: Vec<_> = group.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
     let heard = voters.iter().filter(|member| group.hears(member)).count();
@@ -26,7 +26,7 @@ pub(super) fn of_leader(group: &GroupStatus, is_serving: bool) -> Result<(), Str
     is_serving.then_some(()).ok_or_else(|| "this server was elected and is still applying the log".to_owned())
 }
 
-/// Checks a member that does not lead.
+/// Checks the readiness of a member that is not the leader.
 pub(super) async fn of_follower(raft: &RaftHandle, timings: &GroupTimings) -> Result<(), String> {
     let timeout = timings.election_max * SILENT_ELECTIONS;
     // Every request of a leader renews the vote. The leader's commit index is unknown after a restart.

@@ -1,5 +1,6 @@
-//! When most metadata servers are lost for ever, one that is left goes on alone, with all that its log has. What only the
-//! others had is lost, also if it was acknowledged: so somebody must decide it, and this runs on a stopped server only.
+//! Recovery after a majority of the metadata servers is permanently lost. One surviving server continues alone with
+//! everything in its log. Changes that only the other servers had are lost, even if they were acknowledged. Recovery is
+//! therefore an administrator's decision, and it runs only on a stopped server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,22 +20,22 @@ use super::{last_stamp, lineage, state_store};
 /// The end of a server's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
-    /// Term of the last entry. Of several servers that are left, the one with the highest term, then the highest index, has
-    /// the most.
+    /// The term of the last entry. Among several surviving servers, the one with the highest term, and then the highest
+    /// index, is the most up to date.
     pub term: u64,
-    /// Its index.
+    /// The index of the last entry.
     pub index: u64,
-    /// When the newest change was made.
+    /// The time of the newest change.
     pub newest: Option<Timestamp>,
 }
 
-/// What a stopped server has.
+/// Returns the end of a stopped server's log.
 pub async fn look(data: &Path) -> io::Result<LogEnd> {
     end_of(&mut open(data)?).await.map(|(end, _)| end)
 }
 
-/// Makes a stopped server the only member of a new lineage. At its next start it leads by itself, and all entries of its log
-/// count.
+/// Makes a stopped server the only member of a new lineage. At its next start the server becomes the leader
+/// automatically and commits all entries in its log.
 pub async fn go_on_alone(data: &Path, member: MetadataMember) -> io::Result<LogEnd> {
     let mut log = open(data)?;
     let (end, last) = end_of(&mut log).await?;
@@ -48,7 +49,7 @@ pub async fn go_on_alone(data: &Path, member: MetadataMember) -> io::Result<LogE
     Ok(end)
 }
 
-/// A group of one member.
+/// Returns a configuration with a single member.
 pub(super) fn alone(member: MetadataMember) -> io::Result<Membership<u64, Member>> {
     let node = member.node.0;
     let members = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, Member(member))]));

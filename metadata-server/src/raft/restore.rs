@@ -1,6 +1,6 @@
-//! When all metadata servers are lost, a new one begins with a backup: an empty data folder gets its records, and a group
-//! with this server as the only member. The identity of the folder is written last, so an interrupted restore leaves none
-//! that a server would start with.
+//! Restores a backup after all metadata servers are lost. The restore fills an empty data directory with the records of
+//! the backup and creates a group whose only member is this server. The identity is written last, so a server cannot
+//! start from an interrupted restore.
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
@@ -26,34 +26,34 @@ use crate::namespace::{self, feature_level};
 use crate::storage::engine::Changes;
 use crate::storage::{RocksEngine, StorageError, Transaction};
 
-/// There while a folder is being filled: what is in it then may be removed.
+/// A marker file that exists while a restore fills the directory. It shows that the contents may be removed.
 const RESTORING_FILE: &str = "RESTORING";
-/// What a restore makes before the identity.
+/// The files and directories that a restore creates before the identity.
 const PARTS: [&str; 4] = ["state", "log", "snapshots", state_store::CREATED_FILE];
-/// Block cache, in bytes.
+/// The size of the block cache, in bytes.
 const CACHE_BYTES: usize = 64 << 20;
 
-/// Why a backup is not restored.
+/// The reason why a backup cannot be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The data folder is not for this.
+    /// The data directory cannot be used for a restore.
     #[error(transparent)]
     Folder(#[from] IdentityError),
     /// The backup cannot be read, or is damaged.
     #[error("the backup cannot be used: {0}")]
     Backup(io::Error),
-    /// It is another cluster's.
+    /// The backup belongs to another cluster.
     #[error("the backup is of cluster {backup}, and the certificate of this server is for cluster {own}")]
     Cluster {
-        /// The backup's.
+        /// The cluster of the backup.
         backup: ClusterId,
-        /// The certificate's.
+        /// The cluster in the server's certificate.
         own: ClusterId,
     },
     /// The access list would undo restrictions that the backup has.
     #[error("the access list is older than the backup: take it from a server that ran until the end, or leave it out")]
     OlderAccessList,
-    /// The state cannot be written, or contradicts itself.
+    /// The state cannot be written or is inconsistent.
     #[error("the metadata cannot be written: {0}")]
     State(#[from] StorageError),
     /// A file operation failed.
@@ -61,8 +61,8 @@ pub enum RestoreError {
     Io(#[from] io::Error),
 }
 
-/// Fills the data folder of a server with this name and address, which is to be started next. Answers what the backup is of.
-/// `access_list` is the newest one that a server has kept.
+/// Fills the data directory for a server with this name and address, and returns the header of the backup. The server
+/// can then be started. `access_list` is the newest access list that any server has kept.
 pub async fn restore(
     data: &Path,
     backup: impl Read,
@@ -109,7 +109,7 @@ pub async fn restore(
     Ok(head)
 }
 
-/// Makes sure that the folder has nothing but what an interrupted restore left, and removes that.
+/// Removes the remains of an interrupted restore, checks that the directory is empty, and writes the marker file.
 fn make_room(data: &Path) -> Result<(), RestoreError> {
     let marker = data.join(RESTORING_FILE);
     if marker.exists() && matches!(node_identity::load(data), Err(IdentityError::NotFormatted { .. })) {

@@ -1,4 +1,4 @@
-//! The group's own threads, so that a busy CPU elsewhere does not cost a leader its heartbeats.
+//! Dedicated threads for the group, so that CPU load elsewhere does not delay the leader's heartbeats.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -7,14 +7,14 @@ use std::time::Duration;
 use cairn_common::workers;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// Threads of the runtime, at most. They neither apply nor wait for a disk.
+/// The maximum number of runtime threads. They neither apply entries nor wait for a disk.
 const THREADS: usize = 4;
-/// Tasks that do not end in this time are left behind.
+/// The shutdown timeout. Tasks that have not ended by then are abandoned.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
-/// Niceness of the threads where the process may raise its priority.
+/// The nice value of the threads, if the process is allowed to raise its priority.
 const NICE: i32 = -10;
 
-/// A tokio runtime of its own. Tasks end when it is stopped or dropped.
+/// A dedicated tokio runtime. Its tasks end when it is stopped or dropped.
 pub(super) struct GroupRuntime(Option<Runtime>);
 
 impl GroupRuntime {
@@ -32,21 +32,21 @@ impl GroupRuntime {
         self.0.as_ref().map(|runtime| runtime.handle().clone())
     }
 
-    /// Ends all tasks and waits for them, at most [`STOP_PATIENCE`].
+    /// Stops all tasks and waits for them for at most [`STOP_PATIENCE`].
     pub(super) async fn stop(mut self) {
         if let Some(stopping) = self.begin_stop() {
             let _ = cairn_common::blocking::run(|| stopping.join()).await;
         }
     }
 
-    /// A runtime must not be waited for on a thread of another one.
+    /// Shuts the runtime down on a new thread, because a thread of another runtime must not wait for it.
     fn begin_stop(&mut self) -> Option<JoinHandle<()>> {
         let runtime = self.0.take()?;
         std::thread::Builder::new().name("raft-stop".into()).spawn(|| runtime.shutdown_timeout(STOP_PATIENCE)).ok()
     }
 }
 
-/// Blocks until the tasks have ended: RocksDB must be closed before its process ends.
+/// Blocks until the tasks have ended, because RocksDB must be closed before the process exits.
 impl Drop for GroupRuntime {
     fn drop(&mut self) {
         if let Some(stopping) = self.begin_stop() {
@@ -55,7 +55,7 @@ impl Drop for GroupRuntime {
     }
 }
 
-/// Runs the calling thread before others if this process may do that (CAP_SYS_NICE); else nothing.
+/// Raises the priority of the calling thread if the process is allowed to (CAP_SYS_NICE). Otherwise does nothing.
 pub(super) fn raise_priority() {
     let thread = rustix::thread::gettid();
     if let Err(error) = rustix::process::setpriority_process(Some(thread), NICE) {

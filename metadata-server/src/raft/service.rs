@@ -1,5 +1,5 @@
-//! Requests of other metadata servers (`Service::Raft`). Refuses whoever is not the incarnation that this
-//! server's configuration knows, and whatever is meant for another incarnation than this one.
+//! Handles requests from other metadata servers (`Service::Raft`). It rejects a request if the sender's incarnation
+//! differs from the one in this server's configuration, or if the request is addressed to another incarnation.
 
 use std::io;
 use std::sync::Arc;
@@ -22,10 +22,11 @@ use super::wire::{Acquaintance, Envelope, MemberIncarnation, RaftReply, RaftRequ
 use super::{MetadataGroup, handover};
 use super::{lineage, metrics, new_address};
 
-/// Refusals are logged no more often: a server in the place of a lost one gets that one's heartbeats until it is replaced.
+/// The minimum interval between log messages about rejected requests. A server that takes over the address of a lost
+/// server receives the heartbeats for that server until the replacement is complete.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Answers the other members of the group.
+/// Handles requests from the other members of the group.
 pub struct RaftService {
     raft: RaftHandle,
     inbox: Arc<SnapshotInbox>,
@@ -35,7 +36,7 @@ pub struct RaftService {
 }
 
 impl RaftService {
-    /// Serves this group.
+    /// Creates the service for a group.
     pub fn new(group: Arc<MetadataGroup>) -> Self {
         let (raft, inbox, admission, network) = group.serving();
         Self { raft, inbox, admission, network, refusal_logged: Mutex::default() }
@@ -64,7 +65,7 @@ impl RaftService {
             Some(known) if known.name != peer.name => {
                 refuse(format!("{} speaks for metadata server {}, which is {}", peer.name, from.node, known.name))
             }
-            // The survivor of a recovery has its former identity. Its term must not spread to the servers that were given up.
+            // The survivor of a recovery keeps its identity. Its term must not spread to the abandoned servers.
             None if request
                 .term()
                 .is_some_and(|term| lineage::of(term) < lineage::of(self.raft.metrics().current_term)) =>
@@ -120,12 +121,12 @@ impl RaftService {
         }
     }
 
-    /// What this server knows of the one that asks.
+    /// Returns what this server knows about the sender.
     fn acquaintance(&self, from: MemberIncarnation) -> Acquaintance {
         let (metrics, acquaintances) = (self.raft.metrics(), &self.admission.acquaintances);
         Acquaintance {
             member: self.raft.member().clone(),
-            // The first entry is every first member's own.
+            // Entry 0 does not count, because every initial member writes it locally.
             has_past: metrics.last_log_index.is_some_and(|last| last > 0),
             remembers: true,
             known: acquaintances.peers(),
@@ -160,7 +161,7 @@ impl RaftService {
     }
 }
 
-/// openraft's form of a record that came.
+/// Converts a received record to openraft's type.
 fn restored<T: Recorded>(record: T::Record) -> Result<T, ServiceError> {
     T::restore(record).map_err(|error| ServiceError::Invalid { reason: error.to_string() })
 }

@@ -1,5 +1,5 @@
-//! Measures the slowest command of each operation. A command's time is that of its apply plus its share of the write to
-//! the engine, which takes all commands of a transaction at once.
+//! Measures the slowest command of each operation. The duration of a command is the time to apply it plus its share of
+//! the write to the engine, which stores all commands of a transaction at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::command_counts::operation;
 use crate::namespace::command::Action;
 
-/// The commands of one transaction: operation, time of the apply, and keys added to the transaction.
+/// For each command of a transaction: its operation, the time to apply it, and the number of keys that it added.
 #[derive(Debug, Default)]
 pub(super) struct CommandTimes(Vec<(&'static str, Duration, usize)>);
 
@@ -17,12 +17,12 @@ impl CommandTimes {
     }
 }
 
-/// The longest time so far, by operation.
+/// The longest duration so far for each operation.
 #[derive(Debug, Default)]
 pub(super) struct SlowestCommands(BTreeMap<&'static str, Duration>);
 
 impl SlowestCommands {
-    /// Takes in a transaction whose write took `write`, and reports each new maximum.
+    /// Records a transaction whose write took the time `write`, and reports each new maximum.
     pub(super) fn record(
         &mut self,
         times: &CommandTimes,

@@ -1,6 +1,6 @@
-//! A snapshot on disk: `snapshots/NAME/` holds `db/` (a checkpoint of the state engine) and `META`,
-//! which is written last, durably: a folder without it is garbage of a crash and is removed at the
-//! next start. Files of a snapshot never change, so table files are shared by hard links.
+//! A snapshot on disk. `snapshots/NAME/` contains `db/`, which is a checkpoint of the state engine, and `META`, which
+//! is written last and durably. A directory without `META` was left by a crash and is removed at the next start. The
+//! files of a snapshot never change, so table files are shared through hard links.
 
 use std::fs::File;
 use std::io;
@@ -16,7 +16,7 @@ use super::types::SnapshotMeta;
 const META_FILE: &str = "META";
 const DATABASE_FOLDER: &str = "db";
 
-/// A complete snapshot, or one that is being received. Whoever holds it keeps its files.
+/// A snapshot that is complete or is being received. Its files are kept as long as this value exists.
 #[derive(Debug)]
 pub struct SnapshotFolder {
     path: PathBuf,
@@ -25,14 +25,14 @@ pub struct SnapshotFolder {
 }
 
 impl SnapshotFolder {
-    /// An empty folder for a snapshot that is about to be written; removed again if it is dropped
-    /// before [`Self::complete`].
+    /// Creates an empty directory for a new snapshot. The directory is removed if the value is dropped before
+    /// [`Self::complete`].
     pub(super) fn create(path: PathBuf, meta: SnapshotMeta) -> io::Result<Self> {
         std::fs::create_dir(&path).map_err(|e| within(&path, &e))?;
         Ok(Self { path, meta, doomed: AtomicBool::new(true) })
     }
 
-    /// A complete snapshot that is there; None if it is not complete.
+    /// Opens an existing snapshot. Returns `None` if the snapshot is incomplete.
     pub(super) fn open(path: PathBuf) -> io::Result<Option<Self>> {
         let bytes = match durable_file::read_settled(&path.join(META_FILE)) {
             Ok(bytes) => bytes,
@@ -44,7 +44,7 @@ impl SnapshotFolder {
         Ok(Some(Self { path, meta, doomed: AtomicBool::new(false) }))
     }
 
-    /// Writes META: from now on the snapshot survives. The files must be durable already.
+    /// Writes `META`, after which the snapshot survives a restart. The other files must already be durable.
     pub(super) fn complete(self, meta: SnapshotMeta) -> io::Result<Arc<Self>> {
         let bytes = record::encode(META_FILE.as_bytes(), &meta)?;
         durable_file::write(&self.path.join(META_FILE), &bytes).map_err(io::Error::other)?;
@@ -55,24 +55,24 @@ impl SnapshotFolder {
         Ok(Arc::new(Self { path: self.path.clone(), meta, doomed: AtomicBool::new(false) }))
     }
 
-    /// What it covers.
+    /// Returns the metadata of the snapshot.
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// The folder itself.
+    /// Returns the path of the snapshot directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The engine's files.
+    /// Returns the directory that contains the engine's files.
     pub fn database(&self) -> PathBuf {
         self.path.join(DATABASE_FOLDER)
     }
 
-    /// A newer one has taken its place: removed when nobody holds it any more.
+    /// Marks the snapshot as obsolete. Its files are removed when the last reference to it is dropped.
     pub(super) fn retire(&self) {
-        // Without META a crash during the removal leaves garbage, not half a snapshot.
+        // Remove `META` first, so that the remains of an interrupted removal cannot be mistaken for a snapshot.
         if let Err(error) = durable_file::remove(&self.path.join(META_FILE)) {
             tracing::warn!(%error, "cannot remove an old snapshot");
         }
@@ -90,7 +90,7 @@ impl Drop for SnapshotFolder {
     }
 }
 
-/// Copies an engine's folder durably: table files, which never change, by hard link if possible.
+/// Durably copies an engine's directory. Table files never change, so they are hard-linked where possible.
 pub(super) fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::create_dir(to).map_err(|e| within(to, &e))?;
     for entry in std::fs::read_dir(from).map_err(|e| within(from, &e))? {

@@ -1,5 +1,5 @@
-//! Takes in a snapshot piece by piece. Promise: a snapshot is handed to Raft only when every byte of
-//! it came with the right hash and all of it is on stable storage; what is unfinished is removed.
+//! Receives a snapshot piece by piece. A snapshot is passed to Raft only after every piece has matched its hash and all
+//! of its files are on stable storage. Unfinished snapshots are removed.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -15,10 +15,10 @@ use super::snapshot_folder::SnapshotFolder;
 use super::state_store::StateStore;
 use super::types::SnapshotMeta;
 
-/// Most files in a snapshot.
+/// The maximum number of files in a snapshot.
 const MAX_FILES: usize = 100_000;
 
-/// The snapshot that is arriving at this server; one at a time.
+/// The snapshot that this server is receiving. There is at most one at a time.
 pub(super) struct SnapshotInbox {
     store: Arc<StateStore>,
     arriving: Mutex<Option<Arrival>>,
@@ -42,12 +42,12 @@ impl SnapshotInbox {
         Self { store, arriving: Mutex::new(None) }
     }
 
-    /// Blocks for the duration of the IO.
+    /// Begins to receive a snapshot. Blocks for the duration of the I/O.
     pub(super) fn begin(&self, transfer: u128, meta: SnapshotMeta, files: Vec<(String, u64)>) -> io::Result<()> {
         if files.len() > MAX_FILES {
             return Err(invalid(format!("a snapshot of {} files", files.len())));
         }
-        // What an interrupted transfer left goes first.
+        // First remove the remains of an interrupted transfer.
         drop(self.arriving.lock().take());
         let folder = self.store.new_snapshot_folder(meta.clone())?;
         let database = folder.database();
@@ -64,7 +64,7 @@ impl SnapshotInbox {
         Ok(())
     }
 
-    /// Writes a piece where it belongs. Blocks for the duration of the IO.
+    /// Verifies a piece and writes it at its offset. Blocks for the duration of the I/O.
     pub(super) fn piece(
         &self,
         transfer: u128,
@@ -94,7 +94,7 @@ impl SnapshotInbox {
         Ok(())
     }
 
-    /// Makes a whole snapshot durable and hands it over. Blocks for the duration of the IO.
+    /// Makes a completely received snapshot durable and returns it. Blocks for the duration of the I/O.
     pub(super) fn finish(&self, transfer: u128) -> io::Result<Arc<SnapshotFolder>> {
         let arrival = {
             let mut arriving = self.arriving.lock();
@@ -111,7 +111,7 @@ impl SnapshotInbox {
         arrival.folder.complete(arrival.meta)
     }
 
-    /// Gives up a snapshot that was handed over and not taken. Returns whether it was not.
+    /// Discards a received snapshot if Raft did not install it. Returns whether the snapshot was discarded.
     pub(super) fn discard_unused(&self, snapshot: &Arc<SnapshotFolder>) -> bool {
         let unused = !self.store.current_snapshot().is_some_and(|current| Arc::ptr_eq(&current, snapshot));
         if unused {
@@ -159,7 +159,7 @@ mod tests {
         assert!(inbox.finish(1).is_err(), "a piece is missing");
         assert!(inbox.piece(9, 0, 13, hash(&two), &two).is_err(), "another transfer");
 
-        // The sender begins again: what came before is forgotten.
+        // The sender starts again, which discards the earlier transfer.
         inbox.begin(2, SnapshotMeta::default(), files).unwrap();
         assert_eq!(snapshots(), 1);
         assert!(inbox.piece(1, 0, 13, hash(&two), &two).is_err());

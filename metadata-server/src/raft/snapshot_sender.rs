@@ -1,5 +1,5 @@
-//! Sends a snapshot to a member, file by file in pieces of at most 1 MiB, each with its hash. The
-//! snapshot's files stay as long as this runs, whatever newer snapshot is made meanwhile.
+//! Sends a snapshot to a member, file by file, in pieces of at most 1 MiB that each carry a hash. The files of the
+//! snapshot are kept until the transfer ends, even if a newer snapshot is taken in the meantime.
 
 use std::fs::File;
 use std::io;
@@ -22,9 +22,9 @@ use super::state_machine::SnapshotOf;
 use super::types::{TypeConfig, Vote};
 use super::wire::{RaftReply, RaftRequest, SNAPSHOT_PIECE_BYTES};
 
-/// Longest wait for the receiver of a piece.
+/// The timeout for sending one piece.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait for the installation at the receiver: it syncs all files.
+/// The timeout for the installation on the receiver, which has to sync all files.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 type Failure = StreamingError<TypeConfig>;
@@ -35,7 +35,7 @@ struct SourceFile {
     bytes: u64,
 }
 
-/// Sends and has it installed.
+/// Sends the snapshot and asks the receiver to install it.
 pub(super) async fn send(
     link: &Link,
     vote: Vote,

@@ -1,7 +1,7 @@
-//! Applies committed entries: one transaction for a run of entries, taken in by the engine together
-//! with the position, and only then answered. An error here is fatal for the server: state that
-//! cannot be trusted is never guessed. Durability: none of its own; after a crash the engine falls
-//! back to its last flush and the log supplies the rest.
+//! Applies committed entries. A batch of entries becomes one transaction, which the engine commits together with the
+//! log position before any response is sent. Any error here is fatal for the server, which never continues with a state
+//! that it cannot trust. This module provides no durability itself: after a crash, the engine returns to its last flush
+//! and the remaining entries are replayed from the log.
 
 use std::io;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ use super::state_store::{Applied, StateStore};
 use super::types::{Entry, LogId, OutcomeBatch, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::storage::Transaction;
 
-/// A run of entries is taken in when it has this many bytes of commands.
+/// A batch of entries is applied once it contains this many bytes of commands.
 const RUN_BYTES: usize = 2 << 20;
 
-/// openraft's view of the state.
+/// The state machine as openraft sees it.
 #[derive(Clone)]
 pub struct StateMachine {
     store: Arc<StateStore>,
@@ -40,14 +40,15 @@ pub struct StateMachine {
 type Item = (Entry, Option<ApplyResponder<TypeConfig>>);
 
 impl StateMachine {
-    /// Goes on where the state on disk ends.
+    /// Creates a state machine that resumes from the state on disk.
     pub fn new(store: Arc<StateStore>, logic: Arc<dyn StateMachineLogic>, clock: Arc<HybridClock>) -> io::Result<Self> {
         let applied = store.applied()?;
         clock.observe(applied.time);
         Ok(Self { store, logic, clock, applied, slowest: Arc::default() })
     }
 
-    /// Applies on another thread: the core must send and answer heartbeats during a long command, or a stall of the disk.
+    /// Applies entries on another thread, so that the Raft core can handle heartbeats during a long command or disk
+    /// stall.
     async fn apply_apart(&mut self, run: Vec<Item>) -> io::Result<()> {
         let mut machine = self.clone();
         let applying = cairn_common::blocking::run(move || machine.apply_run(run).map(|()| machine.applied));
@@ -63,7 +64,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Applies entries until there are none left or the transaction is large: a short command can delete thousands of keys.
+    /// Applies entries until none are left or the transaction is large. Even a short command can delete thousands of
+    /// keys.
     fn apply_transaction(&mut self, entries: &mut impl Iterator<Item = Item>) -> io::Result<()> {
         let start = Instant::now();
         let mut applied = self.applied.clone();
@@ -102,9 +104,10 @@ impl StateMachine {
         }
         self.clock.observe(applied.time);
         let changes = tx.into_changes();
-        // An engine keeps what a view shows: the one in memory would copy the whole state here.
+        // Drop the view first. An engine preserves what a view shows, so the in-memory engine would copy the whole
+        // state.
         drop(view);
-        // The engine holds writes back when its disk does not keep up.
+        // The engine stalls writes when its disk cannot keep up.
         let waiting = self.store.disk_wait().begin();
         let committing = Instant::now();
         engine.commit(changes, &applied.mark()?).map_err(io::Error::other)?;
@@ -151,7 +154,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         result
     }
 
-    /// The checkpoint is made here, while nothing is applied; the builder only hands it over.
+    /// Takes the checkpoint here, while no entries are being applied. The builder only returns it.
     async fn get_snapshot_builder(&mut self) -> Builder {
         let store = self.store.clone();
         let snapshot = cairn_common::blocking::run(move || store.take_snapshot()).await;
@@ -174,14 +177,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// openraft's form of a snapshot.
+/// openraft's type for a snapshot.
 pub(super) type SnapshotOf = openraft::type_config::alias::SnapshotOf<TypeConfig, Arc<SnapshotFolder>>;
 
 pub(super) fn describe(folder: Arc<SnapshotFolder>) -> SnapshotOf {
     Snapshot { meta: folder.meta().clone(), snapshot: folder }
 }
 
-/// A snapshot that was just made.
+/// A snapshot builder that holds a snapshot which has already been taken.
 pub struct Builder {
     snapshot: Option<io::Result<Arc<SnapshotFolder>>>,
 }

@@ -1,10 +1,10 @@
 //! The applied state on disk and its snapshots.
 //!
-//! `state/CURRENT` names the folder below `state/` that holds the engine; a snapshot that arrives is
-//! copied to a new folder, and CURRENT is swapped durably when that is complete. A crash at any
-//! moment leaves the old state or the new one whole; what is left over goes at the next start.
-//! Promise: the engine's own (a prefix of what was committed); snapshots survive when they are
-//! returned.
+//! `state/CURRENT` contains the name of the subdirectory of `state/` that holds the engine. A received snapshot is
+//! copied to a new subdirectory, and `CURRENT` is replaced durably once the copy is complete. A crash at any point
+//! leaves either the old state or the new state intact, and the next start removes any leftovers. The state is as
+//! durable as the engine, which preserves a prefix of the committed transactions. A snapshot is durable by the time it
+//! is returned.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,22 +23,22 @@ use super::types::{LogId, SnapshotMeta, StoredMembership};
 use crate::storage::{Mark, OpenEngine, StorageEngine};
 
 const CURRENT_FILE: &str = "CURRENT";
-/// In the data folder: log and state were made once, so a missing one is lost, not new.
+/// A marker file in the data directory. It shows that the log and the state were created, so a missing one was lost.
 pub(super) const CREATED_FILE: &str = "CREATED";
 
-/// How far the state goes: the Raft part of an engine's mark.
+/// Describes how much of the log has been applied to the state. This is the Raft part of an engine's mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The last entry that is part of the state.
     pub last: Option<LogId>,
-    /// The last configuration among them.
+    /// The last configuration in the applied entries.
     pub membership: StoredMembership,
-    /// The latest stamp of their commands: the clock must not fall behind it after a restart.
+    /// The latest timestamp of the applied commands. The clock must not fall behind it after a restart.
     pub time: Timestamp,
 }
 
 impl Applied {
-    /// The mark for the engine.
+    /// Returns the mark to store in the engine.
     pub(super) fn mark(&self) -> io::Result<Mark> {
         let detail = codec::encode(&self.record()).map_err(io::Error::other)?;
         Ok(Mark { index: self.last.map_or(0, |last| last.index), detail: detail.into() })
@@ -55,8 +55,8 @@ impl Applied {
     }
 }
 
-/// Refuses a data folder that had a log and a state and lacks one now: a server that forgot what it
-/// promised must not go on under its id.
+/// Returns an error if the data directory once had a log and a state but now lacks either of them. A server that has
+/// lost its votes and acknowledgements must not continue under the same ID.
 pub fn refuse_lost(data: &Path) -> io::Result<()> {
     let needed = [data.join("state").join(CURRENT_FILE), data.join("log").join("CURRENT")];
     match needed.iter().find(|file| !file.exists()) {
@@ -68,7 +68,7 @@ pub fn refuse_lost(data: &Path) -> io::Result<()> {
     }
 }
 
-/// From now on [`refuse_lost`] expects log and state. Durable.
+/// Durably records that the log and the state exist, so that [`refuse_lost`] requires them from now on.
 pub fn mark_created(data: &Path) -> io::Result<()> {
     let file = data.join(CREATED_FILE);
     if file.exists() {
@@ -89,7 +89,7 @@ pub struct StateStore {
 }
 
 impl StateStore {
-    /// Opens the state of a data folder, or makes an empty one.
+    /// Opens the state in a data directory, or creates an empty state.
     pub fn open(data: &Path, open: OpenEngine) -> io::Result<Self> {
         let (state, snapshots) = (data.join("state"), data.join("snapshots"));
         durable_file::create_folder(&state).map_err(io::Error::other)?;
@@ -109,7 +109,8 @@ impl StateStore {
         if !folder.is_dir() {
             return Err(io::Error::other(format!("{} is named by CURRENT and is missing", folder.display())));
         }
-        // What a process before this one flushed counts only if the disk has it: the log is purged up to there.
+        // Make sure that what an earlier process flushed has reached the disk, because the log is purged up to that
+        // point.
         page_cache::settle_folder(&folder)?;
         let engine = open(&folder).map_err(io::Error::other)?;
         let snapshot = newest_snapshot(&snapshots)?;
@@ -124,38 +125,38 @@ impl StateStore {
         })
     }
 
-    /// The engine in use; another one after a snapshot was installed.
+    /// Returns the current engine. Installing a snapshot replaces the engine.
     pub fn engine(&self) -> Arc<dyn StorageEngine> {
         self.engine.read().clone()
     }
 
-    /// Whether somebody waits for the disk with the state.
+    /// Returns the indicator that shows whether an operation on the state is waiting for the disk.
     pub fn disk_wait(&self) -> &DiskWait {
         &self.disk
     }
 
-    /// How far the engine in use goes.
+    /// Returns how much of the log the current engine has applied.
     pub fn applied(&self) -> io::Result<Applied> {
         Applied::of(self.engine().mark().as_ref())
     }
 
-    /// The newest complete snapshot.
+    /// Returns the newest complete snapshot.
     pub fn current_snapshot(&self) -> Option<Arc<SnapshotFolder>> {
         self.snapshot.lock().clone()
     }
 
-    /// Counts commands that were applied.
+    /// Adds to the number of bytes of commands applied since the last snapshot.
     pub(super) fn count_applied(&self, bytes: usize) {
         self.bytes_since_snapshot.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Bytes of commands applied since the last snapshot (or the start, without one).
+    /// Returns the number of bytes of commands applied since the last snapshot or the start, whichever is later.
     pub fn bytes_since_snapshot(&self) -> u64 {
         self.bytes_since_snapshot.load(Ordering::Relaxed)
     }
 
-    /// Makes a snapshot of what is applied now. Blocks for the duration of the IO; nothing may be
-    /// applied meanwhile.
+    /// Takes a snapshot of the applied state. Blocks for the duration of the I/O, and the caller must not apply entries
+    /// during that time.
     pub fn take_snapshot(&self) -> io::Result<Arc<SnapshotFolder>> {
         let _waiting = self.disk.begin();
         let folder = self.new_snapshot_folder(SnapshotMeta::default())?;
@@ -166,12 +167,12 @@ impl StateStore {
         Ok(snapshot)
     }
 
-    /// A folder for a snapshot that is about to arrive.
+    /// Creates a directory for a new snapshot.
     pub fn new_snapshot_folder(&self, meta: SnapshotMeta) -> io::Result<SnapshotFolder> {
         SnapshotFolder::create(self.snapshots.join(new_name()), meta)
     }
 
-    /// Puts the snapshot in place of the state. Blocks for the duration of the IO.
+    /// Replaces the state with the snapshot. Blocks for the duration of the I/O.
     pub fn install(&self, meta: &SnapshotMeta, snapshot: &Arc<SnapshotFolder>) -> io::Result<()> {
         let _waiting = self.disk.begin();
         let name = new_name();
@@ -201,7 +202,7 @@ impl StateStore {
         self.bytes_since_snapshot.store(0, Ordering::Relaxed);
         let mut current = self.snapshot.lock();
         match current.as_ref() {
-            // An older one may be finished late, after a newer one was installed.
+            // An older snapshot may be finished after a newer one was installed.
             Some(current) if current.meta().last_log_id > new.meta().last_log_id => new.retire(),
             Some(same) if Arc::ptr_eq(same, &new) => {}
             _ => {
@@ -217,7 +218,7 @@ fn new_name() -> String {
     Uuid::new_v4().simple().to_string()
 }
 
-/// CURRENT is one line: format version 1 and the name of the folder.
+/// Writes `CURRENT`, which is one line with the format version 1 and the name of the directory.
 fn write_current(state: &Path, name: &str) -> io::Result<()> {
     durable_file::write(&state.join(CURRENT_FILE), format!("1 {name}\n").as_bytes()).map_err(io::Error::other)
 }
@@ -282,7 +283,7 @@ mod tests {
         StateStore::open(data, RocksEngine::opener(Cache::new_lru_cache(1 << 20)))
     }
 
-    /// The state after `index` entries.
+    /// Commits one key and marks the entries up to `index` as applied.
     fn fill(store: &StateStore, index: u64) {
         let leader = openraft::impls::leader_id_std::LeaderId { term: 1, voted_for: 1 };
         let last = Some(LogId::new(leader.to_committed(), index));
@@ -329,7 +330,7 @@ mod tests {
         assert_eq!(keys(&*target.engine().view()), [5, 6]);
         assert_eq!(target.current_snapshot().unwrap().meta(), snapshot.meta());
 
-        // Newer snapshots replace older ones, on disk too, once nobody sends them any more.
+        // A newer snapshot replaces an older one, whose files are removed once it is no longer in use.
         let newer = source.take_snapshot().unwrap();
         assert_eq!(newer.meta().last_log_id.unwrap().index, 7);
         assert_eq!(entries(&from.join("snapshots")), 2, "the old one is still held here");
@@ -345,12 +346,12 @@ mod tests {
         fill(&store, 3);
         let snapshot = store.take_snapshot().unwrap();
         drop(store);
-        // A state folder that was filled and never swapped in, and a snapshot without its META.
+        // Create a state directory that never became current, and a snapshot without its `META` file.
         copy_database(&snapshot.database(), &data.join("state").join(new_name())).unwrap();
         let half = data.join("snapshots").join(new_name());
         std::fs::create_dir(&half).unwrap();
         copy_database(&snapshot.database(), &half.join("db")).unwrap();
-        // An older complete one, as after a crash between two.
+        // Opening the store again removes both and keeps the complete snapshot.
         let second = open(data).unwrap();
         assert_eq!((entries(&data.join("state")), entries(&data.join("snapshots"))), (2, 1));
         assert_eq!(keys(&*second.engine().view()), [3]);

@@ -1,4 +1,4 @@
-//! What a member knows of its group, for status pages and decisions of the service.
+//! A member's view of its group, which status pages and the service use.
 
 use std::collections::BTreeSet;
 
@@ -15,33 +15,33 @@ use super::types::{LogId, Member, TypeConfig};
 pub struct GroupStatus {
     /// This server.
     pub member: MetadataMember,
-    /// The leader that it knows, perhaps itself.
+    /// The leader that this server knows of, which may be the server itself.
     pub leader: Option<MetadataMember>,
-    /// Whether this server leads (it may not know yet that another does).
+    /// Whether this server considers itself the leader. It may not know yet that another server was elected.
     pub leads: bool,
-    /// Its term.
+    /// The current term of this server.
     pub term: u64,
-    /// Last entry of its log.
+    /// The index of the last entry in the log.
     pub last_log_index: u64,
-    /// Last entry that its log no longer holds: followers that lack it get a snapshot.
+    /// The index of the last entry that was purged from the log. Followers that lack it receive a snapshot.
     pub purged_index: u64,
-    /// Last entry that it applied.
+    /// The index of the last applied entry.
     pub applied_index: u64,
-    /// Last entry that a restart finds in the state engine without the log.
+    /// The index of the last entry that the state engine has on stable storage, so that a restart need not replay it.
     pub durable_index: u64,
-    /// The members by its newest configuration, sorted by node.
+    /// The members of the newest configuration, sorted by node ID.
     pub members: Vec<MemberStatus>,
-    /// Leader only: milliseconds since a majority last confirmed it; None if none did yet.
+    /// The milliseconds since a majority last confirmed this leader. `None` on a follower or before any confirmation.
     pub quorum_acked_ms: Option<u64>,
-    /// None while the group runs here; otherwise why it stopped for good.
+    /// The reason why the group stopped permanently on this server, or `None` while it runs.
     pub failure: Option<String>,
 }
 
-/// A member that has not answered the leader for so long is taken for down.
+/// A member that has not responded to the leader for this many milliseconds is considered down.
 const MEMBER_TIMEOUT_MS: u64 = 1500;
 
 impl GroupStatus {
-    /// Whether a member answers this server, if it leads.
+    /// Returns whether a member responds to this server. The result is meaningful only on the leader.
     pub fn hears(&self, member: &MemberStatus) -> bool {
         let is_itself = member.member.node == self.member.node;
         is_itself || member.silent_ms.is_some_and(|silent| silent <= MEMBER_TIMEOUT_MS)
@@ -51,26 +51,26 @@ impl GroupStatus {
 /// A member of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Who.
+    /// The identity and address of the member.
     pub member: MetadataMember,
-    /// Whether it votes.
+    /// Whether the member is a voter or a learner.
     pub role: MemberRole,
-    /// Entries that it is behind the leader's log; known to the leader only.
+    /// The number of entries by which the member lags behind the leader's log. Only the leader knows this.
     pub lag_entries: Option<u64>,
-    /// Milliseconds since it last answered the leader; known to the leader only.
+    /// The milliseconds since the member last responded to the leader. Only the leader knows this.
     pub silent_ms: Option<u64>,
 }
 
-/// What a member does in the group.
+/// The role of a member in the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberRole {
-    /// Counts for the majority.
+    /// The member counts towards the majority.
     Voter,
-    /// Follows without a vote, until it has caught up.
+    /// The member replicates the log without a vote until it has caught up.
     Learner,
 }
 
-/// Reads it from what openraft publishes.
+/// Builds the status from the metrics that openraft publishes.
 pub(super) fn of(raft: &RaftHandle, durable_index: u64) -> GroupStatus {
     let metrics = raft.metrics();
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);

@@ -1,8 +1,8 @@
 //! The types that openraft is instantiated with. A Raft entry carries a [`CommandBatch`]; applying
 //! it gives an [`OutcomeBatch`].
 //!
-//! Node ids are plain numbers here because openraft's test suite makes them from numbers; at the edges
-//! of this module they are `MetadataNodeId`. At most one leader per term (the Raft paper's rule).
+//! Node IDs are plain integers here, because openraft's test suite creates them from integers. At the boundary of this
+//! module they are `MetadataNodeId`. There is at most one leader per term, as in the Raft paper.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::namespace::command::{Command, Outcome};
 
 openraft::declare_raft_types!(
-    /// The metadata group.
+    /// The openraft type configuration of the metadata group.
     pub TypeConfig:
         D = CommandBatch,
         R = OutcomeBatch,
@@ -28,7 +28,7 @@ openraft::declare_raft_types!(
         LeaderId = leader_id_std::LeaderId<Self::Term, Self::NodeId>,
 );
 
-/// openraft's types for this group.
+/// An entry of the log.
 pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 /// Term and index of an entry.
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
@@ -36,16 +36,16 @@ pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub type LeaderId = leader_id_std::LeaderId<u64, u64>;
 /// A vote.
 pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-/// A configuration of the group and the entry that made it.
+/// A configuration of the group and the entry that introduced it.
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
-/// What a snapshot covers.
+/// The metadata of a snapshot.
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
 /// A member in Raft's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member(pub MetadataMember);
 
-/// For openraft's test suite only: nobody.
+/// A placeholder member, which only openraft's test suite needs.
 impl Default for Member {
     fn default() -> Self {
         Self(MetadataMember {
@@ -57,12 +57,12 @@ impl Default for Member {
     }
 }
 
-/// No entry decodes to more: an integer takes at least one byte and has at most 16. Leaders of releases up to 0.2.0 write
-/// entries that exceed the limit for messages.
+/// The upper bound on the decoded size of an entry: an integer takes at least 1 byte encoded and at most 16 decoded.
+/// Leaders running releases up to 0.2.0 write entries that exceed the limit for messages.
 const MAX_DECODED_ENTRY_BYTES: usize = 16 * MAX_ENTRY_BYTES;
 
-/// The commands of one entry: encoded once by the proposer, and decoded again only where they are
-/// applied, so that log and network copy bytes.
+/// The commands of one entry. The proposer encodes them once, and they are decoded only when they are applied, so the
+/// log and the network only copy bytes.
 #[derive(Clone)]
 pub struct CommandBatch {
     encoded: Bytes,
@@ -77,7 +77,7 @@ impl CommandBatch {
         Ok(Self { encoded, decoded })
     }
 
-    /// The commands; an error means that the entry is corrupt.
+    /// Returns the decoded commands. An error means that the entry is corrupt.
     pub fn commands(&self) -> Result<&[Command], CodecError> {
         if let Some(commands) = self.decoded.get() {
             return Ok(commands);
@@ -86,17 +86,17 @@ impl CommandBatch {
         Ok(self.decoded.get_or_init(|| commands))
     }
 
-    /// The commands as the log has them; they are decoded when they are needed.
+    /// Wraps commands in their log encoding. They are decoded on first use.
     pub(super) fn encoded_as(encoded: Bytes) -> Self {
         Self { encoded, decoded: Arc::default() }
     }
 
-    /// The commands as the log has them.
+    /// Returns the commands in their log encoding.
     pub(super) fn encoded(&self) -> &Bytes {
         &self.encoded
     }
 
-    /// Encoded size, in bytes.
+    /// Returns the encoded size, in bytes.
     pub fn encoded_bytes(&self) -> usize {
         self.encoded.len()
     }

@@ -1,4 +1,4 @@
-//! Follows what openraft publishes: who leads and may serve, failures, gauges.
+//! Watches the metrics that openraft publishes, to track leadership, detect failures and update the gauges.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use super::handle::RaftHandle;
 use super::metrics;
 use super::types::TypeConfig;
 
-/// Gauges are brought up to date this often, and a failure of the library noticed as late.
+/// The interval at which the gauges are updated. It is also the longest delay before a failure of openraft is noticed.
 const REFRESH: Duration = Duration::from_millis(100);
 
-/// The reason where the library gives none.
+/// The failure reason to report if openraft gives none.
 const ENDED: &str = "the consensus library has ended without a word";
 
-/// What the service waits for.
+/// The channels that the service watches.
 pub(super) struct Watched {
     /// The term, while this server leads and has applied an entry of that term.
     pub(super) leadership: watch::Receiver<Option<u64>>,
-    /// Why the group stopped here for good.
+    /// The reason why the group stopped permanently on this server.
     pub(super) failure: watch::Receiver<Option<String>>,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
                 lead.send_replace(None);
                 if fail.borrow().is_none() {
                     match fatal {
-                        // Asked for: the server is ending.
+                        // The stop was requested because the server is shutting down.
                         Fatal::Stopped => tracing::info!(%name, "left the metadata group"),
                         _ => tracing::error!(%name, %fatal, "the metadata group stopped on this server"),
                     }
@@ -54,7 +54,7 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
             }
             publish(&now);
             let settles = now.state == ServerState::Leader && serving_term(&now).is_none();
-            // Its last words are what it published before it ended: they are read above first.
+            // Check this only now, so that the code above has read the last metrics that openraft published.
             if ended {
                 lead.send_replace(None);
                 fail.send_if_modified(|failure| failure.is_none() && failure.replace(ENDED.into()).is_none());
@@ -62,7 +62,7 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
             }
             let changed = tokio::select! {
                 changed = elections.changed() => changed,
-                // Every entry makes several of these.
+                // Every entry causes several of these changes, so watch them only until a new leader is ready.
                 changed = published.changed(), if settles => changed,
                 () = tokio::time::sleep(REFRESH) => Ok(()),
             };
@@ -72,8 +72,8 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
     Watched { leadership, failure }
 }
 
-/// The leader's state holds all that earlier leaders acknowledged once an entry of its own term is
-/// applied (Raft paper, section 8).
+/// Returns the term if this server is the leader and has applied an entry of that term. Its state then contains
+/// everything that earlier leaders acknowledged (Raft paper, section 8).
 fn serving_term(now: &RaftMetrics<TypeConfig>) -> Option<u64> {
     let leads = now.state == ServerState::Leader && now.running_state.is_ok();
     let applied = now.last_applied.is_some_and(|applied| applied.leader_id.term == now.current_term);

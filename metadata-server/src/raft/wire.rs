@@ -1,9 +1,10 @@
-//! Messages between the metadata servers (`Service::Raft`), wire version 1. Entries and snapshot data
-//! travel as raw payload: an append's payload is a run of `{length u32, little-endian}{entry}`.
+//! The messages between metadata servers (`Service::Raft`). They use wire version 1 unless they are marked as
+//! `cairn/2`. Entries and snapshot data are sent as raw payload. The payload of an append is a sequence of `{length
+//! u32, little-endian}{entry}`.
 //!
-//! Each message names both incarnations (with the node id) of both ends. A receiver refuses what is
-//! not meant for its own incarnation, and what comes from one that its configuration contradicts: a
-//! server that was wiped does not answer for what it promised before.
+//! Each message carries the node ID and incarnation of both the sender and the receiver. A receiver rejects a message
+//! that is addressed to another incarnation, or whose sender contradicts its configuration. A wiped server can
+//! therefore never stand in for its earlier incarnation, whose promises it has forgotten.
 
 use std::net::SocketAddr;
 
@@ -20,38 +21,38 @@ use super::records::{
 };
 use super::types::Entry;
 
-/// Largest piece of a snapshot in one request, in bytes.
+/// The maximum size of a snapshot piece in one request, in bytes.
 pub(super) const SNAPSHOT_PIECE_BYTES: usize = 1 << 20;
 
 /// One incarnation of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemberIncarnation {
-    /// Its number.
+    /// The node ID of the member.
     pub node: MetadataNodeId,
-    /// The incarnation of its data folder.
+    /// The incarnation of the member's data directory.
     pub incarnation: Incarnation,
 }
 
 impl MemberIncarnation {
-    /// Whoever listens at an address: only for an introduction.
+    /// A wildcard for any server that listens at an address. It is valid only in an introduction.
     pub const ANYONE: Self = Self { node: MetadataNodeId(0), incarnation: Incarnation(0) };
 
-    /// The incarnation of a member.
+    /// Returns the incarnation of a member.
     pub fn of(member: &MetadataMember) -> Self {
         Self { node: member.node, incarnation: member.incarnation }
     }
 }
 
-/// A request with its ends.
+/// A request with its sender and receiver.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The cluster of both.
+    /// The cluster of the sender and the receiver.
     pub cluster: ClusterId,
-    /// Who asks.
+    /// The sender.
     pub from: MemberIncarnation,
-    /// Who is asked.
+    /// The intended receiver.
     pub to: MemberIncarnation,
-    /// What.
+    /// The request.
     pub request: RaftRequest,
 }
 
@@ -64,59 +65,59 @@ impl Versioned for Envelope {
     }
 }
 
-/// A request of the leader or a candidate.
+/// A request from one member to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum RaftRequest {
-    /// Entries, in the payload; or a heartbeat. Answer: `Append`.
+    /// Appends the entries in the payload, or is a heartbeat if there are none. Response: `Append`.
     Append {
         /// The leader's vote.
         vote: VoteRecord,
-        /// What precedes the entries.
+        /// The position of the entry that precedes the new entries.
         previous: Option<Position>,
-        /// What is committed.
+        /// The position of the last committed entry.
         committed: Option<Position>,
-        /// How many entries.
+        /// The number of entries in the payload.
         entries: u32,
     },
-    /// A candidate asks for a vote. Answer: `Vote`.
+    /// A candidate requests a vote. Response: `Vote`.
     Vote(Candidacy),
-    /// Asks whether a vote would be given, changes nothing. Answer: `Vote`.
+    /// Asks whether the receiver would grant a vote, without changing anything. Response: `Vote`.
     PreVote(Candidacy),
-    /// The leader asks the receiver to stand for election. Answer: `TransferLeader`.
+    /// The leader asks the receiver to stand for election. Response: `TransferLeader`.
     TransferLeader(Handover),
-    /// A snapshot begins; an unfinished one before it is forgotten. Answer: `Ready`.
+    /// Begins a snapshot transfer and discards any unfinished one. Response: `Ready`.
     SnapshotBegin {
-        /// Names this transfer.
+        /// The ID of this transfer.
         transfer: u128,
-        /// What it covers.
+        /// The metadata of the snapshot.
         meta: SnapshotRecord,
-        /// Names and lengths of its files.
+        /// The names and lengths of the snapshot's files.
         files: Vec<(String, u64)>,
     },
-    /// A piece of a file, in the payload. May be repeated. Answer: `Ready`.
+    /// Sends a piece of a file in the payload. The request may be repeated. Response: `Ready`.
     SnapshotPiece {
-        /// The transfer.
+        /// The ID of the transfer.
         transfer: u128,
-        /// Which file of the list.
+        /// The index of the file in the list of files.
         file: u32,
-        /// Where in the file.
+        /// The offset of the piece in the file.
         offset: u64,
-        /// BLAKE3 of the piece.
+        /// The BLAKE3 hash of the piece.
         hash: [u8; 32],
     },
-    /// All pieces are sent: install it. Answer: `SnapshotInstalled`.
+    /// Installs the snapshot after all pieces have been sent. Response: `SnapshotInstalled`.
     SnapshotInstall {
-        /// The transfer.
+        /// The ID of the transfer.
         transfer: u128,
         /// The leader's vote.
         vote: VoteRecord,
     },
-    // From here on: cairn/2.
-    /// A server that has just started asks what the receiver knows of it. Answer: `Acquaintance`.
+    // The following variants require cairn/2.
+    /// A server that has just started asks what the receiver knows about it. Response: `Acquaintance`.
     Introduce,
-    /// The leader asks whether the receiver would do better. Answer: `Fitness`.
+    /// The leader asks how suitable the receiver is as a leader. Response: `Fitness`.
     Fitness,
-    /// The sender has this address from now on (leader only). Answer: `Ready`.
+    /// Announces the sender's new address. Only the leader accepts this request. Response: `Ready`.
     Moved(SocketAddr),
 }
 
@@ -136,53 +137,53 @@ impl RaftRequest {
     }
 }
 
-/// Answer to a [`RaftRequest`].
+/// The response to a [`RaftRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum RaftReply {
-    /// To entries and heartbeats.
+    /// The response to entries or a heartbeat.
     Append(AppendAnswer),
-    /// To votes and pre-votes.
+    /// The response to a vote or pre-vote request.
     Vote(VoteAnswer),
-    /// To a transfer of leadership.
+    /// The response to a leadership transfer.
     TransferLeader(HandoverAnswer),
-    /// The snapshot goes on, or the address is noted.
+    /// The snapshot transfer may continue, or the new address was recorded.
     Ready,
-    /// The snapshot is installed, or refused because of a newer vote.
+    /// The snapshot was installed, or was rejected because of a newer vote.
     SnapshotInstalled(SnapshotAnswer),
-    // From here on: cairn/2.
-    /// To an introduction.
+    // The following variants require cairn/2.
+    /// The response to an introduction.
     Acquaintance(Box<Acquaintance>),
-    /// How well the server would lead.
+    /// The response to a fitness request.
     Fitness(Fitness),
 }
 
-/// What decides how well a server leads.
+/// The measurements that show how suitable a server is as a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fitness {
-    /// Of a thousand parts of its time, it sleeps so many when it should run.
+    /// The thousandths of its time during which the server is asleep when it should run.
     pub late_permille: u32,
-    /// Round trips to the other members, in microseconds, as far as they are known.
+    /// The known round-trip times to the other members, in microseconds.
     pub distances: Vec<(MetadataNodeId, u32)>,
 }
 
-/// What a server knows of another one.
+/// What a server knows about the server that introduced itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acquaintance {
-    /// Who answers.
+    /// The responding server.
     pub member: MetadataMember,
-    /// It has entries of a leader.
+    /// Whether the responding server has received entries from a leader.
     pub has_past: bool,
-    /// `known` is complete.
+    /// Whether `known` is complete.
     pub remembers: bool,
-    /// With whom it has exchanged entries and votes.
+    /// The peers with which the responding server has exchanged entries and votes.
     pub known: Vec<MemberIncarnation>,
-    /// The last committed entry that the asker is known to have had.
+    /// The last committed entry that the requesting server is known to have had.
     pub held: Option<u64>,
-    /// The newest configuration that it has.
+    /// The newest configuration that the responding server has.
     pub members: MembersAt,
 }
 
-/// Entries as payload.
+/// Encodes entries as a payload.
 pub(super) fn encode_entries(entries: &[Entry]) -> Result<Vec<Bytes>, codec::CodecError> {
     let encode = |entry: &Entry| {
         let body = codec::encode(&entry.record())?;
@@ -194,7 +195,7 @@ pub(super) fn encode_entries(entries: &[Entry]) -> Result<Vec<Bytes>, codec::Cod
     entries.iter().map(encode).collect()
 }
 
-/// Exactly `count` entries of a payload.
+/// Decodes a payload, which must contain exactly `count` entries.
 pub(super) fn decode_entries(count: u32, payload: &Bytes) -> Result<Vec<Entry>, String> {
     let mut entries = Vec::new();
     let mut rest = &payload[..];

@@ -1,7 +1,6 @@
-//! Whether the log of a leader goes with what is committed here. Raft promises that it does; if it does
-//! not, servers that had lost their past have formed a second group. openraft would take the leader's word
-//! for entries that are committed, and the two states would differ for ever. So this server stops instead,
-//! and keeps what it has.
+//! Checks that a leader's log is consistent with the entries that this server has committed. Raft guarantees this, so a
+//! mismatch means that servers that lost their data have formed a second group. openraft would trust the leader about
+//! committed entries, and the two states would differ forever. This server therefore stops and keeps its data.
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -10,15 +9,15 @@ use super::Gate;
 use crate::raft::handle::RaftHandle;
 use crate::raft::records::{Position, Recorded, VoteRecord};
 
-/// Looks at each leader's first entries.
+/// Checks the first entries that each leader sends.
 pub(in crate::raft) struct Agreement {
     raft: RaftHandle,
     failure: watch::Sender<Option<String>>,
-    /// The leader whose log was found to go with ours.
+    /// The leader whose log was found to be consistent with this server's log.
     checked: Mutex<Option<VoteRecord>>,
 }
 
-/// What this server has where a leader begins to send.
+/// This server's state at the log position from which a leader starts to send entries.
 struct Here {
     committed: Option<Position>,
     at: Option<Position>,
@@ -30,13 +29,13 @@ impl Agreement {
         Self { raft, failure, checked: Mutex::new(None) }
     }
 
-    /// Entries behind `previous` have come from a leader. Returns whether they may be taken.
+    /// Returns whether this server may accept the entries that a leader has sent to follow `previous`.
     pub(super) async fn holds(&self, gate: &Gate, leader: VoteRecord, previous: Option<Position>) -> bool {
         if *self.checked.lock() == Some(leader) {
             return true;
         }
         let Some(previous) = previous else { return true };
-        // An instance that has ended answers for itself.
+        // A Raft instance that has stopped rejects the request itself.
         let Ok(here) = self.raft.where_stands(previous.index).await else { return true };
         match contradiction(&here, leader, previous) {
             None => {
@@ -56,10 +55,10 @@ impl Agreement {
     }
 }
 
-/// Why the leader's log cannot be the continuation of ours.
+/// Returns the reason why the leader's log cannot be a continuation of this server's log, if there is one.
 fn contradiction(here: &Here, leader: VoteRecord, previous: Position) -> Option<String> {
     let committed = here.committed.is_some_and(|committed| committed.index >= previous.index);
-    // One that was deposed may have entries that were never committed.
+    // A deposed leader may have entries that were never committed.
     let leads = leader.term >= here.term;
     let own = here.at.filter(|own| committed && leads && own.term != previous.term)?;
     let Position { term, index } = previous;

@@ -1,5 +1,5 @@
-//! Asks the other members what they know of this server, and acts on it: opens the gate and begins a new
-//! group, goes on asking, or ends the server's part in the group for good.
+//! Asks the other members what they know about this server. Depending on their responses, the server opens its gate and
+//! forms a new group, continues to ask, or stops participating in the group permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,41 +22,41 @@ use crate::raft::link::Network;
 use crate::raft::records::{Members, MembersAt};
 use crate::raft::wire::{Acquaintance, Envelope, MemberIncarnation, RaftReply, RaftRequest};
 
-/// Longest wait for one answer.
+/// The timeout of one request.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause between two rounds of questions.
+/// The interval between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(100);
-/// A server with a past asks those that are silent for so long.
+/// How long a server that has Raft state keeps trying to reach unresponsive peers.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Who waits says so this often.
+/// The interval at which a server that is waiting for admission logs a warning.
 const TELL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a server finds when it starts.
+/// Whether a server finds Raft state on its disk when it starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::raft) enum Past {
-    /// Nothing: it is new, or was wiped.
+    /// The server has no Raft state: it is new or was wiped.
     Empty,
-    /// Entries or a vote.
+    /// The server has log entries or a vote.
     Some,
 }
 
-/// A server that introduces itself.
+/// The task that introduces this server to its peers.
 pub(in crate::raft) struct Introduction {
     pub(in crate::raft) raft: RaftHandle,
     pub(in crate::raft) network: Arc<Network>,
-    /// The first members of a new group; empty for a server that is taken in later.
+    /// The initial members of a new group. Empty for a server that is added later.
     pub(in crate::raft) first: Vec<MetadataMember>,
-    /// Where metadata servers are, by configuration.
+    /// The configured addresses of the metadata servers.
     pub(in crate::raft) servers: Vec<SocketAddr>,
     /// The data directory.
     pub(in crate::raft) data: PathBuf,
-    /// Gets the reason why the server must end.
+    /// Receives the reason why the server must stop.
     pub(in crate::raft) failure: watch::Sender<Option<String>>,
 }
 
 impl Introduction {
-    /// Starts to ask; the task ends with the runtime. The gate is open from the beginning for a server with
-    /// a past, and for one that is to be taken in and knows nobody to ask.
+    /// Starts the task, which ends with the runtime. The gate is open from the start if the server has Raft state, or
+    /// if it is waiting to be added and knows no peer to ask.
     pub(in crate::raft) fn start(self, past: Past) -> Arc<Gate> {
         let knows_nobody = self.first.is_empty() && self.contacts(&BTreeMap::new()).is_empty();
         let gate = Arc::new(Gate::new(past == Past::Some || knows_nobody));
@@ -72,7 +72,7 @@ impl Introduction {
         gate
     }
 
-    /// A first member: may it begin the group, or come in late?
+    /// Decides whether this server, an initial member without Raft state, may form the group or join it late.
     async fn found(&self, gate: &Gate) {
         let (mut answers, mut logged) = (BTreeMap::new(), Instant::now());
         loop {
@@ -107,13 +107,13 @@ impl Introduction {
                 }
                 Verdict::Waits(_) => {}
             }
-            // It may be updated meanwhile.
+            // Ask peers that run an older release again, because they may have been upgraded in the meantime.
             answers.retain(|_, said| said.remembers);
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// One that is to be taken in: messages count from those to whom it is new.
+    /// Admits a server that is waiting to be added. It accepts messages only from peers that have never seen it.
     async fn join(&self, gate: &Gate) {
         let own = MemberIncarnation::of(self.raft.member());
         let mut answers = BTreeMap::new();
@@ -132,17 +132,17 @@ impl Introduction {
                 }
                 gate.trust(MemberIncarnation::of(&said.member));
             }
-            // The answers name members that the configuration does not, and one of those may lead.
+            // The responses list members that are not in the configuration, and one of them may be the leader.
             if answers.len() > before {
                 continue;
             }
-            // Whoever takes it in later knows more of it by then.
+            // Discard the responses, because the peers may know more about this server by the time it is added.
             answers.clear();
             tokio::time::sleep(PAUSE * 3).await;
         }
     }
 
-    /// One with a past: is it the newest that it had?
+    /// Checks that the Raft state of this server is its latest state and not an older copy.
     async fn compare(&self, gate: &Gate) {
         let (mut answers, begun) = (BTreeMap::new(), Instant::now());
         while begun.elapsed() < PATIENCE {
@@ -150,7 +150,7 @@ impl Introduction {
             if self.stop_if_superseded(gate, &answers).await {
                 return;
             }
-            // Asked for after the answers: what was acknowledged since the start is in the log by now.
+            // Read the index after the responses, so that it covers everything acknowledged since the start.
             let Ok(last) = self.raft.last_index().await else { return };
             let ahead = answers.values().find(|said| said.held.is_some_and(|held| held > last.unwrap_or(0)));
             if let Some(said) = ahead {
@@ -172,7 +172,7 @@ impl Introduction {
         }
     }
 
-    /// Asks the others again whenever one of them has refused a message.
+    /// Queries the peers again whenever one of them has rejected a message.
     async fn watch_for_successor(&self, gate: &Gate) {
         while !gate.is_refused() {
             self.network.refused.notified().await;
@@ -206,8 +206,8 @@ impl Introduction {
         true
     }
 
-    /// Asks all who have not answered. Returns how many still have not; an error if one will have nothing to
-    /// do with this server.
+    /// Queries all peers that have not responded yet, and returns how many still have not. Returns an error if a peer
+    /// rejects this server.
     async fn ask(&self, answers: &mut BTreeMap<u64, Acquaintance>) -> Result<usize, String> {
         let known: BTreeSet<SocketAddr> = answers.values().map(|said| said.member.address).collect();
         let contacts: Vec<SocketAddr> =
@@ -219,7 +219,7 @@ impl Introduction {
         refusal.map_or(Ok(asked.saturating_sub(answers.len() - before)), Err)
     }
 
-    /// Where others may be.
+    /// Returns the addresses at which peers may be reachable.
     fn contacts(&self, answers: &BTreeMap<u64, Acquaintance>) -> BTreeSet<SocketAddr> {
         let mut contacts: BTreeSet<SocketAddr> = self.first.iter().map(|member| member.address).collect();
         contacts.extend(self.raft.members().iter().map(|member| member.address));
@@ -249,7 +249,7 @@ impl Introduction {
         }
     }
 
-    /// A server of a release that remembers nobody; what it has applied says whether it has a past.
+    /// Queries a server whose release does not record its peers. Its applied index shows whether it has Raft state.
     async fn ask_older(&self, address: SocketAddr) -> Option<Acquaintance> {
         let (transport, id) = (&*self.network.transport, RequestId::random());
         let asked = request(transport, address, Service::Admin, id, ANSWER_TIMEOUT, &AdminRequest::Local, Vec::new());
@@ -273,7 +273,7 @@ impl Introduction {
             self.remedy()
         );
         tracing::error!("{reason}");
-        // Until the program has ended it must not stand for election either.
+        // The server must not stand for election while the process is shutting down either.
         self.raft.raft().runtime_config().elect(false);
         self.failure.send_replace(Some(reason));
     }
@@ -296,7 +296,7 @@ fn name(answers: &BTreeMap<u64, Acquaintance>, node: u64) -> &str {
     answers.get(&node).map_or("another metadata server", |said| &said.member.name)
 }
 
-/// The newest configuration that anybody has.
+/// Returns the newest membership configuration in any of the responses.
 fn newest(answers: &BTreeMap<u64, Acquaintance>) -> Option<&MembersAt> {
     answers.values().map(|said| &said.members).max_by_key(|members| members.at)
 }

@@ -1,7 +1,7 @@
-//! Keeps a server from taking part in its group before it may. One whose past was wiped, or replaced by an
-//! older copy, has forgotten what it acknowledged and for whom it voted; only the others know. So every
-//! server introduces itself when it starts ([`introduction`]), and one with an empty past answers nothing
-//! that counts until [`rules`] admit it.
+//! Prevents a server from participating in its group before that is safe. A server whose data was wiped or replaced by
+//! an older copy has forgotten which entries it acknowledged and how it voted, and only its peers can detect this.
+//! Every server therefore introduces itself when it starts ([`introduction`]). A server without Raft state neither
+//! votes nor acknowledges entries until the [`rules`] admit it.
 
 mod agreement;
 mod introduction;
@@ -19,7 +19,7 @@ use super::acquaintances::Acquaintances;
 use super::ballot::Ballot;
 use super::wire::{MemberIncarnation, RaftRequest};
 
-/// What a message of another member has to pass.
+/// The checks that a message from another member must pass.
 #[derive(Clone)]
 pub(super) struct Admission {
     pub(super) gate: Arc<Gate>,
@@ -29,7 +29,7 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Lets a request in, or refuses it. Whoever may count on the answer is remembered first.
+    /// Accepts or rejects a request. If the sender may rely on the response, the sender is recorded durably first.
     pub(super) async fn enter(&self, from: MemberIncarnation, request: &RaftRequest) -> Result<(), ServiceError> {
         if matches!(request, RaftRequest::Introduce) {
             return Ok(());
@@ -51,15 +51,15 @@ impl Admission {
     }
 }
 
-/// Whether messages of others count here.
+/// Decides whether this server accepts messages from other members.
 pub(super) struct Gate(Mutex<State>);
 
 enum State {
-    /// All do.
+    /// All messages are accepted.
     Open,
-    /// None does but from these, who have said that this server is new to them.
+    /// Messages are accepted only from these peers, which have confirmed that they have never seen this server.
     Shut(BTreeSet<MemberIncarnation>),
-    /// None ever will.
+    /// No message will ever be accepted.
     Refused,
 }
 
@@ -68,13 +68,13 @@ impl Gate {
         Self(Mutex::new(if open { State::Open } else { State::Shut(BTreeSet::new()) }))
     }
 
-    /// Lets a message in that may change what this server holds or promises, or refuses it.
+    /// Accepts or rejects a message that may change this server's log or vote.
     pub(super) fn enter(&self, from: MemberIncarnation) -> Result<(), ServiceError> {
         let mut state = self.0.lock();
         let reason = match &*state {
             State::Open => return Ok(()),
             State::Shut(trusted) if trusted.contains(&from) => {
-                // From here on it has a past.
+                // From now on the server has Raft state.
                 *state = State::Open;
                 return Ok(());
             }
@@ -84,7 +84,7 @@ impl Gate {
         Err(ServiceError::Unavailable { reason: format!("this metadata server takes no part: {reason}") })
     }
 
-    /// Whether this server will never take part again.
+    /// Returns whether this server is permanently excluded from the group.
     pub(super) fn is_refused(&self) -> bool {
         matches!(*self.0.lock(), State::Refused)
     }
@@ -103,7 +103,7 @@ impl Gate {
         }
     }
 
-    /// Returns whether it is refused: not if it has begun to take part.
+    /// Excludes the server permanently, unless it has already begun to participate. Returns whether it is excluded.
     fn refuse(&self) -> bool {
         let mut state = self.0.lock();
         let shut = !matches!(*state, State::Open);
@@ -113,7 +113,7 @@ impl Gate {
         shut
     }
 
-    /// For one that took part on an older copy of its data.
+    /// Excludes the server even if it is already participating, for example with an older copy of its data.
     fn refuse_at_once(&self) {
         *self.0.lock() = State::Refused;
     }

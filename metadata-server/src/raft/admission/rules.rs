@@ -1,37 +1,38 @@
-//! Whether a server with an empty past may take part in its group: pure, from what the others say.
+//! Decides whether a server without Raft state may participate in its group. The decision is a pure function of the
+//! responses of the other members.
 //!
-//! It may have had a past that was wiped: what it had acknowledged or voted for would be forgotten. Every
-//! server remembers durably with whom it has exchanged entries and votes, so:
-//! - one that remembers this server is enough to refuse it;
-//! - while nobody has a past, a majority of empty servers is a new group;
-//! - otherwise it may come in late if nobody who is silent can remember it. A leader needs a majority. If
-//!   those that are silent and this server are fewer than that, each of their majorities had somebody in it
-//!   who answers now, and would remember whoever led it.
+//! The server may have been wiped, in which case it has forgotten its acknowledgements and votes. Every server durably
+//! records the peers with which it has exchanged entries and votes, which allows these rules:
+//! - If any peer remembers this server, the server is rejected.
+//! - If no responding peer has Raft state, a majority of empty servers forms a new group.
+//! - Otherwise the server may join late if no unresponsive peer can remember it. A leader needs a majority. If the
+//!   unresponsive peers and this server together are fewer than a majority, every majority that one of them led
+//!   included a peer that is responding now, and that peer would remember its leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What another member says.
+/// The response of another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Answer {
-    /// It has entries of a leader.
+    /// Whether the member has received entries from a leader.
     pub(super) has_past: bool,
-    /// Numbers of those with whom it has exchanged entries or votes; None: an older release, which does
-    /// not remember.
+    /// The IDs of the peers with which the member has exchanged entries or votes. `None` if the member runs an older
+    /// release that does not record them.
     pub(super) knows: Option<BTreeSet<u64>>,
 }
 
-/// What follows from the answers.
+/// The decision that follows from the responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It never took part in anything that counts.
+    /// The server has never contributed to a majority and may participate.
     Admitted,
-    /// These may know better.
+    /// The server must wait for these members, which may remember it.
     Waits(BTreeSet<u64>),
-    /// It took part, and has forgotten it; this member remembers.
+    /// The server has participated and lost its state. The given member remembers it.
     Refused(u64),
 }
 
-/// Decides about `own`, one of the voters.
+/// Decides whether the voter `own` may participate.
 pub(super) fn judge(own: u64, voters: &BTreeSet<u64>, answers: &BTreeMap<u64, Answer>) -> Verdict {
     let knows = |answer: &Answer, node: u64| answer.knows.as_ref().is_some_and(|known| known.contains(&node));
     if let Some((node, _)) = answers.iter().find(|(_, answer)| knows(answer, own)) {
@@ -88,7 +89,7 @@ mod tests {
         assert_eq!(judged(3, 3, &[first.clone(), second.clone()]), Verdict::Admitted);
         assert_eq!(judged(3, 3, std::slice::from_ref(&first)), waits(&[2]));
         assert_eq!(judged(2, 3, &[first]), Verdict::Refused(1));
-        // Of five, the last was never there: the fourth need not wait for it.
+        // The fifth of five servers has never participated, so the fourth need not wait for it.
         let five = [1, 2, 3].map(|node| (node, answer(true, &[1, 2, 3])));
         assert_eq!(judged(4, 5, &five), Verdict::Admitted);
         let five = [1, 2, 3].map(|node| (node, answer(true, &[1, 2, 3, 5])));
@@ -102,7 +103,7 @@ mod tests {
         assert_eq!(judged(3, 3, &[(1, old(true)), (2, answer(true, &[1]))]), waits(&[1]));
     }
 
-    /// What has happened to a group: who led, and who acknowledged.
+    /// One term in the history of a group: its leader and the followers that acknowledged it.
     #[derive(Clone, Debug)]
     struct Round {
         leader: prop::sample::Index,
@@ -116,8 +117,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever took part in a majority is never taken back empty, as long as one of the others that has
-        /// a past answers; and whoever did not is, as soon as all answer.
+        /// A server that was part of a majority is never admitted without its data, as long as one peer with Raft state
+        /// responds. Any other server is admitted as soon as all peers respond.
         #[test]
         fn nobody_is_taken_back_who_counted(
             count in prop::sample::select(vec![3u64, 5]),

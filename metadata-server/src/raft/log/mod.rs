@@ -1,10 +1,10 @@
-//! The Raft log: entries, vote, committed and purged position, in a RocksDB of its own.
+//! The Raft log. A separate RocksDB database stores the entries, the vote, and the committed and purged positions.
 //!
-//! All writes go through one thread ([`writer`]) in order, and one sync serves all who wait. Promise:
-//! what openraft was told to be flushed survives power loss, in order and without holes; a log with a
-//! hole or a damaged record does not open. A torn end of the write-ahead log was never acknowledged
-//! and is dropped ([`torn_tail`]); damage before the end is refused (`TolerateCorruptedTailRecords`),
-//! where RocksDB's default would silently drop what follows it.
+//! One thread ([`writer`]) performs all writes in order, and one sync covers all waiting writes. Everything that was
+//! reported to openraft as flushed survives a power loss, in order and without holes. A log with a hole or a damaged
+//! record fails to open. A torn write at the end of the write-ahead log was never acknowledged and is dropped
+//! ([`torn_tail`]). Damage before the end is an error (`TolerateCorruptedTailRecords`), whereas RocksDB's default would
+//! silently drop everything after it.
 
 mod reader;
 pub(in crate::raft) mod record;
@@ -34,10 +34,10 @@ use self::tail::Tail;
 use self::writer::{Done, Operation, Writer};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 
-/// Block cache, in bytes: old entries are read by followers that lag.
+/// The size of the block cache, in bytes. Old entries are read for followers that lag behind.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// How far the log may be purged: entries above are still needed by a restart.
+/// Returns the highest index that may be purged. A restart still needs the entries above it.
 pub type PurgeLimit = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The log of this server.
@@ -48,12 +48,12 @@ pub struct RaftLog {
 }
 
 impl RaftLog {
-    /// Opens or creates the log of a folder; reads and checks every entry.
+    /// Opens or creates the log in a directory, and reads and verifies every entry.
     pub fn open(folder: &Path) -> io::Result<Self> {
         let within = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", folder.display()));
-        // RocksDB makes the folder, too, but not durably in its parent.
+        // RocksDB would also create the directory, but would not sync its parent.
         durable_file::create_folder(folder).map_err(io::Error::other)?;
-        // What a process before this one wrote counts only if the disk has it.
+        // Data that an earlier process wrote may be trusted only if it has reached the disk.
         page_cache::settle_folder(folder).map_err(within)?;
         let db = open_database(folder).map_err(within)?;
         let positions = reader::recover(&db).map_err(within)?;
@@ -69,17 +69,17 @@ impl RaftLog {
         Ok(Self { shared, writer, purge_limit: None })
     }
 
-    /// From now on refuses to purge entries above what `limit` returns.
+    /// Makes the log refuse to purge entries above the index that `limit` returns.
     pub fn limit_purge(&mut self, limit: PurgeLimit) {
         self.purge_limit = Some(limit);
     }
 
-    /// Whether the thread that writes waits for the disk.
+    /// Returns the indicator that shows whether the writer thread is waiting for the disk.
     pub fn disk_wait(&self) -> &DiskWait {
         &self.shared.disk
     }
 
-    /// A reader of the log.
+    /// Returns a reader for the log.
     pub fn reader(&self) -> LogReader {
         LogReader::new(self.shared.clone())
     }
@@ -112,7 +112,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.shared.positions.lock().committed = committed;
-        // The writer finds it there: to wake it for this would cost each commit a change of threads.
+        // The writer picks the position up later. Waking it now would add a thread switch to every commit.
         Ok(())
     }
 
@@ -128,7 +128,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         let entries: Vec<Entry> = entries.into_iter().collect();
         {
             let mut tail = self.shared.tail.write();
-            // openraft's test suite begins logs at 1; such a log is refused when it is opened again.
+            // openraft's test suite starts logs at index 1. Such a log is rejected when it is opened again.
             if self.shared.positions.lock().last.is_none()
                 && let Some(first) = entries.first()
             {
@@ -153,7 +153,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         if next >= self.shared.tail.read().next() {
             return Ok(());
         }
-        // Waits until it is done: a reader must not find the old entries in the database meanwhile.
+        // Wait for the truncation to finish, because a reader must not find the old entries in the database.
         self.run(|done| Operation::Truncate { next, done }).await?;
         self.shared.tail.write().truncate(next);
         let purged = self.shared.positions.lock().purged;
@@ -206,7 +206,7 @@ fn options() -> Options {
     options.set_block_based_table_factory(&table);
     options.set_paranoid_checks(true);
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    // A whole write-ahead log that is missing is noticed, too.
+    // This also detects a write-ahead log file that is missing entirely.
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_write_buffer_size(64 << 20);
     options.set_max_write_buffer_number(3);
@@ -214,7 +214,7 @@ fn options() -> Options {
     options.set_max_background_jobs(2);
     options.set_keep_log_file_num(3);
     options.set_max_log_file_size(4 << 20);
-    // It gets an edit with every flush, and is read at each start.
+    // The manifest grows with every flush and is read at every start.
     options.set_max_manifest_file_size(16 << 20);
     options
 }

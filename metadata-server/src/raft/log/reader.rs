@@ -1,4 +1,4 @@
-//! Reading the log: the newest entries from memory, older ones from the database, never with a hole.
+//! Reads the log: the newest entries from memory and older ones from the database. A result never contains a hole.
 
 use std::fmt::Debug;
 use std::io;
@@ -15,7 +15,7 @@ use super::tail::entry_bytes;
 use crate::raft::records::Recorded;
 use crate::raft::types::{Entry, TypeConfig, Vote};
 
-/// One replication message carries at least one entry, and no more when it has this many bytes.
+/// A replication message carries at least one entry, and takes no further entries once it has this many bytes.
 const REPLICATION_BYTES: usize = 4 << 20;
 
 /// Reads the log of this server.
@@ -29,7 +29,7 @@ impl LogReader {
         Self { shared }
     }
 
-    /// Reads on another thread if that may wait for the disk.
+    /// Reads entries, on another thread if the read may have to wait for the disk.
     async fn fetch(&self, start: u64, end: u64, limit_bytes: usize) -> io::Result<Vec<Entry>> {
         if start >= self.shared.tail.read().first() {
             return self.read(start, end, limit_bytes);
@@ -49,7 +49,7 @@ impl LogReader {
             }
             !full
         };
-        // Memory first: whatever leaves it meanwhile is in the database.
+        // Read from memory first. Any entry that is evicted in the meantime is already in the database.
         let (first, recent): (u64, Vec<Entry>) = {
             let tail = self.shared.tail.read();
             (tail.first(), tail.range(start, end).cloned().collect())
@@ -131,7 +131,7 @@ fn hole(before: u64, after: u64) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// What a restart finds; every entry is read and checked.
+/// Returns the stored positions after a restart. Reads and verifies every entry.
 pub(super) fn recover(db: &DB) -> io::Result<Positions> {
     fn meta<T: Recorded>(db: &DB, key: &[u8]) -> io::Result<Option<T>> {
         db.get(key).map_err(io::Error::other)?.map(|value| record::decode(key, &value)).transpose()

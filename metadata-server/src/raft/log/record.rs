@@ -1,8 +1,9 @@
-//! The bytes of the Raft log in RocksDB.
+//! The storage format of the Raft log in RocksDB.
 //!
-//! Keys: `m` + name for vote, committed and purged position; `e` + index (u64, big-endian) for an
-//! entry. A value is `{version u8 = 1}{checksum, 8 bytes}{codec bytes}`; the checksum is the beginning
-//! of BLAKE3 over the key and the codec bytes, so a value under a wrong key is found, too.
+//! The keys of the vote and of the committed and purged positions are `m` followed by a name. The key of an entry is
+//! `e` followed by its index (u64, big-endian). A value is `{version u8 = 1}{checksum, 8 bytes}{codec bytes}`. The
+//! checksum is a prefix of the BLAKE3 hash of the key and the codec bytes, so it also detects a value under the wrong
+//! key.
 
 use std::io;
 
@@ -24,17 +25,17 @@ pub(super) const COMMITTED: &[u8] = b"mcommitted";
 pub(super) const PURGED: &[u8] = b"mpurged";
 /// First byte of entry keys.
 const ENTRY_TABLE: u8 = b'e';
-/// Beyond every entry.
+/// A key that sorts after every entry key.
 pub(super) const ENTRY_END: &[u8] = &[ENTRY_TABLE + 1];
 
-/// Key of an entry.
+/// Returns the key of an entry.
 pub(in crate::raft) fn entry_key(index: u64) -> [u8; 9] {
     let mut key = [ENTRY_TABLE; 9];
     key[1..].copy_from_slice(&index.to_be_bytes());
     key
 }
 
-/// The index of an entry key.
+/// Returns the index that an entry key contains.
 pub(super) fn entry_index(key: &[u8]) -> io::Result<u64> {
     match key.split_first() {
         Some((&ENTRY_TABLE, index)) if index.len() == 8 => {

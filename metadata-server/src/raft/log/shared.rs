@@ -1,4 +1,4 @@
-//! What the log, its readers and the thread that writes share.
+//! The state shared by the log, its readers and the writer thread.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use rocksdb::DB;
 use super::tail::Tail;
 use crate::raft::types::{LogId, Vote};
 
-/// What the log and its readers share.
+/// The database and the in-memory state of the log.
 pub(super) struct Shared {
     pub(super) db: DB,
     pub(super) folder: PathBuf,

@@ -1,5 +1,5 @@
-//! The newest entries of the log in memory: what is not written yet must be readable at once, and
-//! replication and apply nearly always read what was just appended.
+//! Keeps the newest log entries in memory. Entries must be readable before they are written, and replication and the
+//! state machine nearly always read entries that were just appended.
 
 use std::collections::VecDeque;
 
@@ -8,60 +8,60 @@ use openraft::entry::RaftEntry;
 
 use crate::raft::types::Entry;
 
-/// Entries that are written stay in memory up to this many bytes.
+/// The maximum total size of the entries that stay in memory after they are written.
 const KEEP_BYTES: usize = 32 << 20;
-/// And up to so many: decoded, a small one takes several times what its commands do.
+/// The maximum number of such entries. A small decoded entry takes several times the size of its commands.
 const KEEP_ENTRIES: usize = 4096;
-/// What an entry costs besides its commands, roughly.
+/// The approximate size of an entry without its commands.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// A run of entries `first..next`, the end of the log.
+/// The entries `first..next`, which form the end of the log.
 #[derive(Default)]
 pub(super) struct Tail {
     first: u64,
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// Entries below are written (not necessarily synced) and may be forgotten.
+    /// Entries below this index are written (but not necessarily synced) and may be evicted.
     written: u64,
 }
 
 impl Tail {
-    /// Nothing in memory; the log ends before `next`.
+    /// Creates an empty tail for a log that ends before `next`.
     pub(super) fn new(next: u64) -> Self {
         Self { first: next, written: next, ..Self::default() }
     }
 
-    /// The first index in memory; all below are in the database only.
+    /// Returns the first index in memory. All earlier entries are only in the database.
     pub(super) fn first(&self) -> u64 {
         self.first
     }
 
-    /// The index after the last entry of the log.
+    /// Returns the index after the last entry of the log.
     pub(super) fn next(&self) -> u64 {
         self.first + self.entries.len() as u64
     }
 
-    /// The entries of `start..end` that are in memory.
+    /// Returns the entries of `start..end` that are in memory.
     pub(super) fn range(&self, start: u64, end: u64) -> impl Iterator<Item = &Entry> {
         let from = start.clamp(self.first, self.next()) - self.first;
         let to = end.clamp(self.first + from, self.next()) - self.first;
         self.entries.range(from as usize..to as usize)
     }
 
-    /// The entry must have the index [`Self::next`].
+    /// Appends an entry, which must have the index [`Self::next`].
     pub(super) fn push(&mut self, entry: Entry) {
         self.bytes += entry_bytes(&entry);
         self.entries.push_back(entry);
         self.evict();
     }
 
-    /// Entries below `written` are in the database now.
+    /// Notes that the entries below `written` are now in the database.
     pub(super) fn set_written(&mut self, written: u64) {
         self.written = written;
         self.evict();
     }
 
-    /// Forgets `next..`; the log ends before `next`.
+    /// Removes the entries `next..`, so that the log ends before `next`.
     pub(super) fn truncate(&mut self, next: u64) {
         while self.next() > next
             && let Some(entry) = self.entries.pop_back()
@@ -71,7 +71,7 @@ impl Tail {
         self.first = self.first.min(next);
     }
 
-    /// Forgets all below `first`.
+    /// Removes all entries below `first`.
     pub(super) fn purge(&mut self, first: u64) {
         while self.first < first {
             match self.entries.pop_front() {
@@ -95,7 +95,7 @@ impl Tail {
     }
 }
 
-/// Roughly what an entry takes in memory, in the log and on the wire.
+/// Returns the approximate size of an entry in memory, in the log and on the wire.
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
     let commands = match &entry.payload {
         EntryPayload::Normal(batch) => batch.encoded_bytes(),
@@ -104,7 +104,7 @@ pub(super) fn entry_bytes(entry: &Entry) -> usize {
     ENTRY_OVERHEAD_BYTES + commands
 }
 
-/// The index of an entry.
+/// Returns the index of an entry.
 pub(super) fn index_of(entry: &Entry) -> u64 {
     entry.index()
 }

@@ -1,12 +1,12 @@
-//! The end of RocksDB's write-ahead log after a loss of power. Of the last, never acknowledged write
-//! any sectors may be there and others not; RocksDB's `TolerateCorruptedTailRecords` takes only an end
-//! that is cut off, and refuses one with a hole. This cuts such an end off, and refuses to cut where
-//! more was written behind the damage: every write of this log is synced before the next one begins
-//! ([`super::writer`]), so a later record proves that the damaged one had been on the disk.
+//! Repairs the end of RocksDB's write-ahead log after a power loss. Any subset of the sectors of the last,
+//! unacknowledged write may have reached the disk. RocksDB's `TolerateCorruptedTailRecords` accepts a truncated last
+//! write but rejects one that contains a hole. This module truncates such a write, unless another write follows the
+//! damage. Every write to this log is synced before the next one begins ([`super::writer`]), so a later record proves
+//! that the damaged one had reached the disk.
 //!
-//! The format is RocksDB's (`db/log_format.h`): blocks of 32 KiB with records of `{checksum u32}
-//! {length u16}{type u8}{bytes}`, little endian; the checksum is a masked CRC-32C of type and bytes. A
-//! write that crosses blocks is a first, middle and last record; a rest of less than 7 bytes is empty.
+//! The format is RocksDB's (`db/log_format.h`): blocks of 32 KiB contain little-endian records of the form `{checksum
+//! u32}{length u16}{type u8}{bytes}`. The checksum is a masked CRC-32C of the type and the bytes. A write that crosses
+//! blocks is split into first, middle and last records. If fewer than 7 bytes remain in a block, they are unused.
 
 use std::fs::File;
 use std::io;
@@ -18,19 +18,19 @@ const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
 
-/// What was cut off.
+/// Describes a truncation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cut {
     /// The write-ahead log.
     pub(super) file: PathBuf,
-    /// Its length now.
+    /// The length of the file after the truncation.
     pub(super) length: u64,
-    /// Bytes that are gone.
+    /// The number of bytes that were removed.
     pub(super) bytes: u64,
 }
 
-/// Cuts a torn write off the newest write-ahead log, durably. None: there is none, or it is damage
-/// that more was written behind.
+/// Durably removes a torn write from the end of the newest write-ahead log. Returns `None` if there is no torn write,
+/// or if another write follows the damage.
 pub(super) fn cut(folder: &Path) -> io::Result<Option<Cut>> {
     let Some(path) = newest_log(folder)? else { return Ok(None) };
     let log = std::fs::read(&path)?;
@@ -54,7 +54,7 @@ fn newest_log(folder: &Path) -> io::Result<Option<PathBuf>> {
     Ok(newest.map(|(_, path)| path))
 }
 
-/// Where the write begins that is not whole, if it is the last one.
+/// Returns the offset of the first incomplete write, if no other write follows it.
 fn torn_at(log: &[u8]) -> Option<usize> {
     let (mut at, mut begun) = (0, None);
     while at < log.len() {
@@ -77,14 +77,14 @@ fn torn_at(log: &[u8]) -> Option<usize> {
     None
 }
 
-/// Whether a whole record lies here that is not the continuation of another one.
+/// Returns whether an intact record starts at `at` and is not the continuation of another record.
 fn begins_write(log: &[u8], at: usize) -> bool {
-    // What is most often wrong is looked at first: this runs for every offset.
+    // This runs for every offset, so start with the check that fails most often.
     let is_beginning = log.get(at + 6).is_some_and(|kind| *kind != 0 && *kind != MIDDLE && *kind != LAST);
     is_beginning && record(log, at).is_some()
 }
 
-/// Type and length, with its header, of the record here, if it is whole.
+/// Returns the type and the length, including the header, of the record at `at` if that record is intact.
 fn record(log: &[u8], at: usize) -> Option<(u8, usize)> {
     let header = log.get(at..at + HEADER_BYTES)?;
     let checksum = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
@@ -94,12 +94,12 @@ fn record(log: &[u8], at: usize) -> Option<(u8, usize)> {
     (header[6] != 0 && masked(crc32c(bytes)) == checksum).then_some((header[6], HEADER_BYTES + length))
 }
 
-/// RocksDB stores no plain CRC, because bytes that contain their own CRC are a bad case for it.
+/// Masks a CRC as RocksDB does, because a plain CRC works poorly on data that contains its own CRC.
 fn masked(crc: u32) -> u32 {
     crc.rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
-/// CRC-32C (Castagnoli, reflected polynomial 0x82f63b78).
+/// Computes CRC-32C (Castagnoli, reflected polynomial 0x82f63b78).
 fn crc32c(bytes: &[u8]) -> u32 {
     const TABLE: [u32; 256] = {
         let mut table = [0; 256];

@@ -1,8 +1,8 @@
-//! The thread that writes the log. Whatever waits goes into one RocksDB batch in the order it came,
-//! and one sync of the write-ahead log serves all of it. Promise: an append or a vote is reported
-//! done only after that sync. Every write is synced before the next one begins, so that after a loss
-//! of power at most the last one is torn ([`super::torn_tail`] counts on that). After a failed write nothing is written any more: what the disk holds
-//! then is unknown, and only a restart reads it back.
+//! The thread that writes the log. It puts all queued operations into one RocksDB batch in order of arrival, and one
+//! sync of the write-ahead log covers them all. An append or a vote is reported as complete only after that sync. Every
+//! write is synced before the next one begins, so a power loss can tear only the last write ([`super::torn_tail`]
+//! relies on this). After a failed write the thread writes nothing more, because the contents of the disk are unknown
+//! until a restart reads them back.
 
 use std::io;
 use std::sync::Arc;
@@ -20,28 +20,28 @@ use super::tail::{entry_bytes, index_of};
 use crate::raft::metrics;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 
-/// A committed position waits no longer for an operation to go with.
+/// How long a new committed position waits to be batched with an operation before it is written alone.
 const COMMITTED_WAIT: Duration = Duration::from_secs(1);
-/// A batch takes no more operations when it has this many bytes.
+/// A batch takes no further operations once it has this many bytes.
 const BATCH_BYTES: usize = 8 << 20;
 
-/// Reports the end of an operation.
+/// Reports the completion of an operation.
 pub(super) type Done = oneshot::Sender<io::Result<()>>;
 
-/// What the thread does, in the order of the queue.
+/// An operation for the writer thread, which executes operations in queue order.
 pub(super) enum Operation {
-    /// Entries that follow the last one.
+    /// Appends entries after the last one.
     Append { entries: Vec<Entry>, callback: IOFlushed<TypeConfig> },
-    /// The vote.
+    /// Saves the vote.
     SaveVote { vote: Vote, done: Done },
 
-    /// Removes `next..`.
+    /// Removes the entries `next..`.
     Truncate { next: u64, done: Done },
-    /// Removes all up to `upto`.
+    /// Removes all entries up to and including `upto`.
     Purge { upto: LogId, done: Done },
 }
 
-/// Handle of the thread; the thread ends when it is dropped.
+/// The handle of the writer thread. Dropping the handle stops the thread.
 pub(super) struct Writer {
     queue: Option<Sender<Operation>>,
     thread: Option<JoinHandle<()>>,
@@ -74,11 +74,11 @@ impl Drop for Writer {
 struct Thread {
     shared: Arc<Shared>,
     failed: Option<String>,
-    /// The committed position that was written last. An older one costs a restart some time, nothing else.
+    /// The committed position that was written last. An outdated position only makes a restart slower.
     committed: Option<LogId>,
 }
 
-/// What is reported when a batch is written.
+/// A caller to notify once the batch is written.
 enum Waiting {
     Callback(IOFlushed<TypeConfig>),
     Done(Done),
@@ -90,7 +90,7 @@ struct Batch {
     bytes: usize,
     appended: u64,
     waiting: Vec<Waiting>,
-    /// Where the written part of the log ends when the batch is in.
+    /// The index at which the written part of the log ends once the batch is written.
     written: Option<u64>,
 }
 
@@ -108,7 +108,8 @@ impl Thread {
 
     fn write(&mut self, first: Option<Operation>, operations: &Receiver<Operation>) {
         let mut batch = Batch::default();
-        // Before the queue is emptied: the entries up to it, and what was cut off for them, are in the queue by now.
+        // Read the position before draining the queue. The entries up to it, and any truncation that preceded them,
+        // have been queued by now.
         let committed = self.shared.positions.lock().committed;
         let mut next = first.or_else(|| operations.try_recv().ok());
         let mut result = Ok(());

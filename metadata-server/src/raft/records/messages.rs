@@ -1,4 +1,4 @@
-//! Records in the network: what openraft asks and answers, within the messages of [`crate::raft::wire`].
+//! The records for openraft's requests and responses, which are sent inside the messages of [`crate::raft::wire`].
 
 use openraft::raft::{
     AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
@@ -10,36 +10,36 @@ use super::stored::{Position, VoteRecord};
 use super::{Recorded, Senseless};
 use crate::raft::types::TypeConfig;
 
-/// A candidate asks for a vote.
+/// A candidate's request for a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidacy {
-    /// The vote that is asked for.
+    /// The requested vote.
     pub vote: VoteRecord,
     /// The last entry of the candidate.
     pub last: Option<Position>,
-    /// The leader has asked it to stand.
+    /// Whether the leader has asked the candidate to stand for election.
     pub handover: bool,
 }
 
-/// Answer to a [`Candidacy`].
+/// The response to a [`Candidacy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteAnswer {
-    /// The vote of the server that was asked.
+    /// The current vote of the responding server.
     pub vote: VoteRecord,
-    /// It votes for the candidate.
+    /// Whether the server votes for the candidate.
     pub granted: bool,
-    /// Its last entry.
+    /// The last entry of the responding server.
     pub last: Option<Position>,
 }
 
-/// Answer to entries.
+/// The response to a request to append entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendAnswer {
-    /// All are on stable storage.
+    /// All entries are on stable storage.
     Taken,
-    /// Those up to here are.
+    /// The entries up to this position are on stable storage.
     TakenUpTo(Option<Position>),
-    /// What precedes them is not there.
+    /// The receiver does not have the entry that precedes the new entries.
     Gap,
     /// There is a newer leader or candidate.
     Newer(VoteRecord),
@@ -50,38 +50,38 @@ pub enum AppendAnswer {
 pub struct Handover {
     /// The leader's vote.
     pub from: VoteRecord,
-    /// Who is to lead.
+    /// The server that should become the leader.
     pub to: u64,
-    /// What it must have.
+    /// The last entry that this server must have.
     pub last: Option<Position>,
 }
 
-/// Answer to a [`Handover`].
+/// The response to a [`Handover`].
 pub type HandoverAnswer = Result<(), HandoverRefusal>;
 
-/// Why a server does not stand.
+/// The reason why a server does not stand for election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HandoverRefusal {
-    /// It follows another leader or candidate.
+    /// The server follows another leader or candidate.
     VoteChanged {
-        /// The leader that asked.
+        /// The vote of the leader that sent the request.
         expected: VoteRecord,
-        /// Whom it follows.
+        /// The server's current vote.
         actual: VoteRecord,
     },
-    /// It lacks entries.
+    /// The server is missing entries.
     Behind {
-        /// What it must have.
+        /// The last entry that the server must have.
         expected: Option<Position>,
-        /// What it has.
+        /// The last entry that the server has.
         actual: Option<Position>,
     },
 }
 
-/// Answer to a whole snapshot.
+/// The response to a completely transferred snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotAnswer {
-    /// The vote of the server that got it.
+    /// The vote of the server that received the snapshot.
     pub vote: VoteRecord,
 }
 

@@ -1,9 +1,9 @@
-//! What the Raft log, the mark of the state and snapshots hold, and what members send each other, as
-//! records of our own. Types of openraft are turned into them and back ([`Recorded`]), so that another
-//! release of openraft changes no byte on a disk or in the network.
+//! Cairn's own record types for the Raft log, the mark of the state, snapshots, and the messages between members.
+//! openraft's types are converted to and from these records ([`Recorded`]), so that an upgrade of openraft changes no
+//! byte on disk or on the network.
 //!
-//! The bytes are frozen (`tests`): a field is never added, removed or moved. What must change becomes a new
-//! record beside the old one, under another version or key.
+//! The encoding is frozen, which `tests` verifies: a field is never added, removed or moved. A change requires a new
+//! record alongside the old one, under a different version or key.
 
 mod messages;
 mod stored;
@@ -18,20 +18,20 @@ pub use self::messages::{
 };
 pub use self::stored::{AppliedRecord, Content, EntryRecord, Members, MembersAt, Position, SnapshotRecord, VoteRecord};
 
-/// A record that no server of this program writes.
+/// The error for a record that no Cairn server would write.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a raft record makes no sense: {0}")]
 pub struct Senseless(pub(super) String);
 
-/// A type of openraft that has a record.
+/// An openraft type that has a corresponding record type.
 pub(super) trait Recorded: Sized {
-    /// What is stored or sent.
+    /// The record type that is stored or sent.
     type Record: Serialize + DeserializeOwned;
 
-    /// Into the record.
+    /// Converts the value to its record.
     fn record(&self) -> Self::Record;
 
-    /// Back.
+    /// Converts a record back to openraft's type.
     fn restore(record: Self::Record) -> Result<Self, Senseless>;
 }
 

@@ -1,4 +1,4 @@
-//! Records on disk: positions, votes, configurations, entries, what a snapshot and the state cover.
+//! The records on disk: positions, votes, configurations, entries, and the metadata of snapshots and of the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,36 +13,36 @@ use super::{Recorded, Senseless};
 use crate::raft::state_store::Applied;
 use crate::raft::types::{CommandBatch, Entry, LeaderId, LogId, Member, SnapshotMeta, StoredMembership, Vote};
 
-/// Where an entry stands in the log.
+/// The position of an entry in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// The term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: u64,
-    /// Its number.
+    /// The index of the entry.
     pub index: u64,
 }
 
-/// For whom a server votes, or whom it follows.
+/// The candidate that a server has voted for, or the leader that it follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRecord {
     /// The term.
     pub term: u64,
-    /// The candidate; always there.
+    /// The candidate. This is always set.
     pub candidate: Option<u64>,
-    /// A majority has voted for it: it leads.
+    /// Whether a majority has voted for the candidate, which makes it the leader.
     pub elected: bool,
 }
 
 /// A configuration of the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// Who votes: one set, or two while the configuration changes.
+    /// The voters: one set, or two sets during a configuration change.
     pub voters: Vec<BTreeSet<u64>>,
-    /// All members by number, those that do not vote, too.
+    /// All members by ID, including the members that do not vote.
     pub nodes: BTreeMap<u64, MetadataMember>,
 }
 
-/// A configuration and the entry that made it.
+/// A configuration and the entry that introduced it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembersAt {
     /// The entry.
@@ -51,10 +51,10 @@ pub struct MembersAt {
     pub members: Members,
 }
 
-/// What a snapshot covers.
+/// The metadata of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRecord {
-    /// The last entry.
+    /// The last entry that the snapshot includes.
     pub last: Option<Position>,
     /// The last configuration.
     pub members: MembersAt,
@@ -65,31 +65,31 @@ pub struct SnapshotRecord {
 /// An entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryRecord {
-    /// Its place.
+    /// The position of the entry.
     pub at: Position,
-    /// What it says.
+    /// The content of the entry.
     pub content: Content,
 }
 
-/// What an entry says.
+/// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
-    /// Nothing: the first entry of a leader.
+    /// No content. This is the first entry of a new leader.
     Nothing,
-    /// Commands, encoded.
+    /// Encoded commands.
     Commands(Bytes),
     /// A configuration.
     Members(Members),
 }
 
-/// How far the state goes.
+/// Describes how much of the log has been applied to the state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedRecord {
     /// The last entry that is part of the state.
     pub last: Option<Position>,
-    /// The last configuration among them.
+    /// The last configuration in the applied entries.
     pub members: MembersAt,
-    /// The latest stamp of their commands.
+    /// The latest timestamp of the applied commands.
     pub time: Timestamp,
 }
 
@@ -101,7 +101,7 @@ impl Recorded for LogId {
     }
 
     fn restore(record: Position) -> Result<Self, Senseless> {
-        // A place in the log names the term only: who led it does not matter.
+        // A log position contains only the term, so the ID of that term's leader is irrelevant.
         let leader = LeaderId { term: record.term, voted_for: 0 };
         Ok(Self::new(leader.to_committed(), record.index))
     }
@@ -122,7 +122,7 @@ impl Recorded for Vote {
     }
 }
 
-/// openraft's form of a configuration.
+/// openraft's type for a configuration.
 type Configuration = Membership<u64, Member>;
 
 impl Recorded for Configuration {

@@ -10,74 +10,78 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(version = cairn_common::program_version::text())]
 pub struct Arguments {
-    /// Configuration file (TOML)
+    /// Read the configuration from this TOML file
     #[arg(long, required_unless_present = "protect")]
     pub config: Option<PathBuf>,
-    /// Do not mount, but keep applications from writing to the local directory: create the mount point, detach a dead
-    /// Cairn mount from it, and make it immutable if it is empty. `chattr -i` reverts that
+    /// Protect the mount point instead of mounting, so that applications cannot write to the local directory. This
+    /// creates the mount point, detaches a dead Cairn mount from it, and makes it immutable if it is empty. To undo the
+    /// protection, run `chattr -i`
     #[arg(long, conflicts_with = "config")]
     pub protect: bool,
-    /// Addresses of the metadata servers, instead of the file's
+    /// Connect to the metadata servers at these comma-separated addresses (default: the addresses in the configuration
+    /// file)
     #[arg(long, value_delimiter = ',', value_parser = address::one)]
     pub metadata: Vec<SocketAddr>,
-    /// Address of the Prometheus endpoint, instead of the file's
+    /// Serve Prometheus metrics at this address (default: the address in the configuration file, if any)
     #[arg(long, value_parser = address::one)]
     pub metrics: Option<SocketAddr>,
-    /// Bytes that may be written and not yet stored, in MiB
+    /// Buffer at most this many MiB of written data that is not stored yet. Values below 8 are treated as 8
     #[arg(long, default_value_t = 64)]
     pub dirty_limit_mib: u64,
-    /// Seconds without progress after which a call fails with ETIMEDOUT
+    /// Fail a file system call with ETIMEDOUT after this many seconds without progress
     #[arg(long, default_value_t = 30)]
     pub call_timeout_s: u64,
-    /// A folder of the cluster that becomes the root of the mount
+    /// Use this directory of the cluster as the root of the mount
     #[arg(long, default_value = "/")]
     pub folder: PathBuf,
-    /// Nothing can be changed, and reads change no access times
+    /// Mount read-only. Reads then do not update access times either
     #[arg(long)]
     pub read_only: bool,
-    /// Reads do not change access times (else they do as with relatime)
+    /// Do not update access times on reads (default: update them as with relatime)
     #[arg(long)]
     pub noatime: bool,
-    /// Listings do not change the access times of directories
+    /// Do not update the access time of a directory when it is listed
     #[arg(long)]
     pub nodiratime: bool,
-    /// Every write is stored before it returns, as with O_DSYNC. Implies --delay-names=false
+    /// Store every write before it returns, as with O_DSYNC. Implies --delay-names=false
     #[arg(long)]
     pub sync: bool,
-    /// Changes of names, and locks, are told to the cluster up to a second later, or before another mount could notice.
-    /// With `false`, each waits for it
+    /// Perform namespace operations and grant file locks locally where possible. The client sends namespace operations
+    /// to the cluster within a second, and sends both before another client could observe them. With `false`, each
+    /// operation waits for the cluster
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value_t = true, action = clap::ArgAction::Set)]
     pub delay_names: bool,
-    /// Data of chunk servers on this machine is read from their files, and sent to them without the network. With
-    /// `false`, all goes over the network
+    /// Bypass the network for chunk servers on this machine: read blocks directly from their files, and write over a
+    /// local socket. With `false`, all data goes over the network
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value_t = true, action = clap::ArgAction::Set)]
     pub local_files: bool,
-    /// Programs get no rights from suid, sgid and capabilities of their files
+    /// Ignore setuid bits, setgid bits and file capabilities when executing files
     #[arg(long)]
     pub nosuid: bool,
-    /// Device files do not work
+    /// Do not allow access to devices through device files
     #[arg(long)]
     pub nodev: bool,
-    /// No program can be run
+    /// Do not allow files to be executed
     #[arg(long)]
     pub noexec: bool,
-    /// Paths do not follow symbolic links. Only for root
+    /// Do not follow symbolic links when resolving paths. Requires root
     #[arg(long)]
     pub nosymfollow: bool,
-    /// Other users get in, too, as they do when root mounts
+    /// Allow other users to access the mount. This is always allowed when root mounts
     #[arg(long)]
     pub allow_other: bool,
-    /// What the kernel's table of mounts shows as the source
+    /// Show this name as the source in the kernel's mount table
     #[arg(long, default_value = "cairn")]
     pub source: String,
-    /// A program waits until the mount serves: see [`crate::background`]
+    /// Report to the parent process when the mount is ready: see [`crate::background`]
     #[arg(long, hide = true)]
     pub in_background: bool,
-    /// The file to which the mount helper has connected standard error. A remount compares its `log=` option with this
+    /// The file to which the mount helper has redirected standard error. A remount compares its `log=` option with this
+    /// path
     #[arg(long, hide = true)]
     pub log: Option<PathBuf>,
-    /// An empty directory
+    /// The empty directory to mount on
     pub mount_point: PathBuf,
 }

@@ -1,5 +1,5 @@
-//! What the file system stands on: the metadata group and the chunk servers, behind one trait, so
-//! that tests can lose answers and refuse blocks. No POSIX semantics here.
+//! The interface between the file system and the cluster. One trait hides the metadata group and the chunk servers, so
+//! that tests can drop responses and reject blocks. This module contains no POSIX semantics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use cairn_common::protocol::metadata::{Mutation, Query};
 use cairn_common::transport::Transport;
 use futures::future::BoxFuture;
 
-/// A cluster as a mount sees it. Every call is bounded, except the future of [`Backend::submit`].
+/// The client's view of a cluster. Every call has a timeout, except for the future that [`Backend::submit`] returns.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
-    /// A linearizable read. `lease`: request shared leases on the inodes of the answer.
+    /// Performs a linearizable read. If `lease` is set, it also requests shared leases on the inodes in the response.
     async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError>;
-    /// A change whose answer is definite, however long that takes; it goes on if the future is
-    /// dropped. `memory`: what this mount remembers of the inodes that it touches.
+    /// Submits a mutation and waits for a definite outcome, however long that takes. The mutation continues if the
+    /// future is dropped. `memory` describes what this client has cached about the affected inodes.
     fn submit(
         &self,
         request: RequestId,
@@ -32,18 +32,20 @@ pub trait Backend: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Changed, ClientError>>;
     /// Requests shared leases on open files.
     async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError>;
-    /// Gives shared leases of an epoch back; after an error they may still be taken.
+    /// Returns shared leases of an epoch to the leader. After an error, the leader may still take them back.
     async fn return_leases(
         &self,
         request: RequestId,
         generation: LeaseGeneration,
         inodes: Vec<InodeId>,
     ) -> Result<(), ClientError>;
-    /// How long leases may be acted on.
+    /// Returns the clock that tracks how long the leases remain valid.
     fn leases(&self) -> Arc<LeaseClock>;
-    /// What may be acknowledged to programs before it is committed.
+    /// Returns the space reservation, which limits how much data may be acknowledged to applications before it is
+    /// committed.
     fn write_grant(&self) -> Arc<WriteGrant>;
-    /// Everything of earlier lease epochs is dropped, leases of open files are reclaimed.
+    /// Notifies the leader that the client has dropped everything from earlier lease epochs and has reclaimed the
+    /// leases on its open files.
     fn check_in(&self, generation: LeaseGeneration);
     /// Makes a block durable on a write quorum; see [`ChunkClient::put`].
     async fn put(
@@ -54,17 +56,18 @@ pub trait Backend: Send + Sync + 'static {
         terms: PutTerms,
         room: PutRoom,
     ) -> Result<Placed, ClientError>;
-    /// Whether there are other pools than the default one.
+    /// Returns whether the cluster has pools other than the default pool.
     fn has_folder_pools(&self) -> bool {
         false
     }
 
-    /// The pool for new blocks of a file; see [`MetadataClient::pool_of`].
+    /// Returns the pool for new blocks of a file; see [`MetadataClient::pool_of`].
     async fn pool_of(&self, _request: RequestId, _inodes: Vec<InodeId>) -> PoolId {
         PoolId::DEFAULT
     }
 
-    /// Makes a block of a folder pool durable if that is soon done; see [`ChunkClient::try_put`].
+    /// Makes a block durable in a directory's pool if that is possible without a long wait; see
+    /// [`ChunkClient::try_put`].
     async fn try_put(
         &self,
         _request: RequestId,
@@ -75,9 +78,9 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Blocks that were put and will never be committed.
+    /// Reports blocks that were uploaded but will never be committed.
     async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError>;
-    /// Verified bytes that cover a range of a block.
+    /// Returns verified bytes that cover a range of a block.
     async fn get(
         &self,
         request: RequestId,
@@ -86,23 +89,25 @@ pub trait Backend: Send + Sync + 'static {
         offset: u32,
         length: u32,
     ) -> Result<VerifiedRange, ClientError>;
-    /// Fills `target` from a place in a block if this machine has it and that takes no waiting.
+    /// Fills `target` from an offset in a block if the block is on this machine and can be read without waiting.
     fn read_local_now(&self, _block: &BlockId, _offset: u32, _target: &mut [u8]) -> bool {
         false
     }
-    /// The same, and waits for the disk. False: the block is to be got.
+    /// Like [`Self::read_local_now`], but waits for the disk. Returns false if the block must be fetched from a chunk
+    /// server.
     async fn read_local(&self, _block: BlockId, _block_bytes: u32, _offset: u32, _target: &mut [u8]) -> bool {
         false
     }
-    /// Has a whole block brought into memory if this machine has it. False: it does not.
+    /// Starts loading a whole block into memory if the block is on this machine. Returns false if it is not.
     fn expect_local(&self, _block: BlockId, _block_bytes: u32) -> bool {
         false
     }
-    /// Answers a recall. `open`: a program has the file open without a registration.
+    /// Acknowledges a recall. `open` means that an application has the file open without a registration.
     async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError>;
     /// Ends the session.
     async fn close(&self, bound: Duration) -> Result<(), ClientError>;
-    /// Waits at most `wait` until nothing is in the way of a lock; to be repeated with the same ticket.
+    /// Waits at most `wait` until no other lock conflicts with `lock`. To continue waiting, the caller repeats the call
+    /// with the same ticket.
     async fn await_lock(
         &self,
         request: RequestId,
@@ -110,30 +115,30 @@ pub trait Backend: Send + Sync + 'static {
         lock: LockRequest,
         wait: Duration,
     ) -> Result<LockWait, ClientError>;
-    /// Gives such a wait up.
+    /// Cancels a wait that [`Self::await_lock`] started.
     async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError>;
-    /// What carries file data, if it can tell when that moves.
+    /// Returns the transport that carries file data, if it can report whether a transfer is making progress.
     fn transport(&self) -> Option<Arc<dyn Transport>> {
         None
     }
-    /// Another mount waits for file data of this one, which is on its way.
+    /// Notifies the leader that this client is still uploading file data that another client is waiting for.
     async fn still_sending(&self) -> Result<(), ClientError> {
         Ok(())
     }
-    /// The session.
+    /// Returns the ID of the session.
     fn session(&self) -> SessionId;
-    /// Whether the cluster has ended the session: nothing can be written any more.
+    /// Returns whether the cluster has ended the session, after which nothing can be written.
     fn is_fenced(&self) -> bool;
 }
 
-/// A real cluster.
+/// The backend for a real cluster.
 pub struct Cluster {
     metadata: MetadataClient,
     chunks: ChunkClient,
 }
 
 impl Cluster {
-    /// A cluster reached through these clients.
+    /// Creates a backend that reaches the cluster through these clients.
     pub fn new(metadata: MetadataClient, chunks: ChunkClient) -> Self {
         Self { metadata, chunks }
     }
@@ -268,7 +273,7 @@ impl Backend for Cluster {
     }
 }
 
-/// The error for an answer that does not belong to its request.
+/// Returns the error for a response whose type does not match its request.
 pub(crate) fn unexpected(what: &str) -> ClientError {
     ClientError::Protocol { reason: format!("the metadata server answered {what} with something else") }
 }

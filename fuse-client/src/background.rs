@@ -1,5 +1,6 @@
-//! A mount in the background: whoever starts it waits until it serves, or gets the reason why it does not. Both ends of
-//! that are here. The program's standard output is the way between them; nothing else uses it.
+//! Starts the client in the background. The parent process waits until the mount is ready, or receives the reason why
+//! it failed. This module implements both sides. They communicate over the client's standard output, which nothing else
+//! uses.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -8,16 +9,17 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Signal, set_parent_process_death_signal, setsid};
 
-/// What a mount that serves says.
+/// The message that the client sends when the mount is ready.
 const SERVES: &str = "serves\n";
 
-/// The flag that such a mount is started with.
+/// The flag that starts the client in the background.
 pub const FLAG: &str = "--in-background";
 
-/// Starts a mount, which logs to `log`, and waits for it. Answers the number of its process, or why it does not serve.
+/// Starts a client that logs to `log`, and waits until the mount is ready. Returns the client's process ID, or the
+/// reason why it failed.
 pub fn start(mut command: Command, log: OwnedFd, shown_log: &str) -> Result<u32, String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).current_dir("/");
-    // Whoever waits for this program does not wait for the mount.
+    // A service manager that waits for this process must not receive the client's notifications.
     command.env_remove("NOTIFY_SOCKET");
     let mut child = command.spawn().map_err(|error| format!("cannot start cairn-mount: {error}"))?;
     let mut said = String::new();
@@ -33,38 +35,40 @@ pub fn start(mut command: Command, log: OwnedFd, shown_log: &str) -> Result<u32,
     }
 }
 
-/// The other end: the program that waits for this one.
+/// The client's connection to the parent process that waits for it.
 #[derive(Debug, Default)]
 pub struct Waiting(Option<File>);
 
 impl Waiting {
-    /// To be called on the main thread, before others are started.
+    /// Takes over standard output if a parent is waiting. Must be called on the main thread, before other threads
+    /// start.
     pub fn for_this_program(is_awaited: bool) -> io::Result<Self> {
         if !is_awaited {
             return Ok(Self(None));
         }
-        // Who gives up waiting gets no mount later. It stays in the group of processes of whoever waits until it is
-        // mounted: the kernel lets that group alone reach a mount point of systemd's automounter.
+        // If the parent stops waiting and exits, the mount must not appear later. The client stays in the parent's
+        // process group until it has mounted, because the kernel lets only that group reach a mount point of systemd's
+        // automounter.
         set_parent_process_death_signal(Some(Signal::TERM))?;
         let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         let nowhere = File::options().write(true).open("/dev/null")?;
-        // SAFETY: both descriptors are open, and nobody holds the one that is replaced as his own.
+        // SAFETY: both descriptors are open, and no other code owns the descriptor that is replaced.
         if unsafe { libc::dup2(nowhere.as_raw_fd(), libc::STDOUT_FILENO) } < 0 {
             return Err(io::Error::last_os_error());
         }
         Ok(Self(Some(output)))
     }
 
-    /// The mount serves, and goes on without whoever has started it. To be called on the main thread.
+    /// Reports that the mount is ready, and detaches from the parent. Must be called on the main thread.
     pub fn serves(&mut self) -> io::Result<()> {
         let Some(mut output) = self.0.take() else { return Ok(()) };
         set_parent_process_death_signal(None)?;
-        // Signals of the terminal are not for it.
+        // The client must not receive signals from the terminal.
         setsid()?;
         output.write_all(SERVES.as_bytes())
     }
 
-    /// It will not serve. Answers whether somebody has been told.
+    /// Reports that the mount has failed. Returns whether the reason was sent to a waiting parent.
     pub fn failed(&mut self, reason: &str) -> bool {
         self.0.take().is_some_and(|mut output| output.write_all(reason.as_bytes()).is_ok())
     }

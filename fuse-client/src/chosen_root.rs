@@ -1,5 +1,5 @@
-//! A folder of the cluster that was chosen as the root of a mount. It is looked up once: wherever it is moved, the mount
-//! goes on with it, and another one in its place is not taken for it.
+//! Resolves the directory of the cluster that was chosen as the root of a mount. The client looks it up only once. If
+//! the directory is moved, the mount follows it, and ignores any new directory at the old path.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -10,29 +10,29 @@ use cairn_common::name::Name;
 use cairn_common::protocol::FsError;
 use cairn_common::protocol::metadata::{NodeKind, Query, QueryResult};
 
-/// Why a folder cannot be the root.
+/// The reason why a directory cannot be the root of a mount.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// It does not exist.
+    /// The directory does not exist.
     #[error("the cluster has no folder {}: make it on a mount of the whole cluster, or mount another one", path.display())]
     Absent {
-        /// As far as it was looked for.
+        /// The path up to the component that is missing.
         path: PathBuf,
     },
-    /// It is no folder.
+    /// A component of the path is not a directory.
     #[error("{} is {is} in the cluster: only a folder can be the root of a mount, and symlinks are not followed", path.display())]
     NoFolder {
-        /// Where.
+        /// The path up to that component.
         path: PathBuf,
-        /// What it is.
+        /// A description of the component's file type.
         is: &'static str,
     },
-    /// Nobody says.
+    /// The lookup in the cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClientError),
 }
 
-/// The inode of a folder, from the root that the cluster shows to this mount.
+/// Returns the inode of a directory. The path starts at the root that the cluster exposes to this client.
 pub(crate) async fn find(metadata: &MetadataClient, folder: &Path) -> Result<InodeId, FolderError> {
     let (mut found, mut path) = (InodeId::ROOT, PathBuf::from("/"));
     for component in folder.components() {

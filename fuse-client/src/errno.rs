@@ -1,10 +1,10 @@
-//! The one table from errors to errno values. Exhaustive: a new error does not compile without a line
-//! here.
+//! The only mapping from errors to errno values. The matches are exhaustive, so a new error does not compile until it
+//! is added here.
 
 use cairn_common::client::ClientError;
 use cairn_common::protocol::FsError;
 
-/// The errno of a failed call, positive.
+/// Returns the positive errno for a failed call.
 pub fn errno(error: &ClientError) -> i32 {
     match error {
         ClientError::Fs(error) => fs_errno(*error),
@@ -19,7 +19,7 @@ pub fn errno(error: &ClientError) -> i32 {
     }
 }
 
-/// The errno of an operation's answer, positive.
+/// Returns the positive errno for the error of a file system operation.
 pub fn fs_errno(error: FsError) -> i32 {
     match error {
         FsError::NotFound => libc::ENOENT,
@@ -44,7 +44,7 @@ pub fn fs_errno(error: FsError) -> i32 {
         FsError::Locked => libc::EAGAIN,
         FsError::Deadlock => libc::EDEADLK,
         FsError::NoLocks => libc::ENOLCK,
-        // Never shown: the mount puts again.
+        // Applications never see the errors that ask for another upload, because the client uploads the blocks again.
         FsError::PutAgain | FsError::PutNewer(_) | FsError::TooFewReplicas | FsError::Io => libc::EIO,
     }
 }

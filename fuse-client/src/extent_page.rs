@@ -21,7 +21,7 @@ pub struct ExtentPage {
 pub struct AllExtents(Vec<Extent>);
 
 impl ExtentPage {
-    /// The page that `result` holds, or `None` if it is not a response to a query for extents or covers nothing.
+    /// Returns the page in `result`, or `None` if it is not a response to a query for extents or covers nothing.
     pub fn of(query: &Query, result: &QueryResult) -> Option<Self> {
         let (Query::Extents { from, to, .. }, QueryResult::Extents { extents, complete_to, size, data_version }) =
             (query, result)
@@ -34,27 +34,27 @@ impl ExtentPage {
         (!covered.is_empty()).then_some(Self { version: *data_version, file_size: *size, covered, extents })
     }
 
-    /// The version of the file that the page shows.
+    /// Returns the version of the file that the page describes.
     pub fn version(&self) -> DataVersion {
         self.version
     }
 
-    /// The length of the file in that version.
+    /// Returns the length of the file in that version.
     pub fn file_size(&self) -> u64 {
         self.file_size
     }
 
-    /// The range in which the page lists every extent.
+    /// Returns the range in which the page lists every extent.
     pub fn covered(&self) -> Range<u64> {
         self.covered.clone()
     }
 
-    /// The extents within [`Self::covered`], in ascending order and cut to that range.
+    /// Returns the extents within [`Self::covered`], in ascending order and clipped to that range.
     pub fn extents(&self) -> &[Extent] {
         &self.extents
     }
 
-    /// All extents of the file, if this page covers the whole file.
+    /// Returns all extents of the file, if this page covers the whole file.
     pub fn into_all(self) -> Option<AllExtents> {
         (self.covered.start == 0 && self.covered.end >= self.file_size).then_some(AllExtents(self.extents))
     }
@@ -66,7 +66,7 @@ impl AllExtents {
         Self(extents)
     }
 
-    /// The extents.
+    /// Returns the extents.
     pub fn as_slice(&self) -> &[Extent] {
         &self.0
     }

@@ -1,42 +1,46 @@
-//! What the core needs of the kernel when a lease goes: that it forgets. The adapter implements it; a
-//! mount without a kernel has [`NoKernel`].
+//! The interface through which the core invalidates the kernel's caches when a lease ends. The FUSE adapter implements
+//! it. A client that runs without a kernel uses [`NoKernel`].
 
 use async_trait::async_trait;
 use cairn_common::ids::InodeId;
 use cairn_common::name::Name;
 
-/// The caches of the kernel. An invalidation returns when the kernel uses nothing any more that the mount has
-/// answered before the call, also if that answer was still on its way. It may wait for the kernel's locks, so the
-/// core calls it from tasks that no request waits for. While pages are invalidated, the core goes on taking in
-/// writes and answering reads of that file.
+/// The caches of the kernel. When an invalidation returns, the kernel no longer uses any reply that the client sent
+/// before the call, including replies that were still in flight. An invalidation may wait for kernel locks, so the core
+/// calls it only from tasks that no request waits for. While the pages of a file are being invalidated, the core
+/// continues to accept writes and serve reads of that file.
 #[async_trait]
 pub trait KernelCaches: Send + Sync + 'static {
-    /// Attributes and access control lists of an inode.
+    /// Invalidates the attributes and access control lists (ACLs) of an inode.
     async fn invalidate_attributes(&self, inode: InodeId);
-    /// Access control lists of an inode. Nothing waits: an answer with a list never brings an inode that the
-    /// kernel does not know, and one that is on its way is not cached. Attributes may be invalidated, too.
+    /// Invalidates the ACLs of an inode, and possibly its attributes. This never needs to wait: a reply with an ACL
+    /// never introduces an inode that the kernel does not know, and the kernel does not cache an ACL that was still in
+    /// flight.
     fn invalidate_acls(&self, inode: InodeId);
-    /// Names in a directory, present and absent.
+    /// Invalidates the positive and negative entries of a directory.
     async fn invalidate_names(&self, directory: InodeId);
-    /// Attributes and pages of a file. Pages that a program has changed through a mapping come as
-    /// writes before it returns.
+    /// Invalidates the attributes and pages of a file. Before this returns, the kernel writes back the pages that an
+    /// application has modified through a memory mapping.
     async fn invalidate_pages(&self, inode: InodeId);
-    /// The same for pages that hold these bytes; a length of 0 goes to the end. Answers whether that was done.
+    /// Like [`Self::invalidate_pages`], but only for the pages in a byte range. A length of 0 extends to the end of the
+    /// file. Returns whether the invalidation succeeded.
     async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool;
-    /// The same for all pages, beside a WRITE that was carried out and is to be answered next: the kernel holds its
-    /// pages until then. Returns when only pages are waited for any more, so that the kernel discards no answer to what
-    /// it requests from here on. `gone` is called when they went; it may be that nothing is done.
+    /// Starts to invalidate all pages of a file, after a WRITE has been executed and just before its reply is sent. The
+    /// kernel keeps the pages of that WRITE locked until the reply. This returns once the invalidation is waiting only
+    /// for pages, so the kernel will not discard the reply to any later request. `gone` is called when the pages have
+    /// been dropped. An implementation may also do nothing.
     async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: Box<dyn FnOnce() + Send>);
-    /// Whether the kernel has the inode still or again, and perhaps pages of it.
+    /// Returns whether the kernel currently has the inode in its cache, and so may have pages of it.
     async fn knows(&self, inode: InodeId) -> bool;
-    /// The expected dentry: the directory that the kernel takes a name for, as far as that is remembered.
+    /// Returns the expected dentry: the directory that a name refers to in the kernel's cache, if the client has a
+    /// record of it.
     fn expected_directory(&self, parent: InodeId, name: &Name) -> Option<InodeId>;
-    /// Returns when the core has been told of each of these open files that was closed before the call. Only a real
-    /// kernel reports that after `close` has returned.
+    /// Waits until the core has been notified of the release of each of these handles that was closed before the call.
+    /// Only a real kernel reports a release after `close` has returned.
     async fn await_releases(&self, _handles: &[u64]) {}
 }
 
-/// No kernel: nothing to forget.
+/// The implementation for a client without a kernel, which has nothing to invalidate.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoKernel;
 

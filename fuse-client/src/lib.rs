@@ -1,5 +1,6 @@
-//! `cairn-mount`: the POSIX face of a cluster. Requests flow adapter → file system → open files and leases → blocks →
-//! backend, never the other way. The file system knows no kernel: tests drive it without one.
+//! `cairn-mount`, the client that presents a cluster as a POSIX file system. Requests pass through the layers in one
+//! direction only: adapter → file system → open files and leases → blocks → backend. The file system layer does not
+//! depend on the kernel, so tests can run it without one.
 
 mod access_times;
 pub mod arguments;

@@ -1,6 +1,6 @@
-//! Lets whoever unmounts wait until the mount has stored everything: the kernel does not. For as long as a mount's process
-//! lives it holds a lock on a small file, and before it ends it writes there what became of the data. Without such a
-//! file (no folder to make it in) everything works, and nobody waits.
+//! Lets `umount` wait until the client has stored everything, which the kernel does not do. The client holds a lock on
+//! a small status file for as long as it runs. Before it exits, it records in that file whether all data was stored. If
+//! there is no directory in which to create the file, the client still works, but `umount` does not wait.
 
 use std::fs::{DirBuilder, File, Metadata, remove_file, symlink_metadata};
 use std::io::{self, Write};
@@ -12,16 +12,17 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::process::{Flock, FlockType, fcntl_getlk, geteuid};
 
-/// What is written when the process sees that it is unmounted.
+/// The text that the client writes when it notices the unmount.
 const ENDS: &str = "ends\n";
-/// What follows when everything was stored.
+/// The text that follows if everything was stored.
 const STORED: &str = "stored";
-/// Pause between looks whether a process has ended.
+/// The interval at which `umount` checks whether the client has exited.
 const LOOK: Duration = Duration::from_millis(10);
-/// A process that has not seen an unmount by then serves another place: a bind mount, or another mount namespace.
+/// The time within which the client must notice the unmount. Otherwise it is assumed to still serve another mount
+/// point, such as a bind mount or a mount in another namespace.
 const SEEN: Duration = Duration::from_secs(2);
 
-/// Where a user's files are; 0 is root.
+/// Returns the directory of a user's status files. User 0 is root.
 fn folder(user: u32) -> PathBuf {
     match user {
         0 => PathBuf::from("/run/cairn"),
@@ -29,12 +30,12 @@ fn folder(user: u32) -> PathBuf {
     }
 }
 
-/// The file of the mount with this device number.
+/// Returns the path of the status file for the mount with this device number.
 fn path(user: u32, device: &str) -> PathBuf {
     folder(user).join(format!("mount-{device}"))
 }
 
-/// Held by a process that serves a mount.
+/// The status file, as the client holds it.
 #[derive(Debug)]
 pub struct Lifetime {
     file: File,
@@ -42,7 +43,7 @@ pub struct Lifetime {
 }
 
 impl Lifetime {
-    /// To be called when it is mounted.
+    /// Creates and locks the status file. Must be called once the file system is mounted.
     pub fn begin(device: &str) -> io::Result<Self> {
         let user = geteuid().as_raw();
         match DirBuilder::new().mode(0o755).create(folder(user)) {
@@ -50,19 +51,20 @@ impl Lifetime {
             _ => {}
         }
         let path = path(user, device);
-        // Of a process that was killed, or is about to end: the number is free as soon as it is unmounted.
+        // An existing file belongs to a client that was killed or is about to exit. The kernel can reuse a device
+        // number immediately after an unmount.
         match remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         let file = File::options().create_new(true).write(true).mode(0o644).open(&path)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        // This kind of lock tells others the ID of the process.
+        // This kind of lock reveals the client's process ID to other processes.
         fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Self { file, path })
     }
 
-    /// It is unmounted everywhere, and the process begins to end.
+    /// Records that the file system has been unmounted everywhere and that the client is shutting down.
     pub fn ends(&mut self) {
         self.say(ENDS);
     }
@@ -73,41 +75,41 @@ impl Lifetime {
         }
     }
 
-    /// The process is about to end. `lost`: what could not be stored, if anything.
+    /// Records the outcome just before the client exits. `lost` describes what could not be stored, if anything.
     pub fn end(mut self, lost: Option<&str>) {
         self.say(lost.unwrap_or(STORED));
-        // Who waits has it open. The path may be another mount's by now.
+        // A waiting process already has the file open. The path may belong to another mount by now.
         let is_own = |metadata: Metadata| self.file.metadata().is_ok_and(|own| own.ino() == metadata.ino());
         if symlink_metadata(&self.path).is_ok_and(is_own) {
-            // If it stays, the next mount with this number removes it.
+            // If the removal fails, the next mount with this device number removes the file.
             let _ = remove_file(&self.path);
         }
-        // The end of the process lets go of the lock.
+        // The lock is released when the process exits.
         let _locked = self.file.into_raw_fd();
     }
 }
 
-/// A process that serves a mount, seen from outside.
+/// The client that serves a mount, as another process sees it.
 #[derive(Debug)]
 pub(crate) struct Server(File);
 
-/// How it has ended.
+/// The outcome of waiting for a client to exit.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// Everything is stored.
+    /// The client has stored everything.
     Stored,
-    /// Something is not, or it did not say.
+    /// The client has lost data, or has exited without recording an outcome.
     Lost(String),
-    /// It still stores.
+    /// The client is still storing data.
     Stores,
-    /// It serves another place.
+    /// The client still serves another mount point.
     Serves,
 }
 
 impl Server {
-    /// That of a user's mount, if it lives and can be waited for. To be called before the unmount.
+    /// Finds the client of a user's mount, if it is running and has a status file. Must be called before the unmount.
     pub(crate) fn find(user: u32, device: &str) -> Option<Self> {
-        // The folder is the user's: what lies there may be anything.
+        // The user owns the directory, so the path may refer to any kind of file.
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
         let file = File::options().read(true).custom_flags(flags).open(path(user, device)).ok()?;
         let this = file.metadata().is_ok_and(|metadata| metadata.is_file()).then_some(Self(file))?;
@@ -132,7 +134,7 @@ impl Server {
         String::from_utf8_lossy(&said[..length]).into_owned()
     }
 
-    /// Waits at most `bound` for its end.
+    /// Waits at most `bound` for the client to exit.
     pub(crate) fn wait(&self, bound: Duration) -> Ended {
         let begun = Instant::now();
         while self.lives() {
@@ -156,7 +158,7 @@ impl Server {
 mod tests {
     use super::*;
 
-    /// A process that holds the lock, and one that waits for it.
+    /// Returns both sides of a status file: the holder of the lock, and the side that waits for it.
     fn pair(folder: &tempfile::TempDir) -> (Lifetime, Server) {
         let path = folder.path().join("mount");
         let file = File::create(&path).unwrap();

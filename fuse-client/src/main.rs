@@ -1,7 +1,8 @@
-//! `cairn-mount`: mounts a cluster at a directory and serves it in the foreground until it is
-//! unmounted or told to stop; then it flushes, within seconds. Exit status 1: data was lost, it
-//! never came up, or it has ended by a fault, and whoever started it is to start it again. Exit status 78: the
-//! configuration is broken.
+//! `cairn-mount` mounts a cluster on a directory and serves it in the foreground until it is unmounted or receives a
+//! signal to stop. It then flushes its buffered changes, which normally takes seconds.
+//!
+//! Exit status 1 means that data was lost, that the client failed to start, or that it stopped because of a fault. The
+//! service manager should then restart it. Exit status 78 means that the configuration is invalid.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -26,12 +27,12 @@ use cairn_mount::{mount_helper, mount_table, protected_directory};
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A mount allocates and frees for every open, on threads that come and go between requests: with the C
-/// library's allocator that was a third of its own time.
+/// The client allocates and frees memory for every open, on threads that change between requests. The C library's
+/// allocator would take a third of the client's CPU time for this.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How long the kernel may take to unmount before the last flush begins without it.
+/// The time that the kernel may take to unmount. After that, the final flush starts anyway.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 fn main() -> ExitCode {
@@ -41,7 +42,7 @@ fn main() -> ExitCode {
         return work(called);
     }
     let arguments = Arguments::parse_from(called);
-    // The command line has either a configuration or --protect.
+    // The command line contains either --config or --protect.
     let Some(file) = arguments.config.clone() else { return protect(&arguments.mount_point) };
     let mut waiting = match Waiting::for_this_program(arguments.in_background) {
         Ok(waiting) => waiting,
@@ -50,7 +51,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    // A thread that is started by one that answers a caller nearby must not stay there with it.
+    // A thread that is pinned to an application's CPU may start new threads, which must not inherit that affinity.
     let placement = Placement::of_this_thread();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime
@@ -69,7 +70,7 @@ fn main() -> ExitCode {
     let begun = Instant::now();
     let mut lifetime = None;
     let result = runtime.block_on(run(&file, arguments, &mut waiting, &mut lifetime));
-    // Tasks that still wait for servers are not waited for.
+    // Do not wait for tasks that are still waiting for servers.
     runtime.shutdown_background();
     let reason = result.as_ref().err().map(|error| format!("{error:#}"));
     if let Some(reason) = &reason {
@@ -108,7 +109,7 @@ async fn run(
     waiting: &mut Waiting,
     lifetime: &mut Option<Lifetime>,
 ) -> anyhow::Result<()> {
-    // There is no log before the configuration is read.
+    // Logging is not available until the configuration has been read.
     let mut config = config::load(file).inspect_err(|error| telemetry::print_error(format!("cairn-mount: {error}")))?;
     telemetry::init("cairn-mount", &config.name);
     if !arguments.metadata.is_empty() {
@@ -204,7 +205,8 @@ fn readiness(serving: &Serving, device: Option<&str>) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the locks of the core are free now and then. A cluster that is away is no hang: it is not called.
+/// Returns a liveness probe that checks that the core's locks can be acquired. The probe does not contact the cluster,
+/// so an unreachable cluster does not count as a hang.
 fn core_probe(serving: &Arc<Serving>) -> Probe {
     let serving = serving.clone();
     Probe::new("core", move || {
@@ -214,11 +216,11 @@ fn core_probe(serving: &Arc<Serving>) -> Probe {
     })
 }
 
-/// What ends a mount.
+/// The event that ends a mount.
 enum End {
-    /// A signal.
+    /// The client received SIGTERM or SIGINT.
     Signal,
-    /// The kernel sends no requests any more.
+    /// The kernel has stopped sending requests.
     Kernel,
 }
 
@@ -237,11 +239,11 @@ async fn wait_for_the_end(mounted: &Mounted) -> anyhow::Result<End> {
     }
 }
 
-/// Sees to it that no program changes anything any more. Answers the fault that has ended it, if one has.
+/// Ensures that applications can make no further changes. Returns the fault that ended the mount, if there was one.
 async fn end_mount(mounted: Mounted, end: End) -> Option<String> {
     match end {
         End::Signal => {
-            // It may itself wait for written pages to be taken in.
+            // The unmount may itself wait until the client has accepted the kernel's dirty pages.
             let unmount = tokio::task::spawn_blocking(move || mounted.unmount());
             if tokio::time::timeout(UNMOUNT_TIMEOUT, unmount).await.is_err() {
                 tracing::warn!("the kernel has not unmounted it yet");

@@ -1,23 +1,23 @@
-//! The kernel's table of mounts, as this process sees it. It needs no answer of the mounts themselves.
+//! Reads the kernel's mount table as this process sees it. This sends no request to the mounted file systems.
 
 use std::io;
 use std::path::Path;
 
-/// The type of a Cairn mount in the table.
+/// The file system type of a Cairn mount in the table.
 pub(crate) const CAIRN: &str = "fuse.cairn";
 
 /// A mount in the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TableEntry {
-    /// The number of its device: `MAJOR:MINOR`.
+    /// The device number, as `MAJOR:MINOR`.
     pub(crate) device: String,
-    /// Nothing can be written there.
+    /// Whether the mount is read-only.
     pub(crate) is_read_only: bool,
-    /// Reads change no access times.
+    /// Whether reads leave access times unchanged.
     pub(crate) is_noatime: bool,
-    /// Whose process serves it, if it is one of FUSE; else root.
+    /// The user whose process serves a FUSE mount. For other mounts this is root.
     pub(crate) user: u32,
-    /// The type of its file system.
+    /// The file system type.
     pub(crate) kind: String,
     /// The options of the mount and of its file system, separated by commas.
     pub(crate) options: String,
@@ -30,23 +30,24 @@ impl TableEntry {
     }
 }
 
-/// What is mounted at a path. None: nothing is. `path`: absolute, without symlinks.
+/// Returns the mount at a path, or `None` if nothing is mounted there. `path` must be absolute and contain no symlinks.
 pub(crate) fn find(path: &Path) -> io::Result<Option<TableEntry>> {
     Ok(find_in(&std::fs::read_to_string("/proc/self/mountinfo")?, path))
 }
 
-/// Whether a device is mounted anywhere that this process sees.
+/// Returns whether a device is mounted anywhere that this process can see.
 pub fn has(device: &str) -> io::Result<bool> {
     let table = std::fs::read_to_string("/proc/self/mountinfo")?;
     Ok(table.lines().any(|line| line.split(' ').nth(2) == Some(device)))
 }
 
-/// What was mounted last is on top.
+/// Returns the topmost mount at a path, which is the one that was mounted last.
 fn find_in(table: &str, path: &Path) -> Option<TableEntry> {
     let lines = table.lines().rev().map(|line| line.split(' ').collect::<Vec<_>>());
     let mut here = lines.filter(|fields| fields.get(4).is_some_and(|at| unescape(at) == path.to_string_lossy()));
     let fields = here.next()?;
-    // Options of this mount, and behind the type and the source those of its file system, which others may share.
+    // A line has the options of this mount and, after the type and the source, the options of its file system. Other
+    // mounts may share the latter.
     let (own, shared) = (fields.get(5)?, fields.last()?);
     let user = shared.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok());
     Some(TableEntry {
@@ -59,7 +60,7 @@ fn find_in(table: &str, path: &Path) -> Option<TableEntry> {
     })
 }
 
-/// Space, tab, newline and backslash are octal in the kernel's table.
+/// Decodes the octal escapes that the kernel's table uses for space, tab, newline and backslash.
 pub(crate) fn unescape(text: &str) -> String {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }

@@ -1,4 +1,4 @@
-//! For whom a call is made, as far as the cluster wants to know: its audit log says who removed or renamed something.
+//! Tracks the user on whose behalf a call runs. The cluster's audit log records which user removed or renamed a file.
 
 use std::future::Future;
 
@@ -6,12 +6,12 @@ tokio::task_local! {
     static USER: u32;
 }
 
-/// Makes a call for a user.
+/// Runs a call on behalf of a user.
 pub(crate) fn on_behalf_of<T>(user: u32, call: impl Future<Output = T>) -> impl Future<Output = T> {
     USER.scope(user, call)
 }
 
-/// For whom the running call is made, if that was said.
+/// Returns the user on whose behalf the current call runs, if one was set.
 pub(crate) fn user() -> Option<u32> {
     USER.try_with(|user| *user).ok()
 }

@@ -1,6 +1,6 @@
-//! The operation log: changes that this mount has made by itself and the cluster does not have yet, in the order in which
-//! programs have seen them. They go out in batches, one at a time, so what survives a crash of the mount is a prefix of
-//! what it did.
+//! The operation log holds the changes that this client has made locally and the cluster has not stored yet, in the
+//! order in which applications saw them. The client sends them in batches, one batch at a time, so the changes that
+//! survive a client crash are a prefix of those that it made.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -16,60 +16,60 @@ use tokio::time::Instant;
 
 use crate::lease::Delegations;
 
-/// What an operation takes besides names and file data, in bytes.
+/// The size of an operation in bytes, excluding file names and file data.
 const OPERATION_BYTES: usize = 96;
 
-/// So long an operation that nobody waits for is kept for others to come along. Whoever changes the same file has to wait
-/// for it, and [hurries](OperationLog::hurry) it.
+/// The time for which an operation that no application waits for is held back, so that others can join its batch. A
+/// call that changes the same file must wait for that operation, and therefore [ends the delay](OperationLog::hurry).
 const GATHER: Duration = Duration::from_millis(40);
 
-/// Who waits for an operation to be stored, and for its result.
+/// The channel that delivers an operation's result to the task that waits for it to be stored.
 pub type AnswerTo = oneshot::Sender<Result<Changed, ClientError>>;
 
-/// An operation of the log.
+/// An operation in the log.
 #[derive(Debug)]
 pub struct Waiting {
-    /// What goes to the cluster.
+    /// The operation as it is sent to the cluster.
     pub operation: LoggedOperation,
-    /// Inodes that the cluster has otherwise until it is stored.
+    /// The inodes whose state in the cluster is outdated until this operation is stored.
     pub touches: Vec<InodeId>,
-    /// None: its outcome is certain.
+    /// The receiver of the result, or `None` if the outcome is certain.
     pub answer_to: Option<AnswerTo>,
 }
 
-/// How far the log is.
+/// The progress of storing the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// Operations up to this number are stored.
     pub stored: u64,
-    /// What was not stored is lost.
+    /// Whether the operations that were not stored have been lost.
     pub is_lost: bool,
 }
 
-/// Numbers of the newest operations that were made, sent, and stored.
+/// The numbers of the newest operations that have been made, sent and stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogPosition {
-    /// Made by this mount for a program: [`LogState::newest_made`].
+    /// The newest operation that this client made for an application; see [`LogState::newest_made`].
     pub made: u64,
-    /// On their way, or stored.
+    /// The newest operation that is in flight or stored.
     pub sent: u64,
-    /// The cluster has them.
+    /// The newest operation that the cluster has stored.
     pub stored: u64,
 }
 
-/// What somebody is to do who waits for the log.
+/// The next step for a task that waits for operations to be stored.
 pub enum Next<'l> {
-    /// Nothing more: it is stored.
+    /// The operations are stored, so nothing remains to be done.
     Stored,
-    /// Nothing more will be.
+    /// The operations are lost, and nothing more will be stored.
     Lost,
-    /// Wait for progress: another one sends.
+    /// Another task is sending a batch, so this task must wait for progress.
     Wait,
-    /// Send these.
+    /// This task must send the batch.
     Send(Sending<'l>),
 }
 
-/// The log of a mount. Its lock may be taken under that of the lease book.
+/// The client's operation log. Its lock may be taken while the lock of the `LeaseBook` is held.
 #[derive(Debug)]
 pub struct OperationLog {
     state: Mutex<LogState>,
@@ -77,39 +77,39 @@ pub struct OperationLog {
     hurried: Notify,
 }
 
-/// What its lock guards.
+/// The state that the log's lock protects.
 #[derive(Debug, Default)]
 pub struct LogState {
-    /// What this mount may change by itself.
+    /// The delegations under which this client may make changes locally.
     pub held: Delegations,
-    /// Numbers of inodes that it may make: ranges of the next one and the first that is not its own.
+    /// The inode numbers that are reserved for this client, as ranges from the next free number to an exclusive end.
     pub numbers: VecDeque<(u64, u64)>,
-    /// The cluster's feature level knows this log, and what comes with it.
+    /// Whether the cluster's feature level supports the operation log and the features that were introduced with it.
     is_offered: bool,
-    /// Somebody wants to know that.
+    /// Whether a caller has asked for `is_offered`, so that the client needs to find it out.
     is_wanted: bool,
     waiting: VecDeque<(Instant, Waiting)>,
-    /// Number of the newest operation.
+    /// The number of the newest operation.
     newest: u64,
     newest_made: u64,
     progress: Progress,
-    /// Number of the newest operation that touches an inode.
+    /// For each inode, the number of the newest operation that affects it.
     touched: HashMap<InodeId, u64>,
-    /// Files of which the cluster's answer to a flush is here, and is not in what this mount knows yet.
+    /// The files for which the response to a flush has arrived but has not been applied to the client's state yet.
     unsettled: HashSet<InodeId>,
     /// Counts the calls of `settled`.
     settlements: u64,
     is_sending: bool,
 }
 
-/// The answer to a flush of this file is awaited, or being learned from.
+/// A guard that exists while the response to a file's flush is awaited or being applied.
 #[must_use = "what the answer says is overwritten by older answers otherwise"]
 pub struct Settling<'l> {
     log: &'l OperationLog,
     inode: InodeId,
 }
 
-/// A batch on its way. If it is dropped before it is [stored](Self::stored), all that was not stored is lost.
+/// A batch in flight. If it is dropped before it is [stored](Self::stored), all unstored operations are lost.
 pub struct Sending<'l> {
     log: &'l OperationLog,
     /// The operations.
@@ -124,22 +124,24 @@ impl Default for OperationLog {
 }
 
 impl OperationLog {
-    /// Its state.
+    /// Locks the state of the log.
     pub fn lock(&self) -> MutexGuard<'_, LogState> {
         self.state.lock()
     }
 
-    /// Changes whenever a batch is stored, or all is lost.
+    /// Returns a receiver that is notified whenever a batch is stored or the log is lost.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
     }
 
-    /// To be kept until the answer to a flush of this file, which is about to go into the log, has been learned from.
+    /// Returns a guard for a flush of this file that is about to enter the log. The caller keeps the guard until it has
+    /// applied the response.
     pub fn settling(&self, inode: InodeId) -> Settling<'_> {
         Settling { log: self, inode }
     }
 
-    /// Waits for others to come along with an operation, until somebody stores it or needs it.
+    /// Waits briefly for other operations to join this one in a batch. Returns early if another task stores or needs
+    /// the operation.
     pub async fn gather(&self, number: u64) {
         let mut progress = self.progress();
         tokio::select! {
@@ -149,7 +151,8 @@ impl OperationLog {
         }
     }
 
-    /// Takes the lock of a file's changes. If an operation has it that waits for others, that is stored now.
+    /// Acquires a lock that orders a file's changes. If its holder is waiting in [`Self::gather`], that wait ends, and
+    /// the holder's operation is stored immediately.
     pub async fn hurry<'f>(&self, lock: &'f tokio::sync::Mutex<()>) -> tokio::sync::MutexGuard<'f, ()> {
         match lock.try_lock() {
             Ok(guard) => guard,
@@ -160,7 +163,7 @@ impl OperationLog {
         }
     }
 
-    /// What somebody is to do who waits until the operations up to this number are stored.
+    /// Returns the next step for a task that waits until the operations up to this number are stored.
     pub fn next(&self, number: u64) -> Next<'_> {
         let mut state = self.state.lock();
         if state.progress.stored >= number {
@@ -185,22 +188,23 @@ impl OperationLog {
 }
 
 impl LogState {
-    /// Whether changes may be made here: numbers are reserved, and nothing was lost.
+    /// Returns whether changes may be made locally, which requires reserved inode numbers and a log that was not lost.
     pub fn is_on(&self) -> bool {
         !self.progress.is_lost && !self.numbers.is_empty()
     }
 
-    /// Whether somebody has to wait before another operation is made.
+    /// Returns whether a caller must wait before it adds another operation.
     pub fn is_full(&self) -> bool {
         self.waiting.len() >= tunables().log_operations
     }
 
-    /// The answer to a flush says how these files are now: what is changed before that is known would be forgotten.
+    /// Records that the response to a flush has arrived with the current state of these files. They must not be changed
+    /// locally until the response has been applied, because it would overwrite the change.
     pub fn answered(&mut self, files: &[InodeId]) {
         self.unsettled.extend(files);
     }
 
-    /// That is known now, or nobody will know it.
+    /// Records that the response has been applied to these files, or never will be.
     pub fn settled(&mut self, files: &[InodeId]) {
         self.unsettled.retain(|inode| !files.contains(inode));
         self.settlements += 1;
@@ -211,68 +215,69 @@ impl LogState {
         self.settlements
     }
 
-    /// Whether one of these files waits for that.
+    /// Returns whether any of these files has a response that has not been applied yet.
     pub fn is_unsettled(&self, inodes: impl FnOnce() -> Vec<InodeId>) -> bool {
         !self.unsettled.is_empty() && inodes().iter().any(|inode| self.unsettled.contains(inode))
     }
 
-    /// Whether operations are to be stored although nobody asks: they are many, or older than this.
+    /// Returns whether operations should be stored although no caller needs them, because there are many or the oldest
+    /// has reached `age`.
     pub fn is_due(&self, age: Duration) -> bool {
         let is_old = self.waiting.front().is_some_and(|(since, _)| since.elapsed() >= age);
         is_old || self.waiting.len() >= tunables().log_operations_due
     }
 
-    /// Number of the newest operation.
+    /// Returns the number of the newest operation.
     pub fn newest(&self) -> u64 {
         self.newest
     }
 
-    /// Number of the newest change that this mount has made for a program. Behind it there are only flushes and releases,
-    /// which are in no order with the names of other files.
+    /// Returns the number of the newest change that this client has made locally for an application. All later
+    /// operations are flushes and releases, which need no ordering relative to namespace operations on other files.
     pub fn newest_made(&self) -> u64 {
         self.newest_made
     }
 
-    /// How far it is.
+    /// Returns the current position of the log.
     pub fn position(&self) -> LogPosition {
         let sent = self.newest - self.waiting.len() as u64;
         LogPosition { made: self.newest_made, sent, stored: self.progress.stored }
     }
 
-    /// How many are not stored.
+    /// Returns the number of operations that are waiting to be stored.
     pub fn unsent(&self) -> u64 {
         if self.progress.is_lost { 0 } else { self.newest - self.progress.stored }
     }
 
-    /// Number of the newest operation that is not stored and touches an inode.
+    /// Returns the number of the newest unstored operation that affects an inode.
     pub fn newest_of(&self, inode: InodeId) -> Option<u64> {
         self.touched.get(&inode).copied()
     }
 
-    /// Whether the cluster's feature level is high enough for this log, and for all that came with it. Who asks finds out
-    /// soon.
+    /// Returns whether the cluster's feature level is known to support the operation log and the features that were
+    /// introduced with it. The first call makes the client find this out in the background.
     pub fn is_offered(&mut self) -> bool {
         self.is_wanted = true;
         self.is_offered
     }
 
-    /// Whether more numbers are to be reserved.
+    /// Returns whether more inode numbers should be reserved.
     pub fn needs_numbers(&self, min: u64) -> bool {
         (self.is_wanted || !self.held.is_empty()) && self.numbers_left() < min
     }
 
-    /// More numbers were reserved.
+    /// Adds a range of newly reserved inode numbers.
     pub fn add_numbers(&mut self, first: InodeId, count: u32) {
         self.is_offered = true;
         self.numbers.push_back((first.0, first.0 + u64::from(count)));
     }
 
-    /// The next reserved number.
+    /// Returns the next reserved inode number.
     pub fn next_number(&self) -> Option<InodeId> {
         self.numbers.front().map(|(next, _)| InodeId(*next))
     }
 
-    /// It was used.
+    /// Marks the next reserved inode number as used.
     pub fn take_number(&mut self) {
         if let Some((next, end)) = self.numbers.front_mut() {
             *next += 1;
@@ -282,12 +287,12 @@ impl LogState {
         }
     }
 
-    /// How many numbers are left.
+    /// Returns how many reserved inode numbers are left.
     pub fn numbers_left(&self) -> u64 {
         self.numbers.iter().map(|(next, end)| end - next).sum()
     }
 
-    /// Adds an operation. Answers its number, and which of the inodes that it touches nothing touched before.
+    /// Appends an operation. Returns its number, and those of its inodes that no earlier unstored operation affects.
     pub fn append(&mut self, waiting: Waiting) -> (u64, Vec<InodeId>) {
         self.newest += 1;
         let number = self.newest;
@@ -308,7 +313,7 @@ impl Drop for Settling<'_> {
 }
 
 impl Sending<'_> {
-    /// For each operation, whether none behind it touches the same.
+    /// Returns, for each operation in the batch, whether no later operation affects the same inodes.
     pub fn newest(&self) -> Vec<bool> {
         let state = self.log.lock();
         let is_newest = |(number, waiting): (u64, &Waiting)| {
@@ -317,7 +322,7 @@ impl Sending<'_> {
         (state.progress.stored + 1..).zip(&self.batch).map(is_newest).collect()
     }
 
-    /// The cluster has it. Answers which inodes nothing touches any more.
+    /// Records that the cluster has stored the batch. Returns the inodes that no unstored operation affects any longer.
     pub fn stored(&mut self) -> Vec<InodeId> {
         self.is_stored = true;
         let mut state = self.log.lock();
@@ -353,7 +358,7 @@ impl Drop for Sending<'_> {
     }
 }
 
-/// About what an operation takes in a message, in bytes.
+/// Returns the approximate size of an operation in a message, in bytes.
 fn size(mutation: &Mutation) -> usize {
     OPERATION_BYTES
         + match mutation {

@@ -1,7 +1,7 @@
-//! Calls outlive their callers here, and nowhere else. A program gets its answer within a bound. The call runs to its
-//! end all the same: the cluster may have made the change, and what this mount knows has to follow it. So everything
-//! below is straight-line code that nobody cancels. But it begins nothing more for a program that has given up
-//! ([`still_wanted`]).
+//! Lets a call continue after its caller has timed out. This is the only place where that happens. The application gets
+//! a reply within the timeout, but the call still runs to completion, because the cluster may have made the change and
+//! the client's state must reflect it. The layers below are therefore sequential code that is never cancelled. However,
+//! a call starts no further change once it has timed out ([`still_wanted`]).
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,12 +17,12 @@ use cairn_common::transport::patience::Patience;
 use tokio::sync::oneshot;
 
 tokio::task_local! {
-    /// Whether the program of the running call has given up, and how long it waits while nothing moves.
+    /// Whether the current call has timed out for the application, and the length of its timeout.
     static WAITS: (Arc<AtomicBool>, Duration);
 }
 
-/// How long a program waits for a call. While file data moves to or from the cluster that time stands still: a large file
-/// on a thin link takes as long as it takes.
+/// The timeout of an application's call. Time in which file data is being transferred to or from the cluster does not
+/// count, so a large file on a low-bandwidth link can take as long as it needs.
 #[derive(Clone)]
 pub struct Bound {
     limit: Duration,
@@ -30,18 +30,18 @@ pub struct Bound {
 }
 
 impl Bound {
-    /// None: nothing makes time stand still.
+    /// Creates a timeout. If `transport` is `None`, transfers do not extend it.
     pub fn new(limit: Duration, transport: Option<Arc<dyn Transport>>) -> Self {
         Self { limit, transport }
     }
 
-    /// The same, but shorter.
+    /// Returns a copy of this timeout with a different, typically shorter, limit.
     #[must_use]
     pub fn of(&self, limit: Duration) -> Self {
         Self { limit, ..self.clone() }
     }
 
-    /// Waits for something. None: the time is over.
+    /// Waits for `work`. Returns `None` if the timeout expires first.
     pub async fn wait<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         match &self.transport {
             Some(transport) => Patience::new(&**transport, None, self.limit).wait(work).await,
@@ -56,8 +56,8 @@ impl From<Duration> for Bound {
     }
 }
 
-/// Runs a call to its end. `answer` gets its result, or `TimedOut` when the bound is over, and gives a result back that
-/// nobody is there to take. What comes too late is no program's: `undo` gets it.
+/// Runs a call to completion. `answer` receives the result, or `TimedOut` when the timeout expires, and hands the
+/// result back if it cannot deliver it. A successful result that did not reach the application is passed to `undo`.
 pub async fn answer_within<T, U: Future<Output = ()>>(
     bound: impl Into<Bound>,
     what: &'static str,
@@ -71,7 +71,7 @@ pub async fn answer_within<T, U: Future<Output = ()>>(
         Some(result) => answer(result).err(),
         None => {
             has_given_up.store(true, Ordering::SeqCst);
-            // Who is gone does not need it.
+            // A caller that is gone does not need the error.
             let _ = answer(Err(timed_out(what, bound.limit)));
             Some(call.await)
         }
@@ -81,7 +81,8 @@ pub async fn answer_within<T, U: Future<Output = ()>>(
     }
 }
 
-/// The same for a caller that waits for the result. The call goes on also if the returned future is dropped.
+/// Like [`answer_within`], but returns the result to the caller. The call continues even if the returned future is
+/// dropped.
 pub async fn outlive<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(
     bound: impl Into<Bound>,
     what: &'static str,
@@ -93,18 +94,18 @@ pub async fn outlive<T: Send + 'static, U: Future<Output = ()> + Send + 'static>
     answer.await.unwrap_or_else(|_| Err(ClientError::Protocol { reason: format!("{what}: the call has panicked") }))
 }
 
-/// Runs a task on this thread until it has to wait, and from there on the current runtime: a hop onto that and back costs
-/// more than most calls. Answers whether it had to wait.
+/// Runs a task on this thread until it first has to wait, and then moves it to the current runtime. Switching to the
+/// runtime and back costs more than most calls do. Returns whether the task had to wait.
 pub fn begin_here(what: &'static str, task: impl Future<Output = ()> + Send + 'static) -> bool {
     let mut task = Box::pin(task);
-    // Whoever would be woken by what happens before it is polled again is polled again all the same.
+    // A no-op waker loses no wake-up, because a pending task is spawned and then polled again in any case.
     match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(&mut Context::from_waker(Waker::noop())))) {
         Ok(Poll::Ready(())) => false,
         Ok(Poll::Pending) => {
             tokio::spawn(task);
             true
         }
-        // A dropped reply is an EIO; a panic here would end the mount.
+        // A dropped reply becomes EIO, whereas a panic on this thread would end the mount.
         Err(_) => {
             tracing::error!(operation = what, "a request panicked");
             false
@@ -112,21 +113,21 @@ pub fn begin_here(what: &'static str, task: impl Future<Output = ()> + Send + 's
     }
 }
 
-/// To be asked before a call changes something, if it may have waited. A program that has given up may have gone on with
-/// something newer, which the change would overtake.
+/// Checks that the current call has not timed out. A call that may have waited must check this before it changes
+/// anything. After a timeout, the application may already have made a newer change, which this one would overwrite.
 ///
 /// # Errors
-/// `TimedOut`: it has.
+/// Returns `TimedOut` if the call has timed out for the application.
 pub fn still_wanted(what: &'static str) -> Result<(), ClientError> {
     let waited = WAITS.try_with(|(has_given_up, limit)| has_given_up.load(Ordering::SeqCst).then_some(*limit));
     match waited {
         Ok(Some(limit)) => Err(timed_out(what, limit)),
-        // Or nobody's program has called.
+        // This includes calls that no application has made.
         _ => Ok(()),
     }
 }
 
-/// For calls that change nothing: they end with the bound, and give free what they hold.
+/// Runs a call that changes nothing. When the timeout expires, the call is cancelled and releases its resources.
 pub async fn end_within<T>(bound: Bound, what: &'static str, call: impl Future<Output = T>) -> Result<T, ClientError> {
     bound.wait(call).await.ok_or_else(|| timed_out(what, bound.limit))
 }
@@ -135,7 +136,7 @@ fn timed_out(what: &'static str, waited: Duration) -> ClientError {
     ClientError::TimedOut { what, waited, tried: "the bound of the call is over".to_owned() }
 }
 
-/// For calls whose result needs no undoing.
+/// Does nothing. This is the `undo` function for calls whose result does not need to be undone.
 pub async fn keep<T>(_late: T) {}
 
 #[cfg(test)]
@@ -146,7 +147,7 @@ mod tests {
 
     const MOMENT: Duration = Duration::from_millis(20);
 
-    /// A call that takes some moments, and a count of what was undone.
+    /// Returns a call that takes `moments` times `MOMENT`, and a counter for undone results.
     fn call(moments: u32) -> (impl Future<Output = Result<u32, ClientError>>, Arc<AtomicU32>) {
         let call = async move {
             tokio::time::sleep(MOMENT * moments).await;

@@ -15,8 +15,8 @@ use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount
 use crate::lifetime::Server;
 use crate::mount_table;
 
-/// Creates a mount point, detaches dead Cairn mounts from it, and protects it. A directory with files, and anything else
-/// that is mounted there, stay as they are.
+/// Creates a mount point, detaches dead Cairn mounts from it, and protects it. A directory that contains files, or on
+/// which something else is mounted, is left unchanged.
 pub fn prepare(path: &Path) -> io::Result<()> {
     let path = match real_path(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -28,15 +28,16 @@ pub fn prepare(path: &Path) -> io::Result<()> {
         unmount(&path, UnmountFlags::FORCE | UnmountFlags::DETACH)?;
     }
     if is_unused(&path)? && make_immutable(&path).is_err() {
-        // The file system lacks the attribute, or a container lacks the capability. This lasts until the next boot.
+        // The file system lacks the attribute, or a container lacks the capability. A read-only bind mount protects the
+        // directory instead, until the next boot.
         mount_bind(&path, &path)?;
         mount_remount(&path, MountFlags::BIND | MountFlags::RDONLY, c"")?;
     }
     Ok(())
 }
 
-/// Protects a mount point if /etc/fstab has root mount Cairn there at boot. It is never covered with a bind mount, which
-/// systemd would mistake for that mount.
+/// Protects a mount point if /etc/fstab lists it as a Cairn mount that root mounts at boot. This function never uses a
+/// bind mount, because systemd would mistake it for the Cairn mount.
 pub(crate) fn protect_if_in_fstab(path: &Path) -> io::Result<()> {
     let path = real_path(path)?;
     let fstab = fs::read("/etc/fstab").unwrap_or_default();
@@ -45,7 +46,8 @@ pub(crate) fn protect_if_in_fstab(path: &Path) -> io::Result<()> {
     if is_listed && is_unused(&path)? { make_immutable(&path) } else { Ok(()) }
 }
 
-/// Ordinary users can only mount on a directory that they can write to, so their lines do not count.
+/// Returns the mount points on which Cairn is mounted at boot. Entries for ordinary users are skipped, because a user
+/// can only mount on a writable directory.
 fn boot_mount_points(fstab: &str) -> impl Iterator<Item = PathBuf> {
     fstab.lines().filter_map(|line| {
         let mut fields = line.split_ascii_whitespace();

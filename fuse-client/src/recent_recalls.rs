@@ -1,4 +1,4 @@
-//! Inodes whose leases were recalled a moment ago: another mount uses them, too.
+//! Tracks the inodes whose leases were recalled recently, which indicates that another client is also using them.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,19 +6,19 @@ use std::time::Duration;
 use cairn_common::ids::InodeId;
 use parking_lot::Mutex;
 
-/// How long a recall counts.
+/// The time for which a recall counts as recent.
 const RECENT: Duration = Duration::from_secs(3);
-/// Recalls that are remembered before old ones are looked for.
+/// The number of entries at which expired entries are removed.
 const TIDY_AT: usize = 1024;
 
-/// When each was recalled last, on the clock of leases.
+/// The time of each inode's last recall, on the lease clock.
 #[derive(Debug, Default)]
 pub struct RecentRecalls {
     at: Mutex<HashMap<InodeId, Duration>>,
 }
 
 impl RecentRecalls {
-    /// A recall has come.
+    /// Records a recall.
     pub fn note(&self, inode: InodeId, now: Duration) {
         let mut at = self.at.lock();
         if at.len() >= TIDY_AT {
@@ -27,7 +27,7 @@ impl RecentRecalls {
         at.insert(inode, now);
     }
 
-    /// Whether one came within the last three seconds.
+    /// Returns whether the inode was recalled within the last three seconds.
     pub fn contains(&self, inode: InodeId, now: Duration) -> bool {
         self.at.lock().get(&inode).is_some_and(|recalled| now.saturating_sub(*recalled) < RECENT)
     }

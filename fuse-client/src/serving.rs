@@ -1,5 +1,5 @@
-//! The core that serves the kernel's requests. It lasts as long as its session; then another takes its place
-//! ([`crate::filesystem`], `succession`), and programs notice no more than a wait.
+//! Holds the core (a [`Filesystem`]) that serves the kernel's requests. A core lasts as long as its session, and is
+//! then replaced by a new one (see `succession` in [`crate::filesystem`]). Applications notice only a delay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,25 +8,25 @@ use parking_lot::RwLock;
 
 use crate::filesystem::Filesystem;
 
-/// Pause between looks whether calls can go on.
+/// The interval at which a waiting call checks whether it can continue.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// Who serves.
+/// The core that currently serves requests.
 pub struct Serving(RwLock<Arc<Filesystem>>);
 
 impl Serving {
-    /// This core does.
+    /// Starts serving with this core.
     pub fn new(core: Arc<Filesystem>) -> Self {
         Self(RwLock::new(core))
     }
 
-    /// The core that serves now: for answers from memory, and for what does not need the cluster.
+    /// Returns the current core, for requests that are served from memory or do not need the cluster.
     pub fn core(&self) -> Arc<Filesystem> {
         self.0.read().clone()
     }
 
-    /// The core that serves a call that needs the cluster. Waits while the session may be over: the call would fail,
-    /// and a moment later it can be made on a new one. Whoever calls bounds the wait.
+    /// Returns the core for a call that needs the cluster. Waits while the session may have ended, because the call
+    /// would fail now but can succeed on a new session shortly afterwards. The caller must apply a timeout.
     pub async fn ready(&self) -> Arc<Filesystem> {
         loop {
             let core = self.core();
@@ -37,19 +37,19 @@ impl Serving {
         }
     }
 
-    /// A program has closed an open file.
+    /// Releases the handle of a file that an application has closed.
     pub fn release(&self, handle: u64) {
         self.0.read().release(handle);
     }
 
-    /// The same of a directory.
+    /// Releases the handle of a directory that an application has closed.
     pub fn release_directory(&self, handle: u64) {
         self.0.read().release_directory(handle);
     }
 
-    /// From here on another core serves, which has taken over what programs have open.
+    /// Switches to a new core, which has already taken over the open files and directories.
     pub fn replace(&self, successor: Arc<Filesystem>) {
-        // Nobody closes anything meanwhile.
+        // The write lock prevents handles from being released during the switch.
         let mut core = self.0.write();
         successor.release_what_was_closed(&core);
         *core = successor;

@@ -1,4 +1,4 @@
-//! The bounds of a mount, each with its reason. Defaults are what a mount runs with.
+//! The client's limits and options, with the reasons for them. The defaults are the values used in production.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,89 +10,90 @@ use cairn_common::tunables::tunables;
 
 use crate::lease::CacheLimits;
 
-/// Whether reads change access times, as Linux's relatime does it. A remount may change that, in every clone.
+/// Whether reads update access times, following the relatime rule of Linux. A remount may change the setting, and all
+/// clones share it.
 #[derive(Clone, Debug)]
 pub struct Relatime(Option<Arc<AtomicBool>>);
 
 impl Relatime {
-    /// The cluster takes no access times from this mount.
+    /// The setting for a client whose access times the cluster does not accept. It cannot be turned on.
     pub const NEVER: Self = Self(None);
 
-    /// On or off, until it is set.
+    /// Creates a setting with this initial value.
     pub fn new(is_on: bool) -> Self {
         Self(Some(Arc::new(AtomicBool::new(is_on))))
     }
 
-    /// Whether it is on.
+    /// Returns whether reads update access times.
     pub fn is_on(&self) -> bool {
         self.0.as_ref().is_some_and(|is_on| is_on.load(Ordering::Relaxed))
     }
 
-    /// Turns it on or off, if it can be. Answers whether that is news.
+    /// Changes the setting, unless it is [`Self::NEVER`]. Returns whether the value changed.
     pub(crate) fn set(&self, is_on: bool) -> bool {
         self.0.as_ref().is_some_and(|switch| switch.swap(is_on, Ordering::Relaxed) != is_on)
     }
 }
 
-/// Bounds and sizes of a mount.
+/// The client's limits and options.
 #[derive(Clone, Debug)]
 pub struct MountSettings {
-    /// Bytes that are written but not committed, all files together, as far as the cluster grants them; writers
-    /// wait beyond it. Small
-    /// enough that it drains within 2 s (P3).
+    /// The maximum number of written but uncommitted bytes across all files. The space reservation from the cluster may
+    /// lower it. Writers wait when the limit is reached. The default is small enough to be flushed within 2 s (P3).
     pub dirty_limit_bytes: u64,
-    /// Data that nobody flushes is committed after this long.
+    /// The time after which the client commits data that no application has flushed.
     pub flush_interval: Duration,
-    /// Data on stable storage but not committed yet, per file, that starts a commit in the background.
+    /// The number of uploaded but uncommitted bytes in one file that starts a commit in the background.
     pub commit_batch_bytes: u64,
-    /// Whether reads change access times.
+    /// Whether reads update access times.
     pub relatime: Relatime,
-    /// Changes of names are stored up to a second later, many at once.
+    /// Whether namespace operations are stored in batches, up to a second later.
     pub delays_names: bool,
-    /// Names beside a changed one are held at once, also where others want them. For tests: leases then
-    /// come and go all the time.
+    /// Whether the client immediately requests exclusive leases on the entries next to a changed one, even if other
+    /// clients use them. Tests set this so that leases are acquired and recalled constantly.
     pub holds_eagerly: bool,
-    /// Blocks of chunk servers on this machine are read from their files.
+    /// Whether blocks of chunk servers on this machine are read directly from their files.
     pub reads_local_files: bool,
-    /// Programs can change nothing: the kernel tells them so.
+    /// Whether the mount is read-only. The kernel then rejects all changes.
     pub read_only: bool,
-    /// What the certificate opens. A change of the grant ends the session.
+    /// The access that the client's certificate authorizes. A change of the grant ends the session.
     pub grant: KnownGrant,
-    /// The kernel is told that reads change no access times.
+    /// Whether the file system is mounted with the kernel's noatime flag.
     pub noatime: bool,
-    /// Programs run without the rights of suid, sgid and capabilities.
+    /// Whether setuid bits, setgid bits and file capabilities are ignored.
     pub no_suid: bool,
-    /// Device files do not work.
+    /// Whether access to devices through device files is denied.
     pub no_devices: bool,
-    /// Programs do not run.
+    /// Whether executing files is denied.
     pub no_programs: bool,
-    /// Paths do not follow symbolic links.
+    /// Whether path resolution refuses to follow symbolic links.
     pub no_symlinks: bool,
-    /// Listings do not change the access times of directories.
+    /// Whether listing a directory leaves its access time unchanged.
     pub no_directory_atime: bool,
     /// The kernel treats every write as if its file had been opened with `O_DSYNC`.
     pub synchronous: bool,
-    /// Other users get in, too, where that is not so anyway.
+    /// Whether other users may access the mount. This is always the case when root mounts.
     pub allow_other: bool,
-    /// What the kernel's table of mounts shows as the source.
+    /// The name that the kernel's mount table shows as the source.
     pub source: String,
-    /// Access times of reads are sent to the cluster after this long.
+    /// The delay before updated access times are sent to the cluster.
     pub access_time_delay: Duration,
-    /// Blocks on their way to chunk servers at once; of small ones several times as many.
+    /// The maximum number of concurrent block uploads. For small blocks the limit is several times higher.
     pub uploads_at_once: usize,
-    /// Verified block data kept for reads, in bytes.
+    /// The size of the cache of verified block data, in bytes.
     pub block_cache_bytes: usize,
-    /// Blocks fetched ahead of a sequential reader.
+    /// The number of blocks that are fetched ahead of a sequential reader.
     pub read_ahead_blocks: u32,
-    /// A registration for reading is kept so long after its last close: reopening is free.
+    /// The time for which a registration for reading is kept after the last close, so that reopening needs no request.
     pub read_release_delay: Duration,
-    /// The same for writing, with the exclusive lease, and not before the bytes are flushed.
+    /// The corresponding delay for a registration for writing and its exclusive lease. They are never released before
+    /// the data has been flushed.
     pub write_release_delay: Duration,
-    /// Registrations that nobody uses; beyond it they are released without delay.
+    /// The maximum number of unused registrations. Above this number they are released without delay.
     pub idle_registrations_max: usize,
-    /// What is remembered under shared leases: about 600 bytes an inode and 100 a name.
+    /// The limits of the cache under shared leases. An inode takes about 600 bytes, and a directory entry about 100.
     pub cache: CacheLimits,
-    /// Longest time that a request of the kernel takes.
+    /// The timeout of one request from the kernel.
     pub call_timeout: Duration,
     /// The longest time that an unmount takes to release files and close the session, after everything is stored.
     pub shutdown_timeout: Duration,

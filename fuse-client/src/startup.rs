@@ -1,4 +1,5 @@
-//! Brings a mount up and takes it down: identity, session, core, kernel, in this order, and back.
+//! Starts and stops the client. Startup sets up the identity, the session, the core and the kernel mount in this order,
+//! and shutdown reverses it.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -28,34 +29,34 @@ use crate::filesystem::succession::KernelLeftovers;
 use crate::serving::Serving;
 use crate::settings::MountSettings;
 
-/// Pause between looks whether the session is over.
+/// The interval at which the client checks whether its session has ended.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// How long the end of a session may take that was opened in vain.
+/// The timeout for closing a session that turned out to be unusable.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// Pauses between attempts to open another one: the first, and the longest.
+/// The initial and the maximum delay between attempts to open a new session.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 
-/// Why a mount does not start.
+/// The reason why the client cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The certificate files.
+    /// The certificate files could not be loaded.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The network.
+    /// The network transport could not be set up.
     #[error(transparent)]
     Network(#[from] QuicError),
-    /// The folder that is to be the root.
+    /// The directory that was chosen as the root could not be resolved.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// It was lost again at once.
+    /// The session was lost immediately after it was opened.
     #[error(transparent)]
     Lost(#[from] ClientError),
-    /// The cluster.
+    /// No session could be opened with the cluster.
     #[error("no session with the cluster at {servers}: {error}")]
     Session {
-        /// Their addresses.
+        /// The addresses of the metadata servers.
         servers: String,
-        /// What came back.
+        /// The error of the attempt.
         error: ClientError,
     },
 }
@@ -67,18 +68,19 @@ impl StartError {
     }
 }
 
-/// Opens the sessions of a mount, one after the other.
+/// Opens the client's sessions, one after another.
 pub struct Connector {
     transport: Arc<dyn Transport>,
     metadata: MetadataClientSettings,
     settings: MountSettings,
     folder: PathBuf,
-    /// The inode of the folder, once it was found.
+    /// The inode of the mount's root directory, once it has been resolved.
     root: OnceLock<InodeId>,
 }
 
 impl Connector {
-    /// For a mount of this folder at this place. Must be called on the runtime that will serve it.
+    /// Creates a connector for mounting the cluster directory `folder` on `mount_point`. Must be called on the runtime
+    /// that will serve the mount.
     pub fn new(
         config: &NodeConfig,
         folder: &Path,
@@ -88,7 +90,7 @@ impl Connector {
         let identity = Identity::load(&config.identity)?;
         identity.watch(Arc::new(SystemClock));
         let transport: Arc<dyn Transport> = Arc::new(QuicTransport::new(&identity)?);
-        // The files of a mount are its own.
+        // A client does not share its certificate files with other processes.
         let (file, clock) = (config.identity.certificate.clone(), Arc::new(SystemClock));
         let servers = KnownServers::kept_beside(&file, config.metadata.clone());
         let known = servers.clone();
@@ -118,7 +120,7 @@ impl Connector {
             None => match chosen_root::find(&metadata, &self.folder).await {
                 Ok(root) => root,
                 Err(error) => {
-                    // If the cluster does not hear it, it ends the session by itself.
+                    // If this request does not arrive, the cluster ends the session when it times out.
                     let _ = metadata.close(FAREWELL).await;
                     return Err(error.into());
                 }
@@ -143,8 +145,8 @@ impl Connector {
         Ok(filesystem)
     }
 
-    /// Whenever the cluster has ended the session, opens another one, for as long as it takes: a machine that slept, or
-    /// was cut off for a while, comes back by itself.
+    /// Opens a new session whenever the cluster has ended the current one, and retries until it succeeds. A machine
+    /// that was suspended or disconnected therefore recovers automatically.
     pub async fn keep_serving(self, serving: Arc<Serving>) {
         loop {
             let lost = serving.core();
@@ -176,7 +178,7 @@ impl Connector {
     }
 }
 
-/// Gives the recorder what the mount counts by itself, every second, while it lasts.
+/// Publishes the core's internal counters to the metrics recorder once per second, until the core is dropped.
 async fn publish_metrics(filesystem: Weak<Filesystem>) {
     let mut counted = (0, 0);
     while let Some(filesystem) = filesystem.upgrade() {
@@ -185,7 +187,7 @@ async fn publish_metrics(filesystem: Weak<Filesystem>) {
         metrics::gauge!(MOUNT_WRITE_GRANT_BYTES).set(filesystem.granted_bytes() as f64);
         metrics::gauge!(MOUNT_OPEN_FILES).set(filesystem.open_handles() as f64);
         metrics::gauge!(MOUNT_LEASES).set(filesystem.leases_held() as f64);
-        // A core before this one has counted, too.
+        // The counters are incremented instead of set, because earlier cores have also contributed to them.
         metrics::counter!(MOUNT_CACHE_HITS).increment(hits - counted.0);
         metrics::counter!(MOUNT_CACHE_MISSES).increment(misses - counted.1);
         counted = (hits, misses);

@@ -1,5 +1,6 @@
-//! Verified groups of blocks, least recently used leave first. A block never changes, so nothing here
-//! is ever stale. In memory only. Each group has memory of its own: a slice of a block would keep all of that.
+//! An in-memory LRU cache of verified block data, in units of one verification group. Blocks never change, so entries
+//! never become stale. Each group has its own allocation, because a slice of a block would keep the whole block in
+//! memory.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,12 +11,12 @@ use parking_lot::Mutex;
 
 const GROUP: u32 = VERIFY_GROUP_BYTES as u32;
 
-/// What a group takes besides its bytes: its places in two maps.
+/// The memory overhead of a group in bytes, for its entries in the two maps.
 const ENTRY_BYTES: usize = 192;
 
 type Key = (BlockId, u32);
 
-/// The cache.
+/// The cache of verified block data.
 #[derive(Debug)]
 pub struct BlockCache {
     inner: Mutex<Inner>,
@@ -31,12 +32,12 @@ struct Inner {
 }
 
 impl BlockCache {
-    /// An empty cache that takes at most `limit` bytes of memory.
+    /// Creates an empty cache that uses at most `limit` bytes of memory.
     pub fn new(limit: usize) -> Self {
         Self { inner: Mutex::default(), limit }
     }
 
-    /// Takes in verified bytes that begin at `offset`, a multiple of the group's size.
+    /// Inserts verified bytes that begin at `offset`, which must be a multiple of the group size.
     pub fn insert(&self, block: BlockId, offset: u32, bytes: &[u8]) {
         let mut inner = self.inner.lock();
         let first = offset / GROUP;
@@ -49,7 +50,7 @@ impl BlockCache {
         }
     }
 
-    /// Copies `[offset, offset + target.len())` of a block out; false if a part is not here.
+    /// Copies `[offset, offset + target.len())` of a block into `target`. Returns false if any part is not cached.
     pub fn copy(&self, block: BlockId, offset: u32, target: &mut [u8]) -> bool {
         let mut inner = self.inner.lock();
         let mut done = 0;
@@ -67,7 +68,7 @@ impl BlockCache {
         true
     }
 
-    /// Whether the group at `offset` of a block is here.
+    /// Returns whether the group at `offset` of a block is cached.
     pub fn has(&self, block: BlockId, offset: u32) -> bool {
         self.inner.lock().groups.contains_key(&(block, offset / GROUP))
     }
@@ -122,7 +123,7 @@ mod tests {
         BlockId { pool: PoolId(1), hash: BlockHash([number; 32]) }
     }
 
-    /// Memory that is counted for as long as anybody holds a part of it.
+    /// An allocation that is counted for as long as any part of it is referenced.
     struct Counted {
         bytes: Vec<u8>,
         alive: Arc<AtomicUsize>,
@@ -147,7 +148,7 @@ mod tests {
         }
     }
 
-    /// One group of each block is used again and again: it stays, and the rest of its block does not.
+    /// One group of each block is read repeatedly. That group stays cached, and the rest of its block is evicted.
     #[test]
     fn what_it_holds_alive_is_within_its_limit() {
         const BLOCK: usize = 4 << 20;

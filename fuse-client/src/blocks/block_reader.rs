@@ -1,5 +1,5 @@
-//! Bytes of blocks: from the cache, from a file on this machine, or from a replica, verified. A whole block is fetched
-//! once, however many readers wait for it.
+//! Reads verified block data from the cache, from a file on this machine, or from a replica. Concurrent readers share a
+//! single fetch of a whole block.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ use crate::backend::Backend;
 
 type Fetch = Shared<BoxFuture<'static, Result<VerifiedRange, ClientError>>>;
 
-/// Whole blocks that are fetched ahead at once.
+/// The maximum number of whole blocks that are read ahead concurrently.
 const FETCHES_AHEAD_MAX: usize = 8;
 
-/// A whole block that is fetched; whoever needs it when this is gone begins anew, also after a panic.
+/// Marks a whole block as being fetched. Once this guard is dropped, even by a panic, the next reader starts a new
+/// fetch.
 struct UnderWay {
     reader: Arc<BlockReader>,
     block: BlockId,
@@ -41,25 +42,26 @@ pub struct BlockReader {
 }
 
 impl BlockReader {
-    /// A reader with an empty cache of so many bytes.
+    /// Creates a reader with an empty cache of `cache_bytes` bytes.
     pub fn new(backend: Arc<dyn Backend>, cache_bytes: usize) -> Arc<Self> {
         Arc::new(Self { backend, cache: BlockCache::new(cache_bytes), whole: Mutex::default() })
     }
 
-    /// Copies what is in memory, here or in the kernel; false if a part is not there.
+    /// Copies data from the client's cache or the kernel's page cache. Returns false if any part is not in memory.
     pub fn read_cached(&self, reference: BlockReference, target: &mut [u8]) -> bool {
         self.cache.copy(reference.block, reference.block_offset, target)
             || self.backend.read_local_now(&reference.block, reference.block_offset, target)
     }
 
-    /// Takes in a whole block that this mount has made itself.
+    /// Caches a whole block that this client has written.
     pub fn remember(&self, block: BlockId, bytes: &Bytes) {
         if !self.cache.has(block, 0) {
             self.cache.insert(block, 0, bytes);
         }
     }
 
-    /// Fills `target` from a place in a block. `ahead`: the reader goes on, so the whole block comes.
+    /// Fills `target` from an offset in a block. `ahead` means that the reader is sequential, so the whole block is
+    /// fetched.
     pub async fn read(
         self: &Arc<Self>,
         request: RequestId,
@@ -97,7 +99,7 @@ impl BlockReader {
         Ok(())
     }
 
-    /// Begins to fetch a whole block unless it is here or on its way.
+    /// Starts to fetch a whole block, unless it is cached or already being fetched.
     pub fn fetch_ahead(self: &Arc<Self>, request: RequestId, reference: BlockReference) {
         if self.cache.has(reference.block, reference.block_offset) || self.whole.lock().len() >= FETCHES_AHEAD_MAX {
             return;

@@ -1,18 +1,18 @@
-//! Blocks that this mount has put and that no commit will ever name: newer bytes have taken their place first,
-//! or the file is gone. Nobody else knows of them, so the cluster is told.
+//! Collects blocks that this client has uploaded and that no commit will ever reference, because the data was
+//! overwritten first or the file was deleted. Only this client knows about them, so it reports them to the cluster.
 
 use cairn_common::block::BlockId;
 use cairn_common::tunables::tunables;
 use parking_lot::Mutex;
 
-/// Those that the cluster has not been told of.
+/// The discarded blocks that have not been reported yet.
 #[derive(Debug, Default)]
 pub struct Discards {
     blocks: Mutex<Vec<BlockId>>,
 }
 
 impl Discards {
-    /// Nothing of this mount will refer to the block that was put.
+    /// Records that this client will never reference an uploaded block.
     pub fn add(&self, block: BlockId) {
         let mut blocks = self.blocks.lock();
         if blocks.len() < tunables().discards_kept {
@@ -20,7 +20,7 @@ impl Discards {
         }
     }
 
-    /// Up to `limit` of them; they are not kept here any more.
+    /// Removes and returns up to `limit` blocks.
     pub fn take(&self, limit: usize) -> Vec<BlockId> {
         let mut blocks = self.blocks.lock();
         let left = blocks.len().saturating_sub(limit);

@@ -1,6 +1,6 @@
-//! Blocks on chunk servers: [`upload`] makes bytes durable, [`block_reader`] fetches verified groups of
-//! blocks, [`block_cache`] keeps them. Knows no file. Promises: an upload that is stored is durable on a write
-//! quorum; no byte is handed out that was not verified (P5).
+//! Stores and reads blocks on chunk servers. [`upload`] makes data durable, [`block_reader`] fetches verified parts of
+//! blocks, and [`block_cache`] caches them. This layer knows nothing about files. It guarantees that a stored upload is
+//! durable on a write quorum, and that it never returns unverified data (P5).
 
 pub mod block_cache;
 pub mod block_reader;

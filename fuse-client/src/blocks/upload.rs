@@ -1,6 +1,7 @@
-//! A run of bytes that became a block: put once, again only after a failure, or when its owners have changed or
-//! its replicas may have been deleted before it was committed. What was acknowledged to a program is charged, and
-//! finds room on full disks.
+//! Uploads a run of bytes as a block. A block is uploaded once. The upload is repeated only after a failure, if the
+//! block's owners have changed, or if its replicas may have been deleted before the commit. Data that was already
+//! acknowledged to an application is charged to the space reservation, so it can be stored even when the disks are
+//! full.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,30 +25,31 @@ use crate::backend::Backend;
 /// Blocks above this length, in bytes, are hashed on the blocking pool: about 0.1 ms.
 const HASH_INLINE_BYTES: usize = 256 << 10;
 
-/// How often a session that was cut off is looked at again.
+/// The interval at which a disconnected client checks whether its session has been renewed.
 const CUT_OFF_TICK: Duration = Duration::from_millis(50);
 
-/// Bytes that do not change any more, on their way into the cluster.
+/// Immutable bytes that are being stored in the cluster.
 #[derive(Debug)]
 pub struct Upload {
     bytes: Bytes,
-    /// The bytes travel in the commit itself; no chunk server sees them.
+    /// Whether the bytes are sent in the commit itself instead of to chunk servers.
     inline: bool,
-    /// Given back when nothing can put these bytes any more, also when newer ones have taken their place.
+    /// The reserved space. It is released only when no task can upload these bytes any longer, even if they have been
+    /// overwritten.
     charge: Charge,
     state: Mutex<State>,
-    /// A file refers to it, or did.
+    /// Whether a file references the block, or has referenced it.
     is_committed: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct State {
     stored: Arc<OnceCell<Stored>>,
-    /// What the last refusal of a commit asks for.
+    /// The conditions for the next upload, which the last rejected commit requires.
     terms: PutTerms,
-    /// A commit was refused that a folder pool may be the reason for.
+    /// Whether a commit was rejected for a reason that a directory's pool may have caused.
     needs_default_pool: bool,
-    /// Where to leave word if it is never committed.
+    /// The list to which the block is added if it is never committed.
     discards: Option<Arc<Discards>>,
 }
 
@@ -58,38 +60,39 @@ struct Stored {
 }
 
 impl Upload {
-    /// Bytes to be put, or (`inline`) to be committed as they are. With a charge they were acknowledged to a
-    /// program already.
+    /// Creates an upload. If `inline` is set, the bytes are sent in the commit instead of as a block. A non-empty
+    /// `charge` means that they have already been acknowledged to an application.
     pub fn new(bytes: Bytes, inline: bool, charge: Charge) -> Arc<Self> {
         Arc::new(Self { bytes, inline, charge, state: Mutex::default(), is_committed: AtomicBool::new(false) })
     }
 
-    /// Bytes charged for it; none if it was not acknowledged to a program.
+    /// Returns the number of bytes charged, which is 0 if the data was not acknowledged to an application.
     pub fn charged(&self) -> u64 {
         self.charge.bytes()
     }
 
-    /// Length in bytes.
+    /// Returns the length in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Never, in practice: a run has at least one byte.
+    /// Returns whether the upload is empty. In practice it never is, because a run has at least one byte.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// Whether a commit may name it.
+    /// Returns whether a commit may reference this upload.
     pub fn is_stored(&self) -> bool {
         self.inline || self.state.lock().stored.initialized()
     }
 
-    /// Makes the block durable on a write quorum, once; several callers share the work. What a folder's pool does not
-    /// take at once goes to the default one, which does without a server and has the write reserve; the leader converts it.
+    /// Makes the block durable on a write quorum. Concurrent callers share one upload. If a directory's pool does not
+    /// accept the block promptly, it goes to the default pool, which tolerates the loss of a server and has the write
+    /// reserve. The leader later converts the block to the directory's pool.
     ///
     /// # Errors
-    /// `NoSpace` of bytes without a charge says that nothing was changed. With one it says that the write
-    /// reserve is used up, which only others than mounts can have done.
+    /// For bytes without a charge, `NoSpace` means that nothing was changed. For charged bytes it means that the write
+    /// reserve is exhausted, which only something other than a client can cause.
     pub async fn store(
         &self,
         backend: &dyn Backend,
@@ -145,7 +148,7 @@ impl Upload {
         if !grant.is_full() {
             match put(PutRoom::Free).await {
                 Err(ClientError::NoSpace { reason }) => {
-                    // Before any of the reserve is used: from here on nothing is added to what may need it.
+                    // Stop buffering before any of the reserve is used, so that no further data comes to depend on it.
                     if grant.mark_full(backend.leases().now()) {
                         tracing::warn!(%request, reason, "the disks are full: writes are not buffered any more");
                     }
@@ -157,18 +160,18 @@ impl Upload {
         put(PutRoom::Reserve).await
     }
 
-    /// The block, once it is durable.
+    /// Returns the block's ID and contents, once it is durable.
     pub fn block(&self) -> Option<(BlockId, Bytes)> {
         let stored = self.state.lock().stored.clone();
         stored.get().map(|stored| (stored.block, self.bytes.clone()))
     }
 
-    /// A commit of it was carried out.
+    /// Records that a commit that references the block has succeeded.
     pub fn committed(&self) {
         self.is_committed.store(true, Ordering::Relaxed);
     }
 
-    /// A commit was refused for that reason: [`Self::store`] puts it again.
+    /// Records why a commit was rejected, so that [`Self::store`] uploads the block again if necessary.
     pub fn put_again(&self, refusal: Refusal) {
         let mut state = self.state.lock();
         let Some((block, table, generation)) =
@@ -180,7 +183,7 @@ impl Upload {
             Refusal::OtherOwners => (state.terms.newer_than, state.needs_default_pool) = (Some(table), true),
             Refusal::TooFewReplicas if block.pool != PoolId::DEFAULT => state.needs_default_pool = true,
             Refusal::TooOld(newest) if generation < newest => state.terms.at_least = newest,
-            // Another block of the commit is meant.
+            // The rejection concerns another block of the commit.
             Refusal::TooOld(_) | Refusal::TooFewReplicas => return,
         }
         if let Some(discards) = &state.discards
@@ -192,8 +195,8 @@ impl Upload {
         state.stored = Arc::default();
     }
 
-    /// The extent for `length` bytes from `block_offset` of these bytes on, which belong to `offset`
-    /// of the file, and how new its replicas are. None while the block is not durable.
+    /// Returns the extent that maps `length` bytes, starting at `block_offset` in this upload, to `offset` in the file.
+    /// Also returns the generation of the replicas. Returns `None` while the block is not durable.
     pub fn extent(&self, offset: u64, block_offset: u32, length: u64) -> Option<(NewExtent, Generation)> {
         if self.inline {
             let from = block_offset as usize;
@@ -208,7 +211,7 @@ impl Upload {
     }
 }
 
-/// An extent with the bytes in it, as a commit names it.
+/// Returns an extent that contains its bytes inline, in the form that a commit needs.
 pub(crate) fn inline_extent(offset: u64, bytes: Bytes) -> (NewExtent, Generation) {
     let extent = Extent { offset, length: bytes.len() as u64, content: ExtentContent::Inline(bytes) };
     (NewExtent { extent, missed: Vec::new(), table: TableEpoch::default() }, Generation::default())
@@ -223,19 +226,19 @@ impl Drop for Upload {
     }
 }
 
-/// Why a commit of stored blocks was refused.
+/// The reason why a commit of uploaded blocks was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Their owners have changed.
+    /// The owners of the blocks have changed.
     OtherOwners,
-    /// Replicas older than this may be deleted.
+    /// Replicas older than this generation may be deleted.
     TooOld(Generation),
-    /// The file is to have more replicas than their pool has.
+    /// The file requires a higher replication factor than the pool of the blocks has.
     TooFewReplicas,
 }
 
 impl Refusal {
-    /// The refusal in an answer, if it is one.
+    /// Returns the rejection that an error represents, if any.
     pub fn of(error: &ClientError) -> Option<Self> {
         match error {
             ClientError::Fs(FsError::PutAgain) => Some(Self::OtherOwners),
@@ -246,7 +249,8 @@ impl Refusal {
     }
 }
 
-/// Waits until the session is known to live: when it is over, its part of the reserve is others'.
+/// Waits until the session is known to be alive. Once a session has ended, its share of the write reserve belongs to
+/// other clients.
 async fn until_renewed(backend: &dyn Backend) -> Result<(), ClientError> {
     let leases = backend.leases();
     let begun = leases.now();

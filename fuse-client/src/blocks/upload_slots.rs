@@ -1,55 +1,56 @@
-//! Blocks on their way to chunk servers, some at once, and how fast they get there. Another mount that wants a file waits
-//! until all of it is stored: so a mount buffers no more than its link drains in a few seconds.
+//! Limits the number of concurrent block uploads and measures their throughput. Another client that needs a file must
+//! wait until all of its data is stored, so a client buffers no more than it can upload in a few seconds.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// What is buffered is stored within this.
+/// The time within which all buffered data should be stored.
 const DRAINS_WITHIN: Duration = Duration::from_secs(3);
-/// Bytes that are buffered before it is known how fast the link is.
+/// The buffer limit in bytes until the throughput has been measured.
 const FIRST_BYTES: u64 = 16 << 20;
-/// Bytes that are always buffered: a block, and what it costs in memory.
+/// The lowest buffer limit in bytes, which covers one block and its memory overhead.
 const LEAST_BYTES: u64 = 5 << 20;
-/// How fast smaller blocks are stored depends on the disks' syncs.
+/// The smallest block that is used to measure throughput. The upload time of smaller blocks depends on disk syncs.
 const TELLING_BYTES: usize = 1 << 20;
-/// Blocks up to this size share a place. They wait for a round trip, not for the link: eight at once are 400 a second over
-/// 20 ms, and a source tree has thousands.
+/// Blocks up to this size share an upload slot, because latency limits them rather than bandwidth. With a round trip of
+/// 20 ms, eight concurrent uploads store only 400 blocks per second, and a source tree has thousands.
 const SMALL_BYTES: usize = 128 << 10;
-/// So many of them.
+/// The number of small blocks that share one slot.
 const SMALL_IN_PLACE: u32 = 4;
 
-/// The places of blocks that are on their way.
+/// The slots for concurrent block uploads.
 #[derive(Debug)]
 pub struct UploadSlots {
-    /// Counts in small blocks, as does `count`.
+    /// The free capacity. Like `count`, it is measured in small blocks.
     free: Semaphore,
     count: usize,
     most_bytes: u64,
-    /// Bytes a second, of all together.
+    /// The combined throughput of all uploads, in bytes per second.
     rate: Mutex<Option<f64>>,
 }
 
 impl UploadSlots {
-    /// So many at once, and at most so many bytes buffered.
+    /// Creates `count` slots, and limits buffered data to at most `most_bytes`.
     pub fn new(count: usize, most_bytes: u64) -> Self {
         let count = count * SMALL_IN_PLACE as usize;
         Self { free: Semaphore::new(count), count, most_bytes, rate: Mutex::default() }
     }
 
-    /// Bytes that may be buffered.
+    /// Returns the number of bytes that may be buffered.
     pub fn buffered_bytes_max(&self) -> u64 {
         let drained = self.rate.lock().map(|rate| (rate * DRAINS_WITHIN.as_secs_f64()) as u64);
         drained.map_or(FIRST_BYTES, |drained| drained.max(LEAST_BYTES)).min(self.most_bytes)
     }
 
-    /// Waits for a place for a block of this size. None is never answered: then an upload is only less orderly.
+    /// Waits for a slot for a block of this size. This never returns `None` in practice. If it did, the upload would
+    /// merely bypass the concurrency limit.
     pub(super) async fn take(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
         self.free.acquire_many(if bytes <= SMALL_BYTES { 1 } else { SMALL_IN_PLACE }).await.ok()
     }
 
-    /// A block was stored, by somebody who still has a place.
+    /// Updates the measured throughput after a block has been stored. The caller must still hold its slot.
     pub(super) fn stored(&self, bytes: usize, took: Duration) {
         if bytes < TELLING_BYTES {
             return;

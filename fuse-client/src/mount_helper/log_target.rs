@@ -1,4 +1,5 @@
-//! Where a mount in the background logs to: the file that was named, the journal, or else a file of its own.
+//! Chooses where a background client writes its log: the file given with `log=`, otherwise the journal, otherwise a
+//! default file.
 
 use std::env;
 use std::fs::{self, File};
@@ -9,20 +10,21 @@ use std::path::{Path, PathBuf};
 
 use cairn_common::telemetry;
 
-/// Takes lines for the journal, after a few that say whose they are.
+/// The journal's socket. It accepts log lines after a header that identifies the sender.
 const JOURNAL: &str = "/run/systemd/journal/stdout";
 
 /// An open log.
 pub(super) struct LogTarget {
     pub(super) end: OwnedFd,
-    /// How people find it.
+    /// The path or command with which a user can find the log.
     pub(super) shown: String,
-    /// If it is the journal, the value of `JOURNAL_STREAM` that tells the client so.
+    /// If the log is the journal, the value of `JOURNAL_STREAM` by which the client detects that.
     pub(super) journal_stream: Option<String>,
 }
 
 impl LogTarget {
-    /// The log of the mount with this name. A file that was not wished for and cannot be made keeps nobody from mounting.
+    /// Opens the log of the client with this name. If the default file cannot be created, the mount proceeds without a
+    /// log.
     pub(super) fn open(wished: Option<&Path>, name: &str) -> Result<Self, String> {
         let of_file = |path: &Path| {
             Ok::<_, io::Error>(Self { end: append(path)?, shown: path.display().to_string(), journal_stream: None })
@@ -55,8 +57,9 @@ fn append(path: &Path) -> io::Result<OwnedFd> {
 
 fn journal() -> io::Result<OwnedFd> {
     let mut journal = UnixStream::connect(JOURNAL)?;
-    // Identifier, unit (the journal knows it), priority of lines without one (error), whether lines have one, and
-    // whether they go to syslog, the kernel's log and the console as well.
+    // The header gives the identifier, the unit (empty, because the journal knows it), the default priority (error),
+    // whether lines have a priority prefix, and whether they are also forwarded to syslog, the kernel log and the
+    // console.
     journal.write_all(b"cairn-mount\n\n3\n1\n0\n0\n0\n")?;
     Ok(journal.into())
 }
@@ -65,7 +68,7 @@ fn own_folder() -> PathBuf {
     if rustix::process::geteuid().is_root() {
         return PathBuf::from("/var/log/cairn");
     }
-    // mount(8) gives no environment along: then it is the user's home as the system knows it.
+    // mount(8) does not pass on the environment. In that case the home directory comes from the user database.
     let home = || env::home_dir().unwrap_or_default().join(".local/state");
     env::var_os("XDG_STATE_HOME").map_or_else(home, PathBuf::from).join("cairn")
 }

@@ -1,6 +1,6 @@
-//! What mount(8) and umount(8) call for the file system type `cairn`: this program under the names `mount.cairn`,
-//! `mount.fuse.cairn` and `umount.fuse.cairn`. The second is how the kernel's table calls a mount, so a remount comes
-//! with it. Exit statuses are those of mount(8).
+//! The helpers that mount(8) and umount(8) run for the file system type `cairn`. They are this binary, invoked as
+//! `mount.cairn`, `mount.fuse.cairn` or `umount.fuse.cairn`. A remount uses the second name, because the kernel's mount
+//! table shows the type as `fuse.cairn`. The exit statuses are those of mount(8).
 
 mod log_target;
 mod mount;
@@ -19,16 +19,16 @@ use cairn_common::telemetry;
 use clap::{CommandFactory, Parser};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// Why something was not done, and the exit status.
+/// The reason why a helper failed. The variant determines the exit status.
 #[derive(Debug)]
 enum Failure {
-    /// It was called in a wrong way.
+    /// The helper was invoked incorrectly.
     Call(String),
-    /// It could not be done.
+    /// The mount or unmount failed.
     Mount(String),
 }
 
-/// What the program does under this name, if that is another thing than to serve a mount.
+/// Returns the entry point of the helper with this executable name, or `None` if the binary should run as the client.
 pub fn called_as(program: &OsStr) -> Option<fn(Vec<OsString>) -> ExitCode> {
     match Path::new(program).file_name()?.to_str()? {
         "mount.cairn" | "mount.fuse.cairn" => Some(|arguments| end("mount.cairn", arguments, mount::mount)),
@@ -37,7 +37,7 @@ pub fn called_as(program: &OsStr) -> Option<fn(Vec<OsString>) -> ExitCode> {
     }
 }
 
-/// The command lines under these names, for their manual pages.
+/// Returns the command-line definitions of the helpers, for their manual pages.
 pub fn commands() -> [clap::Command; 2] {
     [mount::MountCall::command().name("mount.cairn"), unmount::UnmountCall::command().name("umount.fuse.cairn")]
 }
@@ -46,7 +46,7 @@ fn end<C: Parser>(name: &str, arguments: Vec<OsString>, work: fn(C) -> Result<()
     let call = match C::try_parse_from(arguments) {
         Ok(call) => call,
         Err(error) => {
-            // Help goes to standard output, and is no error. There is nowhere else to say that it cannot be written.
+            // Help goes to standard output and is not an error. If printing fails, there is nowhere to report that.
             let _ = error.print();
             return ExitCode::from(u8::from(error.use_stderr()));
         }
@@ -60,7 +60,7 @@ fn end<C: Parser>(name: &str, arguments: Vec<OsString>, work: fn(C) -> Result<()
     ExitCode::from(status)
 }
 
-/// Goes into another mount namespace, as mount(8) has been told with -N.
+/// Enters the mount namespace that was passed to mount(8) with -N, if any.
 fn enter(namespace: Option<&Path>) -> Result<(), Failure> {
     let Some(path) = namespace else { return Ok(()) };
     let entered =

@@ -1,4 +1,4 @@
-//! `mount -t cairn`: starts `cairn-mount` in the background, and returns when it serves.
+//! Implements `mount -t cairn`, which starts `cairn-mount` in the background and returns when the mount is ready.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -18,33 +18,34 @@ use super::{Failure, enter, remount};
 use crate::arguments::Arguments;
 use crate::{background, protected_directory};
 
-/// Mounts a Cairn cluster: mount(8) calls this for the type cairn
+/// Mounts a Cairn cluster. mount(8) runs this helper for the file system type cairn
 #[derive(Debug, Parser)]
 #[command(version = cairn_common::program_version::text())]
 pub(super) struct MountCall {
-    /// NAME:/FOLDER, where NAME stands for /etc/cairn/NAME.toml; or the path of a configuration in its place
+    /// What to mount, as NAME:/DIRECTORY. NAME selects the configuration file /etc/cairn/NAME.toml, and can be replaced
+    /// by the path of a configuration file
     source: String,
-    /// An empty directory
+    /// The empty directory to mount on
     directory: PathBuf,
-    /// Options of mount(8), and flags of cairn-mount without their dashes
+    /// Set comma-separated mount options: those of mount(8), and flags of cairn-mount without the leading dashes
     #[arg(short)]
     options: Vec<String>,
-    /// Options that nobody knows are left out
+    /// Ignore unknown options
     #[arg(short)]
     sloppy: bool,
-    /// Everything but the mount itself
+    /// Check the arguments, but do not mount
     #[arg(short)]
     fake: bool,
-    /// Say what is done
+    /// Print what was mounted, the client's process ID and the location of its log
     #[arg(short)]
     verbose: bool,
-    /// There is no table of mounts beside the kernel's
+    /// Accepted for compatibility and ignored, because Cairn does not write /etc/mtab
     #[arg(short)]
     no_table: bool,
-    /// The mount namespace of this file
+    /// Mount in the mount namespace that this file refers to
     #[arg(short = 'N')]
     namespace: Option<PathBuf>,
-    /// The type under which it was called
+    /// The file system type that mount(8) passes on. It is ignored
     #[arg(short = 't')]
     kind: Option<String>,
 }
@@ -58,7 +59,7 @@ pub(super) fn mount(call: MountCall) -> Result<(), Failure> {
     if !call.fake
         && rustix::process::geteuid().is_root()
         && let Err(error) = protected_directory::protect_if_in_fstab(&call.directory)
-        // The client reports a mount point that is missing.
+        // The client itself reports a missing mount point.
         && error.kind() != io::ErrorKind::NotFound
     {
         let warning = format!("{} stays writable while nothing is mounted: {error}", call.directory.display());
@@ -96,13 +97,13 @@ pub(super) fn mount(call: MountCall) -> Result<(), Failure> {
     if call.verbose {
         let (source, point) = (&call.source, point.display());
         let text = format!("mount.cairn: {source} mounted on {point} by process {process}; its log: {}\n", log.shown);
-        // It is mounted, whoever hears of it.
+        // The mount has succeeded, even if this message cannot be written.
         let _ = io::stdout().write_all(PrintableLines(text).to_string().as_bytes());
     }
     Ok(())
 }
 
-/// The command line of the mount.
+/// Returns the command line for the client.
 fn flags(shown: &str, source: &Source, options: &Options, point: &Path) -> Vec<OsString> {
     let mut flags: Vec<OsString> = vec![background::FLAG.into(), "--config".into(), source.config.clone().into()];
     flags.extend(["--source".into(), shown.into(), "--folder".into(), source.folder.clone().into()]);

@@ -1,8 +1,9 @@
-//! The options that mount(8) passes on, and what they mean for a mount.
+//! Parses the options that mount(8) passes on, and translates them into flags for the client.
 
 use std::path::PathBuf;
 
-/// What others care for: mount(8), systemd, the kernel where it tells of a mount. So do words that ask for what is so anyway.
+/// Options that are ignored. They are meant for mount(8) or systemd, appear in the kernel's mount table, or request
+/// behavior that is the default anyway.
 const OF_OTHERS: [&str; 24] = [
     "_netdev",
     "auto",
@@ -20,7 +21,7 @@ const OF_OTHERS: [&str; 24] = [
     "comment",
     "uhelper",
     "helper",
-    // Times are always kept in memory first, and stored within a second.
+    // Timestamps are always updated in memory first, and are stored within a second.
     "lazytime",
     "nolazytime",
     "nostrictatime",
@@ -30,18 +31,18 @@ const OF_OTHERS: [&str; 24] = [
     "default_permissions",
     "subtype",
 ];
-/// Options that cannot be chosen. mount(8) copies them from the kernel's table into a remount.
+/// Options that users cannot set. mount(8) copies them from the kernel's mount table into a remount.
 const OF_THE_KERNEL: [&str; 4] = ["user_id", "group_id", "max_read", "blksize"];
-/// Flags of `cairn-mount` that are options with a value.
+/// The flags of `cairn-mount` that can be given as mount options with a value.
 const VALUES: [&str; 5] = ["metadata", "metrics", "dirty-limit-mib", "call-timeout-s", "local-files"];
 
-/// Options of a mount or a remount. Where two contradict each other, the last one counts.
+/// The options of a mount or a remount. If two options conflict, the last one takes effect.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Options {
     pub(super) remounts: bool,
     pub(super) read_only: bool,
     pub(super) noatime: bool,
-    /// None: as if nothing was said.
+    /// `None` if neither `delay_names` nor `dirsync` was given.
     pub(super) delay_names: Option<bool>,
     pub(super) sync: bool,
     pub(super) nodiratime: bool,
@@ -50,13 +51,13 @@ pub(super) struct Options {
     pub(super) nodev: bool,
     pub(super) noexec: bool,
     pub(super) allow_other: bool,
-    /// Where the mount logs to.
+    /// The client's log file.
     pub(super) log: Option<PathBuf>,
     pub(super) values: Vec<String>,
 }
 
 impl Options {
-    /// Reads lists with commas. `sloppy`: what is not known is left out.
+    /// Parses comma-separated lists of options. If `sloppy` is set, unknown options are ignored.
     pub(super) fn parse(lists: &[String], sloppy: bool) -> Result<Self, String> {
         let given = || lists.iter().flat_map(|list| list.split(',')).filter(|option| !option.is_empty());
         let mut options = Self { remounts: given().any(|option| option == "remount"), ..Self::default() };
@@ -105,7 +106,7 @@ impl Options {
         true
     }
 
-    /// The flags of `cairn-mount` that say the same.
+    /// Returns the equivalent flags of `cairn-mount`.
     pub(super) fn flags(&self) -> Vec<String> {
         let switches = [
             ("--read-only", self.read_only),
@@ -128,11 +129,11 @@ impl Options {
         self.values.iter().cloned().chain(self.log.iter().map(|file| format!("--log={}", file.display())))
     }
 
-    /// Returns the options that differ from the command line of a running client, and that it cannot change.
+    /// Returns the options that differ from the command line of a running client and that the client cannot change.
     pub(super) fn unchangeable(&self, command_line: &[String]) -> Vec<String> {
         let has = |flag: &str| command_line.iter().any(|argument| argument == flag);
         let dirsync = self.delay_names.map(|delays| !delays);
-        // mount(8) passes on `async` and `diratime` by leaving out their opposites.
+        // mount(8) expresses `async` and `diratime` by omitting their opposites.
         let switches = [
             (Some(self.sync), has("--sync"), ["async", "sync"]),
             (dirsync, has("--sync") || has("--delay-names=false"), ["delay_names", "dirsync"]),

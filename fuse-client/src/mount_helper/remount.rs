@@ -1,5 +1,5 @@
-//! `mount -o remount,…`: the kernel changes the options, and the mount notices. What was written is stored before a mount
-//! is read-only.
+//! Implements `mount -o remount,…`. The kernel changes the options, and the client detects the change. Buffered changes
+//! are stored before the mount becomes read-only.
 
 use std::fs::File;
 use std::io;
@@ -21,12 +21,12 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     let mounted = found.map_err(|error| failed(error.to_string()))?;
     let mounted = mounted.ok_or_else(|| failed("nothing is mounted there".to_owned()))?;
     check_changes(&mounted, options).map_err(failed)?;
-    // Of a directory of Cairn, fsync stores everything that the mount has pending.
+    // An fsync on a Cairn directory stores all of the client's pending changes.
     let store = || -> io::Result<()> { if options.read_only { File::open(point)?.sync_all() } else { Ok(()) } };
     let stored = |result: io::Result<()>| {
         result.map_err(|error| Failure::Mount(format!("{shown}: what was written cannot be stored: {error}")))
     };
-    // Once before, so that the second time has little to do, and a failure changes nothing.
+    // Store once before the remount, so that a failure leaves the mount unchanged and the second pass has little to do.
     stored(store())?;
     let flags = [
         (options.read_only, MountFlags::RDONLY),

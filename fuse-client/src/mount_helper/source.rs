@@ -1,14 +1,14 @@
-//! What is mounted, as people write it in `/etc/fstab`: `work:/`, `work:/projects/a`, or the path of a configuration in
-//! place of its name.
+//! Parses the source of a mount as it is written in `/etc/fstab`, such as `work:/` or `work:/projects/a`. The path of a
+//! configuration file can replace the name before the colon.
 
 use std::path::{Path, PathBuf};
 
 use cairn_common::config::check_name;
 
-/// Where a name is looked for.
+/// The directory that contains the named configuration files.
 const FOLDER: &str = "/etc/cairn";
 
-/// A configuration, and a folder of its cluster.
+/// A configuration file, and the directory of its cluster that is to be mounted.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Source {
     pub(super) config: PathBuf,
@@ -62,7 +62,7 @@ mod tests {
     fn what_is_no_configuration_is_refused_with_what_to_write() {
         assert!(Source::parse("").unwrap_err().contains("1 to 63 letters"));
         assert!(Source::parse("a b:/x").unwrap_err().contains("before the colon"));
-        // As mount(8) passes `tmp` on when it is called in `/`.
+        // mount(8) turns the source `tmp` into `/tmp` when it runs in `/`.
         let refused = Source::parse("/tmp").unwrap_err();
         assert!(refused.contains("write tmp:/"), "{refused}");
     }

@@ -1,5 +1,5 @@
-//! `umount`: has the client store everything, unmounts, and returns when the client has exited. If the client cannot
-//! store everything, the mount stays.
+//! Implements `umount`, which makes the client store everything, unmounts, and returns when the client has exited. If
+//! the client cannot store everything, the file system stays mounted.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,34 +14,35 @@ use super::{Failure, enter, remount};
 use crate::lifetime::{Ended, Server};
 use crate::mount_table;
 
-/// The mount gives up by itself when nothing has moved for some seconds; data that moves may take this long.
+/// The timeout for the client to exit while it is still transferring data. Without progress, the client itself stops
+/// trying after several seconds.
 const BOUND: Duration = Duration::from_secs(60);
 
-/// Unmounts a Cairn cluster: umount(8) calls this for the type fuse.cairn
+/// Unmounts a Cairn cluster. umount(8) runs this helper for the file system type fuse.cairn
 #[derive(Debug, Parser)]
 #[command(version = cairn_common::program_version::text())]
 pub(super) struct UnmountCall {
-    /// Where it is mounted
+    /// The mount point
     directory: PathBuf,
-    /// End calls that still wait for the cluster
+    /// Force the unmount: abort calls that are waiting for the cluster, and discard changes that cannot be stored
     #[arg(short)]
     force: bool,
-    /// Take it out of sight; it ends when nobody uses it any more
+    /// Detach the mount now, and let the client exit when the mount is no longer in use
     #[arg(short)]
     lazy: bool,
-    /// Make it read-only if it cannot be unmounted
+    /// Remount read-only if the mount is busy
     #[arg(short)]
     read_only: bool,
-    /// Say what is done
+    /// Accepted for compatibility and ignored
     #[arg(short)]
     verbose: bool,
-    /// There is no table of mounts beside the kernel's
+    /// Accepted for compatibility and ignored, because Cairn does not write /etc/mtab
     #[arg(short)]
     no_table: bool,
-    /// The mount namespace of this file
+    /// Unmount in the mount namespace that this file refers to
     #[arg(short = 'N')]
     namespace: Option<PathBuf>,
-    /// The type under which it was called
+    /// The file system type that umount(8) passes on. It is ignored
     #[arg(short = 't')]
     kind: Option<String>,
 }
@@ -52,8 +53,9 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
     let found = mount_table::find(&call.directory).map_err(|error| failed(error.to_string()))?;
     let mounted = found.ok_or_else(|| failed("nothing is mounted there".to_owned()))?;
     let server = Server::find(mounted.user, &mounted.device);
-    // The client recognizes this program, and stores everything before it responds. Other errors are no obstacle: the
-    // client is dead, or has nothing to store and no cluster.
+    // The client recognizes a statfs from this helper, and stores everything before it responds. Errors other than
+    // EBUSY do not prevent the unmount. They mean that the client is dead, or that it has nothing to store and cannot
+    // reach the cluster.
     if !call.force && !call.lazy && matches!(rustix::fs::statfs(&call.directory), Err(Errno::BUSY)) {
         return Err(failed(
             "it stays mounted, because the last changes cannot be stored: try again when the cluster is available \
@@ -72,7 +74,7 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
         Err(Errno::PERM) => with_fusermount(&call.directory, call.lazy).map_err(failed)?,
         other => other.map_err(|error| failed(error.to_string()))?,
     }
-    // Who still uses it may do so for long.
+    // Do not wait if the file system may still be in use, because that can last indefinitely.
     let is_elsewhere = call.lazy || mount_table::has(&mounted.device).unwrap_or(false);
     let Some(server) = server.filter(|_| !is_elsewhere) else { return Ok(()) };
     match server.wait(BOUND) {
@@ -90,7 +92,7 @@ fn detach(call: &UnmountCall) -> Result<(), Errno> {
     unmount_here(&call.directory, flags)
 }
 
-/// An ordinary user's way.
+/// Unmounts with `fusermount3`, which ordinary users need.
 fn with_fusermount(point: &Path, lazy: bool) -> Result<(), String> {
     let mut command = Command::new("fusermount3");
     command.arg("-u").args(lazy.then_some("-z")).arg("--").arg(point);

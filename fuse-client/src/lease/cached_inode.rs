@@ -1,4 +1,4 @@
-//! What is known of one leased inode. Everything here falls with the inode's lease.
+//! The cached state of one leased inode. All of it is dropped when the inode's lease ends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,48 +14,48 @@ use cairn_common::tunables::tunables;
 use super::listing::{Listing, ListingEntries, ListingEntry, WholeListing, by_name_hash};
 use crate::extent_page::AllExtents;
 
-/// Longest value of one that is remembered, in bytes: no access control list is longer.
+/// The longest value of an extended attribute that is cached, in bytes. Every access control list fits.
 const XATTR_VALUE_MAX_BYTES: usize = POSIX_ACL_MAX_BYTES;
 
-/// What is known of a name.
+/// The cached result of looking up a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KnownName {
-    /// It stands for this inode.
+    /// The name refers to this inode.
     Present(InodeId),
-    /// It does not exist.
+    /// The name does not exist.
     Absent,
 }
 
-/// Knowledge of one inode.
+/// The cached state of one inode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct CachedInode {
-    /// State that `attributes` show.
+    /// The commit sequence number at which `attributes` were read.
     pub(super) sequence: CommitSequence,
     pub(super) attributes: Option<Attributes>,
     pub(super) target: Option<Bytes>,
     xattrs: BTreeMap<Bytes, Option<Bytes>>,
     xattr_names: Option<Vec<Bytes>>,
-    /// Of a directory: where `..` leads.
+    /// For a directory, the inode that `..` refers to.
     pub(super) parent: Option<InodeId>,
-    /// All extents of a file, of one version.
+    /// All extents of a file, and the data version that they belong to.
     extents: Option<(DataVersion, AllExtents)>,
     names: BTreeMap<Name, Option<InodeId>>,
-    /// Names that are not in `names` do not exist.
+    /// Whether `names` is complete, so that any other name is known not to exist.
     complete: bool,
-    /// Shows what `names` does, if it is complete.
+    /// The server's listing of the directory. If it is complete, it has the same entries as `names`.
     listing: Option<Listing>,
-    /// What `names` shows, by name hash, if it was requested: after a local mutation the names are known, but not
-    /// their places in the cluster's order.
+    /// The entries of `names` in the order of their name hashes, built on demand. After a mutation by this client, the
+    /// names are known but their positions in the server's order are not.
     numbered: Option<ListingEntries>,
-    /// Version of the pages that the kernel keeps.
+    /// The data version of the pages in the kernel's page cache.
     pub(super) pages_of: Option<DataVersion>,
-    /// Used since the last look of the eviction.
+    /// Whether the inode has been used since the eviction scan last visited it.
     pub(super) used: bool,
 }
 
 impl CachedInode {
     pub(super) fn set_attributes(&mut self, attributes: Attributes, sequence: CommitSequence) {
-        // The newest wins, whatever overtook what.
+        // Responses may arrive out of order, so the highest sequence number wins.
         if self.attributes.is_none() || sequence >= self.sequence {
             self.sequence = self.sequence.max(sequence);
             self.attributes = Some(attributes);
@@ -70,13 +70,13 @@ impl CachedInode {
         }
     }
 
-    /// Answers how many names more are known now.
+    /// Records what a name refers to. Returns the change in the number of cached names.
     pub(super) fn set_name(&mut self, name: Name, inode: Option<InodeId>) -> isize {
         let before = self.names.len();
         let known = if inode.is_none() && self.complete {
             self.names.remove(&name)
         } else {
-            // A name that is not known and one that is known to be absent are listed alike.
+            // A listing is the same whether a name is unknown or known to be absent.
             self.names.insert(name, inode)
         };
         if known.flatten() != inode {
@@ -85,7 +85,7 @@ impl CachedInode {
         self.names.len() as isize - before as isize
     }
 
-    /// Nothing is known of the name any more.
+    /// Removes a name from the cache. Returns the change in the number of cached names.
     pub(super) fn forget_name(&mut self, name: &Name) -> isize {
         self.complete = false;
         self.forget_listing();
@@ -96,21 +96,21 @@ impl CachedInode {
         self.names.len()
     }
 
-    /// A directory without names.
+    /// Records that the directory is empty.
     pub(super) fn set_empty(&mut self) {
         self.names.clear();
         self.complete = true;
         (self.listing, self.numbered) = (Some(Listing::empty()), None);
     }
 
-    /// The entries are not those of the last listing any more; names stay known.
+    /// Drops the cached listing because the entries have changed. The individual names stay cached.
     pub(super) fn forget_listing(&mut self) {
         (self.listing, self.numbered) = (None, None);
     }
 
-    /// Takes in a page that follows `after`. Answers how many names more are known now.
+    /// Adds the page of entries that follows the cookie `after`. Returns the change in the number of cached names.
     pub(super) fn add_page(&mut self, after: u64, entries: &[DirectoryEntry], end: bool) -> isize {
-        // What is read whole stays so: the first page of it says nothing new.
+        // A complete listing stays cached, because reading its first page again adds nothing.
         let is_whole = self.listing.as_ref().is_some_and(|listing| listing.whole().is_some());
         if is_whole && self.complete {
             return 0;
@@ -137,8 +137,9 @@ impl CachedInode {
         self.names.len() as isize - before as isize
     }
 
-    /// Behind which cookie a page of entries is to begin that shows this name, or may show it, and the cookie that it
-    /// has at least. None: no page is likely to.
+    /// Locates the page of the listing that contains this name or may contain it. Returns the cookie after which the
+    /// page should begin, and a lower bound for the name's cookie. Returns `None` if no page is likely to contain the
+    /// name.
     pub(super) fn place_of(&self, name: &Name) -> Option<(u64, u64)> {
         let Some(listing) = &self.listing else {
             let may_be_listed = !self.complete && self.names.len() < tunables().cached_listing_entries;
@@ -148,24 +149,24 @@ impl CachedInode {
         if let Some(place) = entries.iter().position(|entry| entry.name == *name) {
             return Some((place.checked_sub(1).map_or(0, |before| entries[before].cookie), entries[place].cookie));
         }
-        // Among those that were not read yet, if it exists.
+        // If the name exists, it is among the entries that have not been read yet.
         listing.next_page().map(|after| (after, after + 1))
     }
 
-    /// All entries, in the cluster's order or with cookies of their own, if that is known without a look
-    /// at other inodes.
+    /// Returns all entries, in the server's order or by name hash, if they are available without consulting other
+    /// inodes.
     pub(super) fn whole_listing(&self) -> Option<WholeListing> {
         let by_cookie = self.listing.as_ref().and_then(Listing::whole).cloned().map(WholeListing::ByCookie);
         by_cookie.or_else(|| self.numbered.clone().map(WholeListing::ByNameHash))
     }
 
-    /// Whether these entries are all, and as they are now.
+    /// Returns whether `entries` is the directory's complete and current listing.
     pub(super) fn is_whole(&self, entries: &ListingEntries) -> bool {
         let listing = self.listing.as_ref().and_then(Listing::whole);
         [listing, self.numbered.as_ref()].into_iter().flatten().any(|known| Arc::ptr_eq(known, entries))
     }
 
-    /// All names that exist, when that is known and they are not more than `most`.
+    /// Returns all names in the directory, if all are known and there are at most `most`.
     pub(super) fn all_names(&self, most: usize) -> Option<Vec<(Name, InodeId)>> {
         if !self.complete || self.names.len() > most {
             return None;
@@ -173,7 +174,7 @@ impl CachedInode {
         Some(self.names.iter().filter_map(|(name, inode)| Some((name.clone(), (*inode)?))).collect())
     }
 
-    /// Gives the names of [`Self::all_names`] cookies. Returns `None` if two of them would get the same one.
+    /// Assigns cookies to the names from [`Self::all_names`]. Returns `None` if two names would get the same cookie.
     pub(super) fn number(&mut self, names: Vec<(Name, InodeId)>, kinds: Vec<NodeKind>) -> Option<ListingEntries> {
         let entry = |((name, inode), kind)| ListingEntry { cookie: 0, name, inode, kind };
         let entries = by_name_hash(names.into_iter().zip(kinds).map(entry).collect());
@@ -181,7 +182,7 @@ impl CachedInode {
         are_distinct.then(|| self.numbered.insert(entries).clone())
     }
 
-    /// A value, or that there is none.
+    /// Returns the cached value of an extended attribute, or `Some(None)` if it is known not to exist.
     pub(super) fn xattr(&self, name: &[u8]) -> Option<Option<Bytes>> {
         if let Some(known) = self.xattrs.get(name) {
             return Some(known.clone());
@@ -191,7 +192,7 @@ impl CachedInode {
         has_none.then_some(None)
     }
 
-    /// Names of all.
+    /// Returns the names of all extended attributes, if they are known.
     pub(super) fn xattr_names(&self) -> Option<Vec<Bytes>> {
         let has_none = self.attributes.is_some_and(|known| !known.xattrs.any());
         if has_none { Some(Vec::new()) } else { self.xattr_names.clone() }
@@ -201,7 +202,7 @@ impl CachedInode {
         self.xattr_names = Some(names);
     }
 
-    /// Nothing is known of the one of this name any more.
+    /// Removes an extended attribute from the cache.
     pub(super) fn forget_xattr(&mut self, name: &[u8]) {
         self.xattrs.remove(name);
         self.xattr_names = None;
@@ -225,7 +226,7 @@ impl CachedInode {
         self.extents.as_ref().map(|(version, extents)| (*version, extents))
     }
 
-    /// Answers how many bytes more are held in them.
+    /// Caches the file's extents. Returns the change in the number of cached inline bytes.
     pub(super) fn set_extents(&mut self, version: DataVersion, extents: AllExtents) -> isize {
         let before = self.inline_bytes();
         self.extents = (extents.as_slice().len() <= tunables().cached_extents).then_some((version, extents));
@@ -236,7 +237,7 @@ impl CachedInode {
         self.extents = None;
     }
 
-    /// Bytes of the file that are held here.
+    /// Returns the number of file bytes in the cached inline extents.
     pub(super) fn inline_bytes(&self) -> usize {
         let inline = |extent: &Extent| match &extent.content {
             ExtentContent::Inline(bytes) => bytes.len(),

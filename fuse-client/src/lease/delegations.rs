@@ -1,44 +1,46 @@
-//! What this mount holds exclusively to change names by itself, and to tell the cluster later: directories, and what was in
-//! them before; and what only it can know of there.
+//! Tracks the exclusive leases under which this client performs namespace operations locally and sends them to the
+//! cluster later. The leases cover delegated directories and files that already existed in them. This module also
+//! tracks which inodes in those directories no other client can know about.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairn_common::ids::InodeId;
 use cairn_common::tunables::tunables;
 
-/// The directories, and what is in them.
+/// The delegated directories and the inodes in them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delegations {
     directories: BTreeSet<InodeId>,
-    /// Everything else that was there before, and is held exclusively.
+    /// The existing non-directory inodes that this client has leased exclusively.
     leased: BTreeSet<InodeId>,
-    /// Both, the oldest first.
+    /// The inodes of both sets, oldest first.
     in_order: VecDeque<InodeId>,
-    /// Everything but directories that was made in one of them since it is held, or is leased, with that directory, in which
-    /// all its names are: no other mount can have it open, or hold a lease on it.
+    /// The unseen inodes, each with the directory that contains all of its names. An unseen inode is a non-directory
+    /// that was created under a delegation or is in `leased`. No other client can have it open or hold a lease on it.
     unseen: BTreeMap<InodeId, InodeId>,
     oldest_unseen: VecDeque<InodeId>,
 }
 
 impl Delegations {
-    /// Whether a directory is held.
+    /// Returns whether a directory is delegated to this client.
     pub fn holds(&self, directory: InodeId) -> bool {
         self.directories.contains(&directory)
     }
 
-    /// Whether this is a directory that is held, or leased: a recall of it concerns all.
+    /// Returns whether the inode is a delegated directory or a leased file. A recall of such an inode releases all of
+    /// them.
     pub fn includes(&self, inode: InodeId) -> bool {
         self.holds(inode) || self.leased.contains(&inode)
     }
 
-    /// A directory is held from now on.
+    /// Records a new directory delegation.
     pub fn take(&mut self, directory: InodeId) {
         if self.directories.insert(directory) {
             self.in_order.push_back(directory);
         }
     }
 
-    /// The exclusive lease on something that was there before has come; all its names are in this directory.
+    /// Records an exclusive lease on an existing file, all of whose names are in `directory`.
     pub fn take_leased(&mut self, inode: InodeId, directory: InodeId) {
         if self.leased.insert(inode) {
             self.in_order.push_back(inode);
@@ -46,25 +48,26 @@ impl Delegations {
         self.put_unseen(inode, directory);
     }
 
-    /// A program opens a leased file: the lease ends when that is over.
+    /// Stops tracking a leased file because an application is opening it. The lease then ends like that of any open
+    /// file.
     pub fn open_leased(&mut self, inode: InodeId) {
         if self.leased.remove(&inode) {
             self.unseen.remove(&inode);
         }
     }
 
-    /// Whether nothing is held.
+    /// Returns whether the client holds no delegations and no leased files.
     pub fn is_empty(&self) -> bool {
         self.directories.is_empty() && self.leased.is_empty()
     }
 
-    /// Gives all of it up.
+    /// Removes all delegations and leased files, and returns their inodes.
     pub fn give_up_all(&mut self) -> Vec<InodeId> {
         let Self { directories, leased, .. } = std::mem::take(self);
         directories.into_iter().chain(leased).collect()
     }
 
-    /// Gives a directory up. Answers whether it was held.
+    /// Removes a directory's delegation. Returns whether the directory was delegated.
     pub fn give_up(&mut self, directory: InodeId) -> bool {
         let was_held = self.directories.remove(&directory);
         if was_held {
@@ -73,7 +76,7 @@ impl Delegations {
         was_held
     }
 
-    /// Gives the oldest up that are too many, and some more.
+    /// If the limit has been reached, removes and returns the oldest inodes until half of the limit remains.
     pub fn give_up_surplus(&mut self) -> Vec<InodeId> {
         if self.directories.len() + self.leased.len() < tunables().held_inodes {
             return Vec::new();
@@ -89,17 +92,17 @@ impl Delegations {
         given_up.into_iter().collect()
     }
 
-    /// Whether no other mount can know of an inode, all of whose names are in this directory.
+    /// Returns whether no other client can know about the inode, and all of its names are in `directory`.
     pub fn is_unseen(&self, inode: InodeId, directory: InodeId) -> bool {
         self.unseen.get(&inode) == Some(&directory)
     }
 
-    /// The directory that has all names of an unseen inode.
+    /// Returns the directory that contains all names of an unseen inode.
     pub fn place_of(&self, inode: InodeId) -> Option<InodeId> {
         self.unseen.get(&inode).copied()
     }
 
-    /// An inode was made in a held directory, or has moved to it.
+    /// Records that an inode was created in a delegated directory or was moved into it.
     pub fn put_unseen(&mut self, inode: InodeId, directory: InodeId) {
         if self.unseen.insert(inode, directory).is_none() {
             self.oldest_unseen.push_back(inode);
@@ -111,12 +114,12 @@ impl Delegations {
         }
     }
 
-    /// Other mounts may know of an inode from here on.
+    /// Records that other clients may know about an inode from now on.
     pub fn seen(&mut self, inode: InodeId) {
         self.unseen.remove(&inode);
     }
 
-    /// An inode is gone.
+    /// Removes an inode that has been deleted.
     pub fn forget(&mut self, inode: InodeId) {
         self.unseen.remove(&inode);
         self.directories.remove(&inode);

@@ -1,24 +1,27 @@
-//! The exclusive lease of one file on this mount: whether writes may stay in memory. It is part of the
-//! replicated state; this is the mount's idea of it, which is never more than the state has.
+//! The client's view of the exclusive lease on one file, which decides whether writes may be buffered. The lease itself
+//! is part of the replicated state. The client never assumes more rights than that state gives it.
 
 use std::time::Duration;
 
 use cairn_common::client::LeaseTime;
 
-/// After a refusal the lease is not requested again for this long: the file goes from mount to mount.
+/// The delay before a refused lease is requested again. A refusal means that several clients are taking turns on the
+/// file.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A file's exclusive lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExclusiveLease {
     state: State,
-    /// Messages in flight that end it: meanwhile nothing is answered from memory, and it is not requested.
+    /// The number of in-flight messages that release the lease. While there are any, the client serves nothing from
+    /// memory under the lease and does not request it.
     leaving: u32,
-    /// It is recalled: pages that the kernel fills from here on may be left when it ends.
+    /// Whether a recall has arrived. Pages that the kernel fills from then on may remain cached after the lease ends.
     announced: bool,
-    /// Not requested before then.
+    /// The earliest time at which the lease may be requested again.
     not_before: Duration,
-    /// The file was made under it, and it was not recalled since: nobody else can have the file open.
+    /// Whether the file was created under this lease and has not been recalled since. If so, no other client can have
+    /// it open.
     unseen: bool,
 }
 
@@ -27,83 +30,84 @@ enum State {
     #[default]
     None,
     Held,
-    /// It ends soon: what is dirty is being flushed, and new writes wait.
+    /// The lease is about to be released. Dirty data is being flushed, and new writes wait.
     GivingUp,
 }
 
-/// What became of a grant that an answer brought.
+/// The state of the lease after the response to a request for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grant {
-    /// The lease is held.
+    /// The client holds the lease.
     Held,
-    /// There is none.
+    /// The client does not hold the lease.
     None,
-    /// The cluster thinks that this mount has it, but a recall overtook the answer: it is to be given
-    /// up unused.
+    /// The cluster has given the lease to this client, but a recall overtook the response. The client must release the
+    /// lease without using it.
     GiveUp,
 }
 
 impl ExclusiveLease {
-    /// Whether bytes, size and times may be changed in memory.
+    /// Returns whether the data, size and times may be changed in memory.
     pub fn may_buffer(&self, time: &LeaseTime) -> bool {
         self.state == State::Held && time.exclusive_valid()
     }
 
-    /// Whether programs may be answered from memory.
+    /// Returns whether requests may be served from memory.
     pub fn may_answer(&self, time: &LeaseTime) -> bool {
         matches!(self.state, State::Held | State::GivingUp) && time.exclusive_valid()
     }
 
-    /// Whether what is in memory was written under it, also if the mount may not answer from it just now. Without
-    /// it, bytes in memory are those of writes that have not returned.
+    /// Returns whether the dirty data was written under this lease, even if the client may not serve it at the moment.
+    /// Without the lease, dirty data belongs to writes that have not returned yet.
     pub fn owns_memory(&self) -> bool {
         self.state != State::None
     }
 
-    /// Whether it covers pages that the kernel fills now: they are invalidated before it ends.
+    /// Returns whether the lease covers pages that the kernel fills now. Such pages are invalidated before the lease
+    /// ends.
     pub fn covers_pages(&self, time: &LeaseTime) -> bool {
         self.may_buffer(time) && !self.announced
     }
 
-    /// A recall has come. The kernel's pages fall next, for which writes must be taken in still; then
-    /// [`Self::recalled`].
+    /// Records that a recall has arrived. The caller next invalidates the kernel's pages, during which writes must
+    /// still be accepted, and then calls [`Self::recalled`].
     pub fn announce_recall(&mut self) {
         self.announced = self.state == State::Held;
     }
 
-    /// Whether it is held and not on its way out.
+    /// Returns whether the lease is held and is not being released.
     pub fn is_held(&self) -> bool {
         self.state == State::Held
     }
 
-    /// The file was just made by this mount.
+    /// Records that this client has just created the file.
     pub fn made(&mut self) {
         self.unseen = self.state == State::Held;
     }
 
-    /// Whether no other mount can have opened the file, ever.
+    /// Returns whether it is certain that no other client has ever opened the file.
     pub fn is_unseen(&self, time: &LeaseTime) -> bool {
         self.unseen && self.may_buffer(time)
     }
 
-    /// Whether it is on its way out: new writes wait for the end of that.
+    /// Returns whether the lease is being released. New writes wait until the release is complete.
     pub fn is_ending(&self) -> bool {
         self.state == State::GivingUp || self.leaving > 0
     }
 
-    /// Whether it may be requested.
+    /// Returns whether the lease may be requested.
     pub fn may_ask(&self, now: Duration) -> bool {
         self.state == State::None && self.leaving == 0 && now >= self.not_before
     }
 
-    /// An answer said whether the session has it. `recalled`: a recall of it came, or it was given up,
-    /// since the request.
+    /// Applies a response that says whether the session holds the lease. `recalled` means that the lease has been
+    /// recalled or released since the request was sent.
     pub fn answered(&mut self, exclusive: bool, recalled: bool, now: Duration) -> Grant {
         if self.state != State::None {
             return Grant::Held;
         }
         if self.leaving > 0 {
-            // Whatever the cluster has answered, the message that ends the lease may have come after that.
+            // Regardless of this response, the cluster may have processed the release after the request.
             return Grant::None;
         }
         match (exclusive, recalled) {
@@ -119,7 +123,7 @@ impl ExclusiveLease {
         }
     }
 
-    /// It is to end: new writes wait. Answers whether it was held.
+    /// Starts to release the lease, which makes new writes wait. Returns whether the lease was held.
     pub fn recalled(&mut self) -> bool {
         self.unseen = false;
         if self.state == State::Held {
@@ -128,7 +132,7 @@ impl ExclusiveLease {
         self.state == State::GivingUp
     }
 
-    /// The message that ends it is about to be sent to the cluster.
+    /// Records that the message that releases the lease is about to be sent.
     pub fn leave(&mut self) {
         self.unseen = false;
         self.announced = false;
@@ -136,7 +140,7 @@ impl ExclusiveLease {
         self.leaving += 1;
     }
 
-    /// The cluster has answered that.
+    /// Records that the cluster has acknowledged the release.
     pub fn ended(&mut self) {
         self.leaving = self.leaving.saturating_sub(1);
     }

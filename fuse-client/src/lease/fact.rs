@@ -1,4 +1,4 @@
-//! What an answer of the cluster says about an inode.
+//! Splits a response from the cluster into cacheable facts, each of which concerns one inode.
 
 use bytes::Bytes;
 use cairn_common::ids::{DataVersion, InodeId};
@@ -8,21 +8,21 @@ use cairn_common::protocol::metadata::{Attributes, DirectoryEntry, NodeKind, Que
 
 use crate::extent_page::{AllExtents, ExtentPage};
 
-/// One thing that an answer says about one inode.
+/// One piece of information about one inode, taken from a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fact {
-    /// Its attributes.
+    /// The attributes of an inode.
     Attributes(Attributes),
-    /// What a name in a directory stands for; None: it does not exist.
+    /// The result of looking up a name in a directory.
     Name {
         /// The directory.
         parent: InodeId,
         /// The name.
         name: Name,
-        /// What it stands for.
+        /// The inode that the name refers to, or `None` if the name does not exist.
         inode: Option<InodeId>,
     },
-    /// Where `..` of a directory leads.
+    /// The parent of a directory, which `..` refers to.
     Parent {
         /// The directory.
         inode: InodeId,
@@ -36,38 +36,38 @@ pub enum Fact {
         /// Its target.
         target: Bytes,
     },
-    /// An extended attribute; None: it does not exist.
+    /// An extended attribute, or its absence.
     Xattr {
         /// The inode.
         inode: InodeId,
-        /// Full name.
+        /// The attribute's name, including its namespace.
         name: Bytes,
-        /// The value.
+        /// The value, or `None` if the attribute does not exist.
         value: Option<Bytes>,
     },
-    /// Names of all extended attributes.
+    /// The names of all extended attributes of an inode.
     XattrNames {
         /// The inode.
         inode: InodeId,
         /// The names.
         names: Vec<Bytes>,
     },
-    /// Entries of a directory behind a cookie, without a gap.
+    /// Consecutive entries of a directory.
     Page {
         /// The directory.
         inode: InodeId,
-        /// The cookie.
+        /// The cookie that the entries follow.
         after: u64,
         /// The entries.
         entries: Vec<DirectoryEntry>,
-        /// None is behind these.
+        /// Whether these are the last entries of the directory.
         end: bool,
     },
     /// All extents of a file.
     Extents {
         /// The file.
         inode: InodeId,
-        /// Their version.
+        /// The data version that the extents belong to.
         version: DataVersion,
         /// The extents.
         extents: AllExtents,
@@ -75,7 +75,7 @@ pub enum Fact {
 }
 
 impl Fact {
-    /// The inode whose lease covers it.
+    /// Returns the inode whose lease covers this fact.
     pub fn inode(&self) -> InodeId {
         match self {
             Self::Attributes(attributes) => attributes.inode,
@@ -89,14 +89,14 @@ impl Fact {
         }
     }
 
-    /// What an entry of a directory says about its inode.
+    /// Returns the facts that a directory entry provides about its inode.
     fn of_entry(directory: InodeId, attributes: Attributes) -> impl Iterator<Item = Self> {
         let is_directory = attributes.kind == NodeKind::Directory;
         let parent = is_directory.then_some(Self::Parent { inode: attributes.inode, parent: directory });
         std::iter::once(Self::Attributes(attributes)).chain(parent)
     }
 
-    /// Everything that the answer to a query says.
+    /// Returns all facts in the response to a query.
     pub fn of(query: &Query, result: &Result<QueryResult, FsError>) -> Vec<Self> {
         match (query, result) {
             (Query::Lookup { parent, name }, Ok(QueryResult::Attributes(child))) => {
@@ -128,7 +128,7 @@ impl Fact {
             ) => {
                 let attributes = entries.iter().filter_map(|entry| entry.attributes);
                 let attributes = attributes.flat_map(|attributes| Self::of_entry(*inode, attributes));
-                // The end of the requested range; there may be newer entries.
+                // `end` only marks the end of the requested range, and the directory may have newer entries.
                 let end = *end && up_to >= last_cookie;
                 let page = Self::Page { inode: *inode, after: *after, entries: entries.clone(), end };
                 std::iter::once(page).chain(attributes).collect()

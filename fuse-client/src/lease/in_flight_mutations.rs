@@ -1,9 +1,10 @@
-//! What local mutations in flight touch: it is neither answered from memory nor cached meanwhile. Of two
-//! mutations that overlap nobody here knows which came last; what both touch is then forgotten.
+//! Tracks what this client's in-flight mutations affect. Those items are neither served from memory nor cached until
+//! the mutation ends. If two mutations overlap, the client cannot know which was applied last, so it drops the items
+//! that both affect.
 
 use std::collections::BTreeMap;
 
-/// Things of one kind that local mutations touch.
+/// The items of one kind that in-flight mutations affect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct InFlightMutations<K: Ord> {
     things: BTreeMap<K, Mark>,
@@ -36,7 +37,7 @@ impl<K: Ord + Clone> InFlightMutations<K> {
         mark.contested |= mark.changes > 1;
     }
 
-    /// Answers whether another change overlapped.
+    /// Ends one mutation of an item. Returns whether another mutation of that item overlapped with it.
     pub(super) fn end(&mut self, thing: &K) -> bool {
         let Some(mark) = self.things.get_mut(thing) else { return true };
         mark.changes -= 1;

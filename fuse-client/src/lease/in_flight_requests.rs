@@ -1,12 +1,13 @@
-//! Which answers come too late. A request takes a number when it is sent. What makes its answer useless for an
-//! inode (a recall, the end of a local mutation) marks the inode with a later number. Marks are kept only while a
-//! request is in flight that they could concern.
+//! Detects responses that are outdated when they arrive. Each request gets a sequence number when it is sent. A recall,
+//! or the completion of one of this client's mutations, marks the inode with a later number, which invalidates earlier
+//! requests for that inode. A mark is kept only while a request that it could affect is in flight.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use cairn_common::ids::{InodeId, LeaseGeneration};
 
-/// A request that was sent and not answered. It is given back when it is answered, or given up.
+/// A request that has been sent and has no response yet. The caller hands it back when the response arrives or the
+/// request is abandoned.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[must_use = "a request that is never given back keeps its marks in memory"]
 pub struct InFlightRequest {
@@ -14,7 +15,7 @@ pub struct InFlightRequest {
     pub(super) epoch: LeaseGeneration,
 }
 
-/// Requests in flight, and the marks that concern them.
+/// The in-flight requests, and the marks that affect them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct InFlightRequests {
     last: u64,
@@ -36,8 +37,7 @@ impl InFlightRequests {
         InFlightRequest { moment: self.last, epoch }
     }
 
-    /// The inode was recalled. Answers to requests that were sent before say nothing about it any more, nor do
-    /// local mutations.
+    /// Records a recall of the inode. The responses to earlier queries and mutations are no longer valid for it.
     pub(super) fn recalled(&mut self, inode: InodeId) {
         self.last += 1;
         if !self.open.is_empty() {
@@ -45,8 +45,8 @@ impl InFlightRequests {
         }
     }
 
-    /// A local mutation of the inode has ended. Answers to requests that were sent before say nothing about it any
-    /// more.
+    /// Records that a mutation of the inode by this client has completed. The responses to earlier queries are no
+    /// longer valid for it.
     pub(super) fn changed(&mut self, inode: InodeId) {
         self.last += 1;
         if !self.open.is_empty() {
@@ -54,12 +54,12 @@ impl InFlightRequests {
         }
     }
 
-    /// Whether the inode was recalled since the request.
+    /// Returns whether the inode has been recalled since the request was sent.
     pub(super) fn was_recalled(&self, request: &InFlightRequest, inode: InodeId) -> bool {
         self.recalled.is_after(inode, request.moment)
     }
 
-    /// Whether the answer to the request still holds for the inode.
+    /// Returns whether the response to the request is still valid for the inode.
     pub(super) fn is_current(&self, request: &InFlightRequest, inode: InodeId) -> bool {
         !self.was_recalled(request, inode) && !self.changed.is_after(inode, request.moment)
     }
@@ -67,7 +67,7 @@ impl InFlightRequests {
     pub(super) fn end(&mut self, request: InFlightRequest) {
         self.open.remove(&request.moment);
         let Some(oldest) = self.open.first_key_value().map(|(moment, ())| *moment) else {
-            // Nothing is open that a number could be compared with.
+            // No request is in flight, so the marks and the counter can be reset.
             *self = Self::default();
             return;
         };

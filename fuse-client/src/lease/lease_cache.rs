@@ -1,13 +1,13 @@
-//! Everything that this mount caches under shared leases, and when it may answer from that.
+//! The cache of everything that this client knows under shared leases, and the rules for serving requests from it.
 //!
-//! An answer is cached for an inode if all of this holds:
+//! A response is cached for an inode if all of these conditions hold:
 //!
-//! - the request was sent in the present lease epoch, and the grant is of that epoch and covers the inode;
-//! - since the request the inode was not recalled, and no local mutation of it ended;
-//! - no local mutation of it is in flight.
+//! - The request was sent in the current lease epoch, and the response has a lease of that epoch on the inode.
+//! - Since the request was sent, the inode has not been recalled, and no mutation of it by this client has completed.
+//! - No mutation of the inode by this client is in flight.
 //!
-//! The mount answers from it until the leases expire, but not while a local mutation of the inode is in flight. A
-//! recall drops it.
+//! The client serves a cached entry until the leases expire, except while one of its own mutations of the inode is in
+//! flight. A recall drops the entry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, Range};
@@ -29,71 +29,72 @@ use super::listing::{ListingEntries, WholeListing};
 use super::unsent_accesses::UnsentAccesses;
 use crate::extent_page::AllExtents;
 
-/// Kernel caches end so much before the leases that cover them.
+/// The margin by which the kernel's cache entries expire before the leases that cover them.
 const KERNEL_MARGIN: Duration = Duration::from_millis(10);
 
-/// For how long the kernel may cache what a shared lease covers.
+/// Returns how long the kernel may cache data that a shared lease covers.
 fn kernel_ttl(time: &LeaseTime) -> Duration {
     time.shared_left().saturating_sub(KERNEL_MARGIN)
 }
 
-/// Inodes that are looked at after an answer to find some that can leave.
+/// The maximum number of inodes that eviction examines after one response.
 const EVICTION_LOOKS: usize = 256;
 
-/// Bounds of the cache.
+/// The size limits of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CacheLimits {
-    /// Inodes that are remembered, besides those of open files.
+    /// The maximum number of cached inodes. The inodes of open files may exceed it.
     pub inodes: usize,
-    /// Names in directories that are remembered.
+    /// The maximum number of cached directory entries.
     pub names: usize,
 }
 
-/// The cache.
+/// The cache of metadata under shared leases.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseCache {
     limits: CacheLimits,
     pub(super) epoch: LeaseGeneration,
     pub(super) inodes: BTreeMap<InodeId, CachedInode>,
     names_known: usize,
-    /// Bytes of files that are remembered.
+    /// The number of file bytes in cached inline extents.
     inline_bytes: usize,
     pub(super) requests: InFlightRequests,
-    /// Requests whose answer may bring an exclusive lease.
+    /// The requests whose response may include an exclusive lease.
     exclusive_requests: InFlightRequests,
-    /// Exclusive leases that this mount has decided to give up, until the cluster has answered that.
+    /// The exclusive leases that this client has decided to release, until the cluster acknowledges the release.
     giving_up: InFlightMutations<InodeId>,
     pub(super) mutating: InFlightMutations<InodeId>,
-    /// Those of them whose new attributes not even the holder of the exclusive lease can predict.
+    /// The inodes in `mutating` whose new attributes not even the holder of the exclusive lease can predict.
     pub(super) unpredicted: InFlightMutations<InodeId>,
     pub(super) mutating_names: InFlightMutations<(InodeId, Name)>,
-    /// Open files, with the number of their cache pins: their leases are kept.
+    /// The pin count of each inode that must not be evicted, such as an open file.
     pins: BTreeMap<InodeId, u32>,
-    /// Given back, but the leader has not confirmed it: nothing is installed meanwhile.
+    /// The leases that are being returned and that the leader has not confirmed yet. Nothing is cached for these inodes
+    /// in the meantime.
     returning: BTreeMap<InodeId, ()>,
-    /// Dropped here, to be given back.
+    /// The evicted inodes whose leases still have to be returned.
     surplus: VecDeque<InodeId>,
-    /// Until when the kernel may cache what it was sent about an inode, cached here or not: attributes, and names
-    /// in it.
+    /// For each inode, the times until which the kernel may cache its attributes and its directory entries. This
+    /// includes inodes that are not in this cache.
     kernel_ttls: BTreeMap<InodeId, (Duration, Duration)>,
-    /// Inodes of which the kernel may cache access control lists, or that there are none. It requests them again
-    /// together with attributes, but enforces those that it has on open files without a request: unlike attributes
-    /// they have no TTL.
+    /// The inodes for which the kernel may have cached access control lists (ACLs) or their absence. Unlike attributes,
+    /// ACLs have no TTL. The kernel requests them again together with the attributes, but it enforces the cached ones
+    /// on open files without a request.
     kernel_acls: BTreeSet<InodeId>,
-    /// When programs have read what, as far as the cluster does not know it. No recall is about that.
+    /// The access times that have not been sent to the cluster yet. Recalls do not affect them.
     pub(super) accesses: UnsentAccesses,
-    /// Where the next look for something unused begins.
+    /// The position at which the next eviction scan begins.
     hand: InodeId,
 }
 
 /// What the kernel may have cached about an inode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KernelCached {
-    /// Its attributes.
+    /// Whether the kernel may have cached the attributes.
     pub attributes: bool,
-    /// Names in it, present or absent.
+    /// Whether the kernel may have cached positive or negative entries of this directory.
     pub names: bool,
-    /// Its access control lists.
+    /// Whether the kernel may have cached the access control lists.
     pub acls: bool,
 }
 
@@ -104,7 +105,7 @@ impl KernelCached {
 }
 
 impl LeaseCache {
-    /// An empty cache of no lease epoch.
+    /// Creates an empty cache that has no lease epoch yet.
     pub fn new(limits: CacheLimits) -> Self {
         Self {
             limits,
@@ -128,18 +129,18 @@ impl LeaseCache {
         }
     }
 
-    /// Inodes that are remembered.
+    /// Returns the number of cached inodes.
     pub fn len(&self) -> usize {
         self.inodes.len()
     }
 
-    /// Whether nothing is remembered.
+    /// Returns whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.inodes.is_empty()
     }
 
-    /// Drops everything and goes over to the grants of another leader, or of the same one after it has
-    /// taken all back. Answers what the kernel may still cache.
+    /// Drops everything and switches to a new lease epoch. An epoch begins when the leader changes, or when the leader
+    /// has revoked all of the session's leases. Returns what the kernel may still have cached.
     pub fn adopt(&mut self, epoch: LeaseGeneration, now: Duration) -> Vec<(InodeId, KernelCached)> {
         self.epoch = epoch;
         (self.names_known, self.inline_bytes) = (0, 0);
@@ -155,8 +156,8 @@ impl LeaseCache {
         cached.filter(|(_, cached)| *cached != KernelCached::default()).collect()
     }
 
-    /// A recall: the mount answers nothing about the inode from memory any more, and answers to earlier requests do
-    /// not count. Answers what the kernel may have cached about it.
+    /// Applies a recall. The client no longer serves the inode from memory, and does not cache responses to earlier
+    /// requests for it. Returns what the kernel may have cached about the inode.
     pub fn recall(&mut self, inode: InodeId, exclusive: bool, now: Duration) -> KernelCached {
         self.requests.recalled(inode);
         if exclusive {
@@ -174,17 +175,17 @@ impl LeaseCache {
         }
     }
 
-    /// Before a request is sent.
+    /// Registers a request. Must be called before the request is sent.
     pub fn begin_request(&mut self) -> InFlightRequest {
         self.requests.begin(self.epoch)
     }
 
-    /// A request will have no answer.
+    /// Ends a request that will get no response.
     pub fn abandoned(&mut self, request: InFlightRequest) {
         self.requests.end(request);
     }
 
-    /// An answer came, with leases or without.
+    /// Ends a request, and caches those facts of its response that a lease covers.
     pub fn answered(
         &mut self,
         request: InFlightRequest,
@@ -203,7 +204,7 @@ impl LeaseCache {
         self.requests.end(request);
     }
 
-    /// Leases of open files came back, with their attributes.
+    /// Caches the attributes of open files whose leases have been reclaimed.
     pub fn reclaimed(
         &mut self,
         request: InFlightRequest,
@@ -218,7 +219,7 @@ impl LeaseCache {
     fn install(&mut self, request: &InFlightRequest, sequence: CommitSequence, fact: Fact) {
         let inode = fact.inode();
         let is_mutating = match &fact {
-            // Other names of a directory are not touched by a change of one of them.
+            // A mutation of one entry does not affect the other entries of the directory.
             Fact::Name { parent, name, .. } => self.mutating_names.contains(&(*parent, name.clone())),
             _ => self.mutating.contains(&inode),
         };
@@ -268,7 +269,7 @@ impl LeaseCache {
         self.names_known = self.names_known.saturating_add_signed(more);
     }
 
-    // --- What may be answered from here.
+    // --- Reads from the cache.
 
     fn is_valid(&self, time: &LeaseTime) -> bool {
         self.epoch.0 != 0 && time.generation == self.epoch && time.shared_valid()
@@ -283,12 +284,12 @@ impl LeaseCache {
         Some(cached)
     }
 
-    /// Attributes.
+    /// Returns the attributes of an inode.
     pub fn attributes(&mut self, inode: InodeId, time: &LeaseTime) -> Option<Attributes> {
         self.read_cached(inode, time)?.attributes
     }
 
-    /// What a name stands for.
+    /// Returns what a name refers to.
     pub fn name(&mut self, parent: InodeId, name: &Name, time: &LeaseTime) -> Option<KnownName> {
         if !self.is_valid(time) || self.is_mutating_name(parent, name) {
             return None;
@@ -302,28 +303,28 @@ impl LeaseCache {
         !self.mutating_names.is_empty() && self.mutating_names.contains(&(parent, name.clone()))
     }
 
-    /// Where `..` of a directory leads.
+    /// Returns the parent of a directory.
     pub fn parent(&mut self, inode: InodeId, time: &LeaseTime) -> Option<InodeId> {
         self.read_cached(inode, time)?.parent
     }
 
-    /// The target of a symlink.
+    /// Returns the target of a symlink.
     pub fn target(&mut self, inode: InodeId, time: &LeaseTime) -> Option<Bytes> {
         self.read_cached(inode, time)?.target.clone()
     }
 
-    /// An extended attribute; `Some(None)`: it does not exist.
+    /// Returns an extended attribute, or `Some(None)` if it is known not to exist.
     pub fn xattr(&mut self, inode: InodeId, name: &[u8], time: &LeaseTime) -> Option<Option<Bytes>> {
         self.read_cached(inode, time)?.xattr(name)
     }
 
-    /// Names of all extended attributes.
+    /// Returns the names of all extended attributes.
     pub fn xattr_names(&mut self, inode: InodeId, time: &LeaseTime) -> Option<Vec<Bytes>> {
         self.read_cached(inode, time)?.xattr_names()
     }
 
-    /// The kernel is about to get an access control list, or the answer that there is none, and caches it. Answers
-    /// whether it may: that is, whether it is true now. From here on a recall invalidates it.
+    /// Returns whether the kernel may cache an access control list, or its absence, that it is about to receive. It may
+    /// if the value is still current. From then on, a recall invalidates the kernel's copy.
     pub fn let_kernel_cache_acl(
         &mut self,
         inode: InodeId,
@@ -338,14 +339,15 @@ impl LeaseCache {
         is_true
     }
 
-    /// All extents of a file, if they are those of `version`.
+    /// Returns all extents of a file, if the cached ones belong to `version`.
     pub fn extents(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> Option<AllExtents> {
         let (known, extents) = self.read_cached(inode, time)?.extents()?;
         (known == version).then(|| extents.clone())
     }
 
-    /// Behind which cookie a page of entries is to begin that shows this name, or may show it, and the cookie that it
-    /// has at least. None: no page is likely to.
+    /// Locates the page of the listing that contains this name or may contain it. Returns the cookie after which the
+    /// page should begin, and a lower bound for the name's cookie. Returns `None` if no page is likely to contain the
+    /// name.
     pub fn place_of(&mut self, directory: InodeId, name: &Name, time: &LeaseTime) -> Option<(u64, u64)> {
         match self.read_cached(directory, time) {
             Some(cached) => cached.place_of(name),
@@ -353,21 +355,21 @@ impl LeaseCache {
         }
     }
 
-    /// All entries of a directory, if all are known. Where the cluster's cookies are not known, they are
-    /// numbered, if they are at most `most`.
+    /// Returns all entries of a directory, if all are known. If the server's cookies are not known, the entries get
+    /// name hashes as cookies, provided that there are at most `most`.
     pub fn whole_listing(&mut self, directory: InodeId, most: usize, time: &LeaseTime) -> Option<WholeListing> {
         let cached = self.read_cached(directory, time)?;
         if let Some(whole) = cached.whole_listing() {
             return Some(whole);
         }
         let names = cached.all_names(most)?;
-        // What they are is known from the attributes.
+        // The file types come from the cached attributes.
         let kinds: Option<_> = names.iter().map(|(_, inode)| Some(self.attributes(*inode, time)?.kind)).collect();
         self.read_cached(directory, time)?.number(names, kinds?).map(WholeListing::ByNameHash)
     }
 
-    /// Of some entries of a directory: attributes, if they are cached, and the TTL of the name and of them; zero: the
-    /// kernel may not cache them.
+    /// Returns, for a range of directory entries, each entry's cached attributes and the TTL for its name and
+    /// attributes. A TTL of zero means that the kernel must not cache them.
     pub fn listed(
         &mut self,
         directory: InodeId,
@@ -376,7 +378,7 @@ impl LeaseCache {
         time: &LeaseTime,
     ) -> Vec<(Option<Attributes>, Duration)> {
         let ttl = kernel_ttl(time);
-        // A name by name is not needed then.
+        // If the listing is complete and current, the names need not be checked individually.
         let is_whole = self.mutating_names.is_empty()
             && self.is_valid(time)
             && self.inodes.get(&directory).is_some_and(|cached| cached.is_whole(entries));
@@ -398,7 +400,7 @@ impl LeaseCache {
         listed
     }
 
-    /// The TTL of attributes that the kernel gets now; zero: it may not cache them.
+    /// Returns the TTL for attributes that the kernel receives now. Zero means that it must not cache them.
     pub fn attribute_ttl(&mut self, inode: InodeId, time: &LeaseTime) -> Duration {
         let ttl = kernel_ttl(time);
         if ttl.is_zero() || self.attributes(inode, time).is_none() {
@@ -408,7 +410,7 @@ impl LeaseCache {
         ttl
     }
 
-    /// The same for a name that stands for this inode, or for none.
+    /// Returns the TTL for a positive or negative directory entry that the kernel receives now.
     pub fn name_ttl(&mut self, parent: InodeId, name: &Name, stands_for: KnownName, time: &LeaseTime) -> Duration {
         let ttl = kernel_ttl(time);
         if ttl.is_zero() || self.name(parent, name, time) != Some(stands_for) {
@@ -418,7 +420,7 @@ impl LeaseCache {
         ttl
     }
 
-    /// Those of these inodes whose attributes or access control lists the kernel may have cached.
+    /// Returns those of `inodes` whose attributes or access control lists the kernel may have cached.
     pub fn kernel_cached_among(&self, inodes: &[InodeId], now: Duration) -> Vec<InodeId> {
         let cached = |inode: &InodeId| self.kernel_cached(*inode, now);
         inodes.iter().copied().filter(|inode| cached(inode).attributes || cached(inode).acls).collect()
@@ -436,25 +438,26 @@ impl LeaseCache {
         self.kernel_ttls.entry(inode).or_default()
     }
 
-    /// A program opens a file whose bytes are of `version`. Answers whether the pages that the kernel has
-    /// of it are of this version; from here on they are.
+    /// Records that an application is opening a file whose data has this version. Returns whether the kernel's cached
+    /// pages belong to that version. From now on they are assumed to.
     pub fn opened(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> bool {
         let Some(cached) = self.read_cached(inode, time) else { return false };
         cached.pages_of.replace(version) == Some(version)
     }
 
-    /// A directory and those above it, as far as they were seen, valid or not.
+    /// Returns a directory and its ancestors, as far as they are cached, even if their leases are not valid.
     pub fn ancestors(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
         std::iter::successors(Some(directory), |at| self.inodes.get(at)?.parent.filter(|parent| parent != at))
     }
 
-    /// Attributes as last seen, valid or not: no answer for a program while the inode exists.
+    /// Returns the last known attributes, even if the lease is not valid. They must not be returned to an application
+    /// while the inode exists.
     pub fn remembered(&self, inode: InodeId) -> Option<Attributes> {
         self.inodes.get(&inode)?.attributes
     }
 
-    /// This mount changed the bytes of a file, through the kernel's pages, and nobody else did. `extents`:
-    /// all that the file has now, as far as that is known.
+    /// Records that this client, and no other, has changed a file's data through the kernel's page cache. `extents` is
+    /// the file's complete new list of extents, if it is known.
     pub fn wrote(&mut self, inode: InodeId, before: DataVersion, after: DataVersion, extents: Option<AllExtents>) {
         let Some(cached) = self.inodes.get_mut(&inode) else { return };
         if cached.pages_of == Some(before) {
@@ -467,7 +470,7 @@ impl LeaseCache {
         self.evict();
     }
 
-    /// The bytes of a file are the same, and in other blocks.
+    /// Drops a file's cached extents because the same data has moved to other blocks.
     pub fn forget_extents(&mut self, inode: InodeId) {
         if let Some(cached) = self.inodes.get_mut(&inode) {
             self.inline_bytes -= cached.inline_bytes();
@@ -475,7 +478,7 @@ impl LeaseCache {
         }
     }
 
-    /// What the kernel's pages show of a file was never committed and is lost.
+    /// Records that the kernel's pages of a file contain data that was never committed and is lost.
     pub fn lost_bytes(&mut self, inode: InodeId) {
         if let Some(cached) = self.inodes.get_mut(&inode) {
             cached.pages_of = None;
@@ -484,7 +487,8 @@ impl LeaseCache {
 
     // --- Access times, which need no lease.
 
-    /// A program reads something. Answers whether that changes the access time, as far as is known here.
+    /// Records a read by an application. Returns whether it updates the access time, according to the cached
+    /// attributes.
     pub fn accessed(&mut self, inode: InodeId, at: Timestamp) -> bool {
         let known = self.inodes.get(&inode).and_then(|cached| cached.attributes);
         let is_due = known.is_some_and(|attributes| attributes.access_is_due(at));
@@ -494,7 +498,7 @@ impl LeaseCache {
         is_due
     }
 
-    /// A read changes the access time.
+    /// Records a read that updates the access time.
     pub fn note_access(&mut self, inode: InodeId, at: Timestamp) {
         self.accesses.note(inode, at);
         if let Some(attributes) = self.inodes.get_mut(&inode).and_then(|cached| cached.attributes.as_mut()) {
@@ -502,52 +506,53 @@ impl LeaseCache {
         }
     }
 
-    /// What is to be sent to the cluster.
+    /// Returns the access times that still have to be sent to the cluster.
     pub fn accesses(&mut self) -> &mut UnsentAccesses {
         &mut self.accesses
     }
 
-    // --- Exclusive leases. Their state is with the files; here is what recalls do to requests for them.
+    // --- Exclusive leases. Their state is kept with the files. This part tracks how recalls affect requests for them.
 
-    /// Before a request is sent whose answer may bring an exclusive lease.
+    /// Registers a request whose response may include an exclusive lease. Must be called before the request is sent.
     pub fn begin_exclusive_request(&mut self) -> InFlightRequest {
         self.exclusive_requests.begin(self.epoch)
     }
 
-    /// The cluster has answered that an exclusive lease is given up. A grant that was requested before does not
-    /// count, because it may have been made before.
+    /// Records that the cluster has acknowledged the release of an exclusive lease. The client ignores a lease in the
+    /// response to any earlier request, because it may have been issued before the release.
     pub fn gave_up(&mut self, inode: InodeId) {
         self.exclusive_requests.recalled(inode);
     }
 
-    /// A message that ends an exclusive lease will be sent. It may overtake any request, so no grant counts until
-    /// [`Self::end_giving_up`].
+    /// Records that a message that releases an exclusive lease will be sent. That message may overtake any request, so
+    /// the client ignores new leases on the inode until [`Self::end_giving_up`].
     pub fn begin_giving_up(&mut self, inode: InodeId) {
         self.giving_up.begin(&inode);
     }
 
-    /// The cluster has answered it.
+    /// Records that the cluster has acknowledged the release that [`Self::begin_giving_up`] announced.
     pub fn end_giving_up(&mut self, inode: InodeId) {
         self.giving_up.end(&inode);
         self.gave_up(inode);
     }
 
-    /// Whether the lease was recalled or given up since such a request, or is about to be.
+    /// Returns whether the exclusive lease has been recalled or released since the request was sent, or is about to be
+    /// released.
     pub fn was_recalled(&self, request: &InFlightRequest, inode: InodeId) -> bool {
         self.exclusive_requests.was_recalled(request, inode) || self.giving_up.contains(&inode)
     }
 
-    /// It was answered, about this inode, or not at all. Answers whether the lease was recalled
-    /// or given up meanwhile.
+    /// Ends a request for an exclusive lease. `inode` is the inode in the response, if there is one. Returns whether
+    /// its lease was recalled or released in the meantime.
     pub fn exclusive_answered(&mut self, request: InFlightRequest, inode: Option<InodeId>) -> bool {
         let recalled = inode.is_some_and(|inode| self.was_recalled(&request, inode));
         self.exclusive_requests.end(request);
         recalled
     }
 
-    // --- Bounds.
+    // --- Size limits.
 
-    /// A program opened the file: memory pressure does not take its lease.
+    /// Protects an inode and its lease from eviction, for example because an application has opened the file.
     pub fn pin(&mut self, inode: InodeId) {
         *self.pins.entry(inode).or_default() += 1;
     }
@@ -562,8 +567,8 @@ impl LeaseCache {
         }
     }
 
-    /// The kernel has dropped the inode: under memory pressure its lease goes before others. Answers whether
-    /// the kernel may have kept access control lists of it; that is not remembered any more.
+    /// Records that the kernel has dropped the inode, which makes it a preferred candidate for eviction. Returns
+    /// whether the kernel may have cached its access control lists, and clears that record.
     pub fn unused(&mut self, inode: InodeId) -> bool {
         if let Some(cached) = self.inodes.get_mut(&inode) {
             cached.used = false;
@@ -571,15 +576,16 @@ impl LeaseCache {
         self.kernel_acls.remove(&inode)
     }
 
-    /// Leases that memory pressure took and of which the kernel may have kept access control lists: it is
-    /// to be made to forget them before the next [`Self::take_surplus`], and never keeps others meanwhile.
+    /// Returns the evicted inodes whose access control lists the kernel may have cached. The caller must invalidate
+    /// those lists before the next [`Self::take_surplus`]. The kernel caches no new lists for these inodes in the
+    /// meantime.
     pub fn surplus_acls(&mut self, limit: usize) -> Vec<InodeId> {
         let (surplus, acls) = (&self.surplus, &mut self.kernel_acls);
         surplus.iter().take(limit).copied().filter(|inode| acls.remove(inode)).collect()
     }
 
-    /// Leases that memory pressure took and of which the kernel has nothing cached any more, at most
-    /// `limit`, to be given back. Nothing is installed for them before [`Self::returned`].
+    /// Returns up to `limit` evicted inodes for which the kernel no longer caches anything, so that the caller can
+    /// return their leases. Nothing is cached for them until [`Self::returned`] is called.
     pub fn take_surplus(&mut self, limit: usize, now: Duration) -> Vec<InodeId> {
         let mut taken = Vec::new();
         while let Some(inode) = self.surplus.front().copied() {
@@ -592,10 +598,10 @@ impl LeaseCache {
         taken
     }
 
-    /// The leader has taken back leases that were returned in this epoch. It may have granted one of them again just
-    /// before, so responses to earlier requests do not count for them.
+    /// Records that the leader has taken back leases that were returned in this epoch. It may have issued one of them
+    /// again just before that, so responses to earlier requests are not cached for these inodes.
     pub fn returned(&mut self, epoch: LeaseGeneration, inodes: &[InodeId]) {
-        // In another epoch, the same inodes may be on their way back again.
+        // In a newer epoch, the leases on the same inodes may be in the process of being returned again.
         if epoch != self.epoch {
             return;
         }
@@ -605,14 +611,15 @@ impl LeaseCache {
         }
     }
 
-    /// Second chance: what was not used since the hand came by last leaves.
+    /// Evicts inodes with the second-chance algorithm: an inode is evicted if it has not been used since the previous
+    /// scan.
     fn evict(&mut self) {
         let mut looked_at = 0;
         while self.inodes.len() > self.limits.inodes
             || self.names_known > self.limits.names
             || self.inline_bytes > tunables().cached_inline_bytes
         {
-            // What is kept now is looked at again after the next answer.
+            // The scan continues after the next response.
             if looked_at == EVICTION_LOOKS {
                 return;
             }

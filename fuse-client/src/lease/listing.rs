@@ -1,4 +1,4 @@
-//! The entries of a directory, as they were read in one go.
+//! The cached entries of a directory, as one pass over its listing returned them.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use cairn_common::tunables::tunables;
 /// An entry of a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ListingEntry {
-    /// Where to go on behind it.
+    /// The position at which a listing continues after this entry.
     pub cookie: u64,
-    /// Its name.
+    /// The file name.
     pub name: Name,
-    /// Its inode.
+    /// The inode that the entry refers to.
     pub inode: InodeId,
     /// The inode's kind, which never changes.
     pub kind: NodeKind,
@@ -26,24 +26,24 @@ impl From<&DirectoryEntry> for ListingEntry {
     }
 }
 
-/// Entries in the order of their cookies, shared with the listings that programs are at.
+/// Entries in the order of their cookies. The cache shares them with the listings that applications have in progress.
 pub type ListingEntries = Arc<Vec<ListingEntry>>;
 
 /// All entries of a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WholeListing {
-    /// In the order of the server, with its cookies.
+    /// The entries are in the server's order and have the server's cookies.
     ByCookie(ListingEntries),
-    /// In the order of [`by_name_hash`]. The server does not understand these cookies.
+    /// The entries are in the order of [`by_name_hash`]. The server does not understand these cookies.
     ByNameHash(ListingEntries),
 }
 
 /// The number of different name hashes.
 pub const NAME_HASHES: u64 = 1 << 30;
 
-/// Orders entries by a hash of their names, which becomes their cookie. After a local mutation the client knows the names
-/// of a directory but not the server's cookies. A hash stays valid when other names come and go, and can be computed again
-/// from a listing of the server. Entries with the same hash keep their order.
+/// Orders entries by a hash of their names, which becomes their cookie. After changing a directory, the client knows
+/// its names but not the server's cookies. A hash stays valid when other names are added or removed, and can be
+/// computed again from the server's listing. Entries with the same hash keep their order.
 pub fn by_name_hash(mut entries: Vec<ListingEntry>) -> ListingEntries {
     for entry in &mut entries {
         // FNV-1a, and one more multiplication that carries the last byte into the high bits.
@@ -55,24 +55,24 @@ pub fn by_name_hash(mut entries: Vec<ListingEntry>) -> ListingEntries {
     Arc::new(entries)
 }
 
-/// The cluster's entries, from the first on, as far as they were read.
+/// The prefix of the server's listing that has been read so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Listing {
     entries: ListingEntries,
-    /// Read up to here.
+    /// The cookie of the last entry that was read.
     position: u64,
-    /// None is behind these.
+    /// Whether the listing is complete.
     end: bool,
 }
 
 impl Listing {
-    /// Of a directory without entries.
+    /// Returns the listing of an empty directory.
     pub(super) fn empty() -> Self {
         Self { end: true, position: u64::MAX, ..Self::default() }
     }
 
-    /// Takes in a page that follows `after`, if it continues this; answers whether it is complete with it,
-    /// or `None` if it became too long.
+    /// Appends the page that follows the cookie `after`, if it continues this listing. Returns whether the page
+    /// completes the listing, or `None` if the listing would become too long.
     pub(super) fn add_page(&mut self, after: u64, page: &[DirectoryEntry], end: bool) -> Option<bool> {
         if self.end || self.position != after {
             return Some(false);
@@ -86,17 +86,17 @@ impl Listing {
         Some(end)
     }
 
-    /// The entries, as far as they were read.
+    /// Returns the entries that have been read so far.
     pub(super) fn entries(&self) -> &ListingEntries {
         &self.entries
     }
 
-    /// Where to go on, unless these are all.
+    /// Returns the cookie after which the next page begins, or `None` if the listing is complete.
     pub(super) fn next_page(&self) -> Option<u64> {
         (!self.end).then_some(self.position)
     }
 
-    /// The entries, if they are all.
+    /// Returns the entries if the listing is complete.
     pub(super) fn whole(&self) -> Option<&ListingEntries> {
         self.end.then_some(&self.entries)
     }

@@ -1,5 +1,5 @@
-//! A mutation that this mount sends itself. While it is in flight, what it touches is neither answered from memory
-//! nor cached; its answer brings the cache up to date.
+//! Tracks the mutations that this client sends to the cluster. While a mutation is in flight, the items that it affects
+//! are neither served from memory nor cached. Its response then updates the cache.
 
 use bytes::Bytes;
 use cairn_common::ids::{CommitSequence, InodeId};
@@ -12,14 +12,14 @@ use super::cached_inode::{CachedInode, KnownName};
 use super::in_flight_requests::InFlightRequest;
 use super::lease_cache::LeaseCache;
 
-/// What a mutation touches, as far as this mount can know.
+/// The items that a mutation affects, as far as this client can know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MutationScope {
-    /// Inodes whose records it may change. The leader need not recall them from this mount.
+    /// The inodes whose records the mutation may change. The leader need not recall them from this client.
     pub inodes: Vec<InodeId>,
-    /// Names that it may change.
+    /// The directory entries that the mutation may change.
     pub names: Vec<(InodeId, Name)>,
-    /// It does no more to a file than the holder of the exclusive lease knows already.
+    /// Whether the mutation only makes changes that the holder of the file's exclusive lease already knows about.
     pub flushes: bool,
 }
 
@@ -31,44 +31,44 @@ pub struct LocalMutation {
     scope: MutationScope,
 }
 
-/// What a mutation did to cached facts other than attributes.
+/// The effect of a mutation on cached facts other than attributes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NameEffect {
-    /// A name stands for this now; None: it does not exist.
+    /// A name now refers to this inode, or no longer exists (`None`).
     Name(InodeId, Name, Option<InodeId>),
-    /// It is not known what the name stands for.
+    /// The client does not know what the name refers to now.
     Unknown(InodeId, Name),
-    /// A rename: `to` stands for this now, if `from` stood for it until then.
+    /// A rename has made `to` refer to `inode`, provided that `from` still referred to it at that point.
     Moved {
-        /// What was known of the name before.
+        /// The inode that the cache had for the old name.
         inode: InodeId,
-        /// Where it was known.
+        /// The old directory and name.
         from: (InodeId, Name),
-        /// Where it is now.
+        /// The new directory and name.
         to: (InodeId, Name),
     },
-    /// A new inode: if it is a directory, it has no names but `..`.
+    /// An inode was created. If it is a directory, its only entry is `..`.
     New {
         /// The inode.
         inode: InodeId,
-        /// Directory of its name.
+        /// The directory in which it was created.
         parent: InodeId,
-        /// What it is.
+        /// The kind of inode that was created.
         node: NewNode,
     },
-    /// An extended attribute has this value now, or does not exist.
+    /// An extended attribute now has this value, or no longer exists (`None`).
     Xattr(InodeId, Bytes, Option<Bytes>),
-    /// A program may have lost its capabilities.
+    /// A file may have lost its capabilities.
     UnknownCapability(InodeId),
     /// An access control list has changed.
     UnknownAcl(InodeId, AclKind),
-    /// Whatever directory changed may have another parent.
+    /// Any directory that the mutation changed may have a different parent now.
     Renamed,
 }
 
 impl MutationScope {
-    /// What a mutation touches. Inodes that names stand for are found in `cache`, valid or not: a wrong
-    /// one costs a message at most.
+    /// Returns the items that a mutation affects. Names are resolved through `cache` even if its leases are not valid,
+    /// because a wrong inode costs at most one extra message.
     pub fn of(mutation: &Mutation, cache: &LeaseCache) -> Self {
         let mut scope = Self::default();
         match mutation {
@@ -93,7 +93,7 @@ impl MutationScope {
             | Mutation::SetAcl { inode, .. }
             | Mutation::Allocate { inode, .. }
             | Mutation::CopyRange { inode, .. } => scope.inodes.push(*inode),
-            // Registrations, leases and locks only, and what nobody can know.
+            // These mutations change only registrations, leases and locks, or state that no client can have cached.
             Mutation::CreateUnnamed { .. }
             | Mutation::GiveUpExclusive { .. }
             | Mutation::Release { .. }
@@ -127,7 +127,7 @@ impl MutationScope {
 }
 
 impl NameEffect {
-    /// What a mutation with this result did. `before`: what the names of a rename stood for.
+    /// Returns the effects of a mutation with this result. `before` is what the two names of a rename referred to.
     pub fn of(
         mutation: &Mutation,
         result: &MutationResult,
@@ -156,8 +156,8 @@ impl NameEffect {
                     RenameMode::Replace | RenameMode::NoReplace if (parent, name) == (new_parent, new_name) => {
                         Self::Unknown(*parent, name.clone())
                     }
-                    // Renaming a name to another name of the same inode does nothing, so the old one stays; and
-                    // whether it was one is known only if both were.
+                    // Renaming onto another name of the same inode does nothing, so the old name remains. The client
+                    // can rule out that case only if it knew both names.
                     RenameMode::Replace if before.0.is_none() || before.1.is_none() || before.0 == before.1 => {
                         Self::Unknown(*parent, name.clone())
                     }
@@ -169,7 +169,8 @@ impl NameEffect {
                 vec![Self::Xattr(*inode, name.clone(), Some(value.clone()))]
             }
             (Mutation::RemoveXattr { inode, name }, _) => vec![Self::Xattr(*inode, name.clone(), None)],
-            // What is kept of a list may be less; attributes show whether any is.
+            // The server may store less than the list that was set. The attributes show whether it stored a list at
+            // all.
             (Mutation::SetAcl { inode, kind, .. }, _) => vec![Self::UnknownAcl(*inode, *kind)],
             (Mutation::SetAttributes { inode, changes }, _) if changes.mode.is_some() => {
                 vec![Self::UnknownAcl(*inode, AclKind::Access), Self::UnknownCapability(*inode)]
@@ -186,7 +187,7 @@ impl NameEffect {
         }
     }
 
-    /// The inode whose lease covers it; None: all that changed.
+    /// Returns the inode whose lease covers this effect, or `None` if it applies to all changed inodes.
     fn inode(&self) -> Option<InodeId> {
         match self {
             Self::Name(parent, ..) | Self::Unknown(parent, _) | Self::Moved { to: (parent, _), .. } => Some(*parent),
@@ -200,7 +201,8 @@ impl NameEffect {
 }
 
 impl LeaseCache {
-    /// What a name stood for in the last answer about it, valid or not: no answer for a program.
+    /// Returns the inode that a name last referred to, even if the lease is not valid. The result must not be returned
+    /// to an application.
     pub fn guess(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         match self.inodes.get(&parent)?.name(name)? {
             KnownName::Present(inode) => Some(inode),
@@ -208,7 +210,8 @@ impl LeaseCache {
         }
     }
 
-    /// A mutation is about to be sent. Nothing is answered from memory about what it touches from here on.
+    /// Registers a mutation that is about to be sent. From now on, the items that it affects are not served from
+    /// memory.
     pub fn begin_mutation(&mut self, scope: MutationScope) -> LocalMutation {
         let mut mutation = LocalMutation { request: self.requests.begin(self.epoch), scope: MutationScope::default() };
         mutation.scope.flushes = scope.flushes;
@@ -220,7 +223,7 @@ impl LeaseCache {
         mutation
     }
 
-    /// A mutation that was not made yet touches these inodes, too.
+    /// Adds inodes to the scope of a mutation that has not been applied yet.
     pub fn extend_mutation(&mut self, mutation: &mut LocalMutation, inodes: Vec<InodeId>) {
         for inode in inodes {
             if !mutation.scope.inodes.contains(&inode) {
@@ -233,27 +236,27 @@ impl LeaseCache {
         }
     }
 
-    /// Whether a local mutation of the inode is in flight whose effects not even the holder of its exclusive lease
-    /// can predict.
+    /// Returns whether this client has a mutation of the inode in flight whose effects not even the holder of the
+    /// exclusive lease can predict.
     pub fn has_unpredicted_mutation(&self, inode: InodeId) -> bool {
         self.unpredicted.contains(&inode)
     }
 
-    /// The mutation was refused: nothing changed.
+    /// Ends a mutation that was rejected and therefore changed nothing.
     pub fn mutation_refused(&mut self, mutation: LocalMutation) {
         self.end_mutation(&mutation);
         self.requests.end(mutation.request);
     }
 
-    /// It is not known whether the mutation was made, and it will not be made later: what it touches is
-    /// not known any more.
+    /// Ends a mutation that may or may not have been applied, and that will not be applied later. The cached state of
+    /// everything that it affects is dropped.
     pub fn mutation_unknown(&mut self, mutation: LocalMutation) {
         let changed = mutation.scope.inodes.clone();
         self.mutation_made(mutation, &ChangeEffects { changed, ..ChangeEffects::default() }, Vec::new());
     }
 
-    /// The mutation was made. What the answer says about the inodes that it changed is cached, but for those that
-    /// were recalled meanwhile; the rest is dropped.
+    /// Ends a mutation that was applied. The new state of the changed inodes is cached if the response includes it and
+    /// the inode was not recalled in the meantime. The state of the other changed inodes is dropped.
     pub fn mutation_made(&mut self, mutation: LocalMutation, effects: &ChangeEffects, names: Vec<NameEffect>) {
         let contested = self.end_mutation(&mutation);
         let keeps = effects.generation == self.epoch && mutation.request.epoch == self.epoch && self.epoch.0 != 0;
@@ -271,7 +274,7 @@ impl LeaseCache {
         }
         for effect in names {
             let effect = match effect {
-                // Somebody may have put something else under the old name before it was renamed.
+                // Another mutation may have made the old name refer to a different inode before the rename.
                 NameEffect::Moved { from, to, .. }
                     if contested.names.contains(&from) || self.requests.was_recalled(&mutation.request, from.0) =>
                 {
@@ -279,10 +282,10 @@ impl LeaseCache {
                 }
                 effect => effect,
             };
-            // Without what was known before, or a lease now, there is nothing to bring up to date.
+            // An effect can be applied only if the earlier state is cached and the client still holds a lease.
             match effect.inode() {
                 Some(inode) if kept.contains(&inode) => self.apply(inode, effect, &contested),
-                // The leader says nothing of a lease: others may have changed it again by now.
+                // The response includes no lease, so other clients may already have changed the inode again.
                 Some(_) => {}
                 None => self.forget_parents(&effects.changed),
             }
@@ -290,8 +293,8 @@ impl LeaseCache {
         self.requests.end(mutation.request);
     }
 
-    /// Nothing is known of the inode any more, but the leader may count the lease as held, and the kernel may have
-    /// answers cached: it stays here until it is recalled, or given back for want of room.
+    /// Drops the cached state of an inode but keeps an empty entry for it. The leader may consider the lease held, and
+    /// the kernel may have cached replies, so the entry stays until it is recalled or evicted.
     fn mark_stale(&mut self, inode: InodeId) {
         if self.inodes.contains_key(&inode) {
             self.forget(inode);
@@ -299,8 +302,8 @@ impl LeaseCache {
         }
     }
 
-    /// The cluster has a batch of what this mount had made by itself, and the session a lease on all of that but for
-    /// `effects.changed`.
+    /// Records that the cluster has stored a batch of delegated mutations. The session holds a lease on every inode of
+    /// the batch except those in `effects.changed`.
     pub fn told(&mut self, effects: &ChangeEffects) {
         if effects.generation == self.epoch {
             effects.changed.iter().for_each(|inode| self.mark_stale(*inode));
@@ -396,7 +399,7 @@ impl LeaseCache {
     }
 }
 
-/// What another local mutation touched at the same time.
+/// The items that another mutation of this client affected at the same time.
 #[derive(Debug, Default)]
 struct Contested {
     inodes: Vec<InodeId>,

@@ -1,6 +1,7 @@
-//! Changes that this mount makes by itself: it holds the directories exclusively, and no other mount can know of the inodes.
-//! What comes out is what the state machine will come to when it is told; the rules for that are in
-//! [`cairn_common::name_rules`]. Whatever is not certain to succeed is left to the cluster.
+//! Applies delegated mutations, which the client performs locally. It may do so when it holds the directories
+//! exclusively and no other client can know about the inodes. The result equals what the state machine computes when it
+//! later receives the mutation, because both use [`cairn_common::name_rules`]. Any mutation that is not certain to
+//! succeed is left to the cluster.
 
 use std::collections::BTreeMap;
 
@@ -21,52 +22,52 @@ use super::delegations::Delegations;
 use super::lease_cache::LeaseCache;
 use super::local_mutation::{MutationScope, NameEffect};
 
-/// A file that programs use, of which more is known than the cache has.
+/// A file that applications are using. Its own state is more recent than the lease cache.
 #[derive(Clone, Copy, Debug)]
 pub struct InUse {
-    /// As the cluster will have them when it has been told everything.
+    /// The attributes that the cluster will have once it has stored all logged operations.
     pub attributes: Attributes,
-    /// The cluster knows that the file is open, or will.
+    /// Whether the cluster knows that the file is open, or will learn it from the log.
     pub is_registered: bool,
 }
 
-/// What a change needs to know.
+/// The context that a delegated mutation needs.
 #[derive(Debug)]
 pub struct Circumstances<'c> {
-    /// When it is made.
+    /// The time of the mutation.
     pub now: Timestamp,
-    /// Validity of leases.
+    /// The current validity of the leases.
     pub leases: &'c LeaseTime,
-    /// The next number that was reserved.
+    /// The next reserved inode number.
     pub number: Option<InodeId>,
-    /// Files in use that it may concern.
+    /// The files in use that the mutation may affect.
     pub in_use: &'c [InUse],
-    /// What the kernel takes names for.
+    /// The directories that the kernel expects the names to refer to.
     pub expected: &'c [TakenFor],
 }
 
-/// A change that was made.
+/// A mutation that was applied locally.
 #[derive(Debug)]
 pub struct LoggedMutation {
-    /// What its program is told.
+    /// The result for the application.
     pub result: MutationResult,
-    /// All that it has changed.
+    /// Everything that the mutation changed.
     pub effects: ChangeEffects,
-    /// The inode that it has made, under the reserved number.
+    /// The inode that the mutation created with the reserved number, if any.
     pub made: Option<InodeId>,
 }
 
-/// A change while it is thought through.
+/// A mutation whose effects are being computed and have not been applied to the cache yet.
 struct Draft<'d> {
     cache: &'d mut LeaseCache,
     held: &'d Delegations,
     given: &'d Circumstances<'d>,
-    /// New attributes; None: gone.
+    /// The new attributes of each changed inode, or `None` for a deleted inode.
     changed: BTreeMap<InodeId, Option<Attributes>>,
 }
 
 impl LeaseCache {
-    /// Makes a change in memory if this mount may, and it is certain to succeed.
+    /// Applies a mutation in memory if this client is allowed to and the mutation is certain to succeed.
     pub fn make(
         &mut self,
         held: &mut Delegations,
@@ -141,7 +142,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Attributes as this change has left them so far.
+    /// Returns an inode's attributes, including the changes that this mutation has made so far.
     fn known(&mut self, inode: InodeId) -> Option<Attributes> {
         if let Some(changed) = self.changed.get(&inode) {
             return *changed;
@@ -215,7 +216,7 @@ impl Draft<'_> {
         Some(made)
     }
 
-    /// An inode that only this mount knows, all of whose names are in this directory.
+    /// Returns an inode's attributes if only this client knows about it and all of its names are in `directory`.
     fn unseen(&mut self, inode: InodeId, directory: InodeId) -> Option<Attributes> {
         if self.held.is_unseen(inode, directory) { self.known(inode) } else { None }
     }
@@ -241,7 +242,7 @@ impl Draft<'_> {
         Some(MutationResult::Done)
     }
 
-    /// What an entry stood for has lost that name.
+    /// Updates an inode that has lost one of its names.
     fn drop_name(&mut self, mut inode: Attributes) -> Option<()> {
         inode.links = inode.links.checked_sub(1)?;
         inode.ctime = name_rules::changed_at(self.given.now, inode.ctime);
@@ -261,7 +262,7 @@ impl Draft<'_> {
         Some(MutationResult::Done)
     }
 
-    /// Whether the kernel takes the names for what they are.
+    /// Returns whether the names refer to the directories that the kernel expects.
     fn is_expected(&mut self) -> bool {
         let expected = self.given.expected;
         expected.iter().all(|taken| self.name(taken.parent, &taken.name) == Some(KnownName::Present(taken.inode)))
@@ -279,7 +280,7 @@ impl Draft<'_> {
             return None;
         }
         new_name.check().ok()?;
-        // Whether a directory may go to another one, the cluster knows.
+        // Only the cluster can decide whether a directory may be moved to a different parent.
         let moves_directory = self.held.holds(moved) && parent == new_parent;
         let kind = if moves_directory { self.known(moved)?.kind } else { self.unseen(moved, parent)?.kind };
         if let KnownName::Present(replaced) = target {
@@ -290,7 +291,7 @@ impl Draft<'_> {
             self.removed(new_parent, replaced.kind)?;
             self.drop_name(replaced)?;
         }
-        // A file of several names has all of them in one directory.
+        // All names of a file with several links must stay in one directory.
         let mut settled = self.known(moved).filter(|known| parent == new_parent || known.links == 1)?;
         self.removed(parent, kind)?;
         self.added(new_parent, kind)?;
@@ -306,7 +307,7 @@ impl Draft<'_> {
             None => self.held_directory(inode)?,
         };
         let AttributeChanges { mode, uid, gid, size, atime, mtime, clear_suid_sgid, ctime } = *changes;
-        // What takes a program's privileges away, or changes a list, too, is the state machine's.
+        // Changes that remove a file's privileges or also affect an access control list are left to the state machine.
         let is_plain = !changed.xattrs.any() && (place.is_none() || changed.mode & (SETUID | SETGID) == 0);
         let takes_rights_away = clear_suid_sgid && mode.unwrap_or_default() & (SETUID | SETGID) != 0;
         if size.is_some() || ctime.is_some() || !is_plain || takes_rights_away {

@@ -1,10 +1,10 @@
-//! What the mount may answer from its own memory: the rules of leases on the mount's side. Pure: time
-//! comes in as a [`LeaseTime`](cairn_common::client::LeaseTime), nothing is sent from here, and every
-//! table is bounded. Small enough to be cloned into a model.
+//! The client's side of the lease rules, which decide what it may serve from memory. The code is pure: it receives the
+//! time as a [`LeaseTime`](cairn_common::client::LeaseTime), sends no messages, and keeps every table bounded. The
+//! state is small enough for a model checker to clone.
 //!
-//! The promise: whatever is answered from here was true at some moment between the request and the
-//! answer, however late, doubled or overtaken the messages were that brought it, as long as the
-//! leader's side keeps the other half of `docs/design/leases.md`.
+//! Every result served from here was true at some point between the application's request and the reply, even if
+//! messages are delayed, duplicated or reordered. This guarantee requires that the leader follows its side of the rules
+//! in `docs/design/leases.md`.
 
 mod cached_inode;
 mod delegations;

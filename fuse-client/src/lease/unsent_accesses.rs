@@ -1,5 +1,5 @@
-//! Access times that reads have changed and that were not sent to the cluster yet. Attributes that come from the
-//! cluster are shown with them. No recall is about access times, and no lease is needed to change one.
+//! The access times that reads have updated and that have not been sent to the cluster yet. The client merges them into
+//! the attributes that it receives from the cluster. Access times cause no recalls, and updating one needs no lease.
 
 use std::collections::BTreeMap;
 
@@ -7,34 +7,34 @@ use cairn_common::clock::Timestamp;
 use cairn_common::ids::InodeId;
 use cairn_common::protocol::metadata::Attributes;
 
-/// When programs have read what.
+/// The unsent access time of each inode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct UnsentAccesses {
     times: BTreeMap<InodeId, Timestamp>,
 }
 
 impl UnsentAccesses {
-    /// Attributes from the cluster, as they are with these.
+    /// Returns attributes from the cluster with the unsent access time applied.
     pub fn shown(&self, attributes: Attributes) -> Attributes {
         attributes.accessed(self.times.get(&attributes.inode).copied())
     }
 
-    /// How many inodes have been read.
+    /// Returns the number of inodes with an unsent access time.
     pub fn len(&self) -> usize {
         self.times.len()
     }
 
-    /// Whether there is nothing to send.
+    /// Returns whether there is nothing to send.
     pub fn is_empty(&self) -> bool {
         self.times.is_empty()
     }
 
-    /// What to send next, at most `limit` inodes.
+    /// Returns the next access times to send, for at most `limit` inodes.
     pub fn first(&self, limit: usize) -> Vec<(InodeId, Timestamp)> {
         self.times.iter().take(limit).map(|(inode, at)| (*inode, *at)).collect()
     }
 
-    /// The cluster has these. What was read again since then stays.
+    /// Removes access times that the cluster has stored. An entry stays if the inode has been read again since.
     pub fn sent(&mut self, sent: &[(InodeId, Timestamp)]) {
         for (inode, at) in sent {
             if self.times.get(inode) == Some(at) {
@@ -43,12 +43,12 @@ impl UnsentAccesses {
         }
     }
 
-    /// A read has changed the access time.
+    /// Records that a read has updated the access time.
     pub(super) fn note(&mut self, inode: InodeId, at: Timestamp) {
         self.times.insert(inode, at);
     }
 
-    /// A program has set the access time: reads of before do not count any more.
+    /// Discards the access time from earlier reads, because an application has set it explicitly.
     pub fn forget(&mut self, inode: InodeId) {
         self.times.remove(&inode);
     }

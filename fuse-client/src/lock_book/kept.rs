@@ -1,6 +1,6 @@
-//! Locks that this mount gives by itself. While it holds a file exclusively, no other mount can have a lock on it, so the
-//! mount decides and the cluster need not know. It is told when it takes the file back, and before a program waits: who
-//! waits for whom, only the cluster sees.
+//! Locks that this client grants locally. While the client holds a file's exclusive lease, no other client can acquire
+//! a lock on the file, so the cluster need not know about the locks. The client reports them when the lease is
+//! recalled. It also reports them before an application waits for a lock, because only the cluster sees all waiters.
 
 use std::sync::Arc;
 
@@ -12,20 +12,20 @@ use tokio::sync::futures::Notified;
 
 use super::{FileLocks, LockBook, Using};
 
-/// Who decides on the locks of a file.
+/// The party that manages the locks of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Keeper {
     #[default]
     Cluster,
-    /// The cluster, until this mount knows whether others have locks.
+    /// The cluster manages the locks while this client checks whether other clients hold any.
     Asked,
     Mount,
-    /// This mount did, and the cluster is being told: nothing changes meanwhile.
+    /// This client has managed the locks and is reporting them to the cluster. No lock changes in the meantime.
     Telling,
 }
 
 impl Keeper {
-    /// What is to be done where this mount does not decide.
+    /// Returns what the caller must do if this client does not manage the locks.
     fn defers(self) -> Option<Decision> {
         match self {
             Self::Cluster | Self::Asked => Some(Decision::ByCluster),
@@ -35,48 +35,50 @@ impl Keeper {
     }
 }
 
-/// What has become of a change.
+/// The outcome of an attempt to lock or unlock locally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// It was made.
+    /// The change was made.
     Made,
-    /// Another's lock is in the way.
+    /// A lock of another owner conflicts.
     Refused,
-    /// The cluster decides.
+    /// The request must be sent to the cluster.
     ByCluster,
-    /// It has to be told of the others first.
+    /// The file's existing locks must be reported to the cluster first.
     TellFirst,
-    /// It is being told of the others: try again when it was.
+    /// The file's locks are being reported to the cluster. The caller must retry when that is complete.
     Wait,
 }
 
-/// What there is to tell of a file.
+/// The locks of a file that must be reported to the cluster.
 pub enum ToTell {
-    /// Nothing: the cluster knows all.
+    /// The cluster already knows all locks.
     Nothing,
-    /// Another one is at it.
+    /// Another task is reporting the locks.
     Wait,
-    /// These locks.
+    /// The caller must report these locks.
     Locks(Telling),
 }
 
-/// The cluster is being told of the locks of a file. If this is dropped before it is [over](Self::over), it was not told.
+/// A report of a file's locks that is in progress. If it is dropped before [`Self::over`] is called, the locks count as
+/// not reported.
 pub struct Telling {
     book: Arc<LockBook>,
     inode: InodeId,
-    /// Who decides from then on.
+    /// The party that manages the locks after this guard is dropped.
     keeper: Keeper,
-    /// All of them.
+    /// All locks on the file.
     pub locks: Vec<LockRequest>,
 }
 
 impl LockBook {
-    /// Ready when somebody has told the cluster of locks. Take it before the look at what there is to tell.
+    /// Returns a future that completes when a report of locks ends. The caller must create it before checking what
+    /// there is to report.
     pub fn told(&self) -> Notified<'_> {
         self.told.notified()
     }
 
-    /// From here on the cluster decides on the locks of a file, as soon as it knows them.
+    /// Starts to hand over a file's locks to the cluster, which manages them once it knows them.
     pub fn begin_telling(self: &Arc<Self>, inode: InodeId) -> ToTell {
         let mut files = self.files.lock();
         let Some(file) = files.get_mut(&inode) else { return ToTell::Nothing };
@@ -98,12 +100,13 @@ impl LockBook {
         ToTell::Nothing
     }
 
-    /// Whether this mount has locks on a file of which the cluster does not know.
+    /// Returns whether this client has locks on a file that the cluster does not know about.
     pub fn keeps_any(&self, inode: InodeId) -> bool {
         self.files.lock().get(&inode).is_some_and(|file| file.keeper != Keeper::Cluster && !file.owners.is_empty())
     }
 
-    /// The exclusive lease is about to end unasked. False: not yet, because it covers locks.
+    /// Stops managing a file's locks locally, before the exclusive lease is released voluntarily. Returns false if the
+    /// lease must be kept because it still covers locks.
     pub fn end_keeping(&self, inode: InodeId) -> bool {
         let mut files = self.files.lock();
         match files.get(&inode) {
@@ -128,7 +131,7 @@ impl LockBook {
 }
 
 impl Telling {
-    /// The cluster knows all.
+    /// Records that the cluster now knows all locks on the file.
     pub fn over(mut self) {
         self.keeper = Keeper::Cluster;
     }
@@ -156,15 +159,16 @@ impl FileLocks {
         of_owner.map(lock).collect()
     }
 
-    /// Whether there is nothing to remember of the file.
+    /// Returns whether the file's entry can be removed.
     pub(super) fn is_over(&self) -> bool {
         self.owners.is_empty() && matches!(self.keeper, Keeper::Cluster | Keeper::Asked)
     }
 }
 
 impl Using {
-    /// Whether to ask if others have locks on the file: nobody else here has or wants any, so that an answer is about others
-    /// only. Then [`Self::asked`] has to follow.
+    /// Returns whether the caller should query if other clients hold locks on the file. It should if no other local
+    /// owner holds or requests a lock, because the response then concerns only other clients. After a result of true,
+    /// the caller must call [`Self::asked`].
     pub fn begin_asking(&self) -> bool {
         let mut files = self.book.files.lock();
         let Some(file) = files.get_mut(&self.inode) else { return false };
@@ -177,7 +181,8 @@ impl Using {
         is_first
     }
 
-    /// Nobody has any (`is_alone`): this mount decides, unless the file was taken back meanwhile.
+    /// Records the result of that query. If the file has no locks (`is_alone`), this client manages them from now on,
+    /// unless the lease was recalled in the meantime.
     pub fn asked(&self, is_alone: bool) {
         let mut files = self.book.files.lock();
         if let Some(file) = files.get_mut(&self.inode).filter(|file| file.keeper == Keeper::Asked) {
@@ -185,7 +190,8 @@ impl Using {
         }
     }
 
-    /// Locks a range if this mount decides. `waits`: its program will wait for what is in the way.
+    /// Locks a range if this client manages the file's locks. `waits` means that the application will wait if another
+    /// lock conflicts.
     pub fn lock_here(&self, lock: &LockRequest, handle: u64, waits: bool) -> Decision {
         let files = self.book.files.lock();
         let Some(file) = files.get(&self.inode) else { return Decision::ByCluster };
@@ -193,7 +199,7 @@ impl Using {
             return deferred;
         }
         let all = file.all(self.inode);
-        // The rule is the cluster's, and there only the owners differ.
+        // This uses the cluster's conflict rule. All local locks belong to one session, so only their owners differ.
         let session = SessionId(0);
         let as_held = |other: &LockRequest| {
             let LockRequest { owner, range, write, pid, .. } = *other;
@@ -215,12 +221,12 @@ impl Using {
         Decision::Made
     }
 
-    /// Unlocks a range if this mount decides.
+    /// Unlocks a range if this client manages the file's locks.
     pub fn unlock_here(&self, range: LockRange) -> Decision {
         let files = self.book.files.lock();
         let Some(file) = files.get(&self.inode) else { return Decision::ByCluster };
         file.keeper.defers().unwrap_or_else(|| {
-            // Unlocking the middle of a range leaves two.
+            // Unlocking the middle of a range splits it in two.
             let growth = self.growth(range, None);
             if growth > 0 && file.all(self.inode).len() + growth > tunables().local_locks_per_file {
                 return Decision::TellFirst;
@@ -247,7 +253,7 @@ mod tests {
         LockRequest { inode: FILE, owner: owner(id), range: LockRange { start, end }, write: true, pid: 1 }
     }
 
-    /// A book that decides on the file's locks.
+    /// Returns a lock table that manages the file's locks locally.
     fn kept() -> Arc<LockBook> {
         let book = Arc::new(LockBook::default());
         let using = book.enter(FILE, owner(1));

@@ -1,6 +1,7 @@
-//! The locks that programs on this mount hold: so that a close or an unlock of nothing costs nothing, and what must go with
-//! a close is known. The cluster decides, or this mount does ([`kept`]); an owner's changes are made one after another, so
-//! that this is what the cluster will have decided.
+//! Tracks the locks that applications hold through this client. With this table, a close or an unlock that releases
+//! nothing needs no request, and the client knows which locks a close must release. Either the cluster or this client
+//! ([`kept`]) grants the locks. The changes of one owner are made sequentially, so the table matches the cluster's
+//! state.
 
 mod kept;
 
@@ -19,13 +20,13 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 use self::kept::Keeper;
 pub use self::kept::{Decision, Telling, ToTell};
 
-/// All locks of a mount.
+/// All locks that are held through this client.
 #[derive(Debug, Default)]
 pub struct LockBook {
     files: Mutex<HashMap<InodeId, FileLocks>>,
     tickets: AtomicU64,
-    /// The locked ranges of all files, and those that changes in flight may add. This is never less than the server's
-    /// count would be with all locally granted locks.
+    /// The number of locked ranges in all files, plus those that in-flight changes may add. It is never less than the
+    /// server's count would be if the server knew all locally granted locks.
     spans: AtomicUsize,
     told: Notify,
 }
@@ -40,7 +41,7 @@ struct FileLocks {
 /// The locks of one owner on one file.
 #[derive(Debug, Default)]
 pub struct OwnedLocks {
-    /// Held while a change of them is in flight, until its answer is definite.
+    /// Held while a change to these locks is in flight, until its outcome is definite.
     changing: Arc<tokio::sync::Mutex<()>>,
     held: Mutex<Held>,
 }
@@ -48,13 +49,14 @@ pub struct OwnedLocks {
 #[derive(Debug, Default)]
 struct Held {
     spans: Vec<LockSpan>,
-    /// Open files through which they were taken.
+    /// The open files through which the locks were acquired.
     handles: BTreeSet<u64>,
-    /// Calls that are at it.
+    /// The number of calls that are using this entry.
     users: usize,
 }
 
-/// The locks of an owner while a call is at it; they are forgotten when nobody is and nothing is held.
+/// A reference to an owner's locks for the duration of a call. The entry is removed when no call uses it and it holds
+/// no locks.
 #[derive(Debug)]
 pub struct Using {
     book: Arc<LockBook>,
@@ -63,7 +65,8 @@ pub struct Using {
     locks: Arc<OwnedLocks>,
 }
 
-/// Room within the session's limit for the ranges that one change adds. It is held until the change has been recorded.
+/// Capacity within the session's limit for the ranges that one change adds. It is held until the change has been
+/// recorded.
 #[derive(Debug)]
 pub struct Reservation<'b> {
     book: &'b LockBook,
@@ -77,7 +80,7 @@ impl Drop for Reservation<'_> {
 }
 
 impl LockBook {
-    /// The locks of an owner, to change them.
+    /// Returns an owner's locks so that the caller can change them. Creates the entry if necessary.
     pub fn enter(self: &Arc<Self>, inode: InodeId, owner: LockOwner) -> Using {
         let mut files = self.files.lock();
         let locks = files.entry(inode).or_default().owners.entry(owner).or_default().clone();
@@ -85,7 +88,7 @@ impl LockBook {
         Using { book: self.clone(), inode, owner, locks }
     }
 
-    /// The same, if the owner has any or is asking for some.
+    /// Returns an owner's locks if the owner holds or is requesting any.
     pub fn find(self: &Arc<Self>, inode: InodeId, owner: LockOwner) -> Option<Using> {
         let files = self.files.lock();
         let locks = files.get(&inode)?.owners.get(&owner)?.clone();
@@ -94,24 +97,25 @@ impl LockBook {
         Some(Using { book: self.clone(), inode, owner, locks })
     }
 
-    /// Whether anybody has a lock on the file, or is asking for one.
+    /// Returns whether any owner holds or is requesting a lock on the file.
     pub fn concerns(&self, inode: InodeId) -> bool {
         self.files.lock().get(&inode).is_some_and(|file| !file.owners.is_empty())
     }
 
-    /// The session is over, and all locks are.
+    /// Drops all locks because the session has ended.
     pub fn forget_all(&self) {
         self.files.lock().clear();
         self.spans.store(0, Ordering::Relaxed);
         self.told.notify_waiters();
     }
 
-    /// The owner has a lock on the file, or is asking for one.
+    /// Returns whether the owner holds or is requesting a lock on the file.
     pub fn has(&self, inode: InodeId, owner: LockOwner) -> bool {
         self.files.lock().get(&inode).is_some_and(|file| file.owners.contains_key(&owner))
     }
 
-    /// An open file is gone: owners that have taken their locks through it and through no other.
+    /// Records that an open file has been released. Returns the owners that acquired their locks only through that open
+    /// file.
     pub fn handle_is_gone(&self, inode: InodeId, handle: u64) -> Vec<LockOwner> {
         let files = self.files.lock();
         let Some(file) = files.get(&inode) else { return Vec::new() };
@@ -122,7 +126,7 @@ impl LockBook {
         gone.map(|(owner, _)| *owner).collect()
     }
 
-    /// The open files that own locks on a file: all of them, or those whose locks conflict with `wanted`.
+    /// Returns the open files that own locks on a file: all of them, or those whose locks conflict with `wanted`.
     pub fn locking_handles(&self, inode: InodeId, wanted: Option<&LockRequest>) -> Vec<u64> {
         let files = self.files.lock();
         let Some(file) = files.get(&inode) else { return Vec::new() };
@@ -136,7 +140,7 @@ impl LockBook {
         locking.map(|(owner, _)| owner.id).collect()
     }
 
-    /// The owners that still have locks on a file although their open files are gone.
+    /// Returns the owners that still have locks on a file although their open files have been released.
     pub fn closed_owners(&self, inode: InodeId) -> Vec<LockOwner> {
         let files = self.files.lock();
         let Some(file) = files.get(&inode) else { return Vec::new() };
@@ -153,34 +157,34 @@ impl LockBook {
     }
 
     fn recount(&self, fewer: usize, more: usize) {
-        // A session that is over has counted none since.
+        // The subtraction saturates because the count is reset when the session ends.
         let count = |count: usize| Some((count + more).saturating_sub(fewer));
         let _ = self.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
     }
 
-    /// A number for a wait.
+    /// Returns a new ticket, which identifies one wait for a lock.
     pub fn ticket(&self) -> u64 {
         self.tickets.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Files on which there are locks, and their owners.
+    /// Returns the number of lock owners, summed over all files.
     pub fn count(&self) -> usize {
         self.files.lock().values().map(|file| file.owners.len()).sum()
     }
 }
 
 impl Using {
-    /// To be held while a change is in flight.
+    /// Acquires the guard that the caller must hold while a change is in flight.
     pub async fn changing(&self) -> OwnedMutexGuard<()> {
         self.locks.changing.clone().lock_owned().await
     }
 
-    /// Whether any byte of a range is locked.
+    /// Returns whether the owner has locked any byte of a range.
     pub fn holds_any(&self, range: LockRange) -> bool {
         lock_spans::holds_any(&self.locks.held.lock().spans, range)
     }
 
-    /// The parts of a range that are locked.
+    /// Returns the parts of a range that the owner has locked.
     pub fn held_within(&self, range: LockRange) -> Vec<LockSpan> {
         let held = self.locks.held.lock();
         let cut = |span: &LockSpan| {
@@ -190,14 +194,15 @@ impl Using {
         held.spans.iter().filter(|span| span.range.overlaps(range)).map(cut).collect()
     }
 
-    /// The number of ranges that the owner gains by locking a range, or by unlocking it if `set` is None.
+    /// Returns the number of ranges that the owner gains by locking a range, or by unlocking it if `set` is `None`.
     fn growth(&self, range: LockRange, set: Option<(bool, u32)>) -> usize {
         let held = self.locks.held.lock();
         lock_spans::replace(&held.spans, range, set).len().saturating_sub(held.spans.len())
     }
 
-    /// Reserves room for such a change. The client enforces the session's limit because the server does not count the
-    /// locally granted locks: it would give their room to others, and refuse them when it is told of them.
+    /// Reserves capacity for locking or unlocking a range. The client enforces the session's limit because the server
+    /// does not count locally granted locks. The server would give their capacity to other locks, and then reject them
+    /// when the client reports them.
     ///
     /// # Errors
     /// `NoLocks` if the change would exceed the limit.
@@ -210,7 +215,7 @@ impl Using {
         Ok(Reservation { book: &self.book, spans })
     }
 
-    /// A lock was given, through an open file.
+    /// Records a lock that was acquired through an open file.
     pub fn given(&self, lock: &LockRequest, handle: u64) {
         let mut held = self.locks.held.lock();
         let spans = lock_spans::replace(&held.spans, lock.range, Some((lock.write, lock.pid)));
@@ -218,7 +223,7 @@ impl Using {
         held.handles.insert(handle);
     }
 
-    /// A range was unlocked.
+    /// Records that a range was unlocked.
     pub fn gone(&self, range: LockRange) {
         let mut held = self.locks.held.lock();
         let spans = lock_spans::replace(&held.spans, range, None);
@@ -278,7 +283,8 @@ mod tests {
         assert!(!book.concerns(FILE) && book.find(FILE, owner(1)).is_none());
     }
 
-    /// The kernel reports the end of an open file late: what was locked since through another stays.
+    /// The kernel reports the release of an open file late. Locks acquired since then through another open file must
+    /// remain.
     #[test]
     fn what_was_taken_through_another_open_file_stays() {
         let book = Arc::new(LockBook::default());

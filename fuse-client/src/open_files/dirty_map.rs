@@ -1,11 +1,12 @@
-//! The bytes of one file that are written but not committed, by byte: a byte that nobody wrote here
-//! is never sent, so two mounts that write different bytes of one page do not overwrite each other.
-//! Segments never cross a multiple of the block size. Every byte is charged to the mount's grant, here or by
-//! its upload. No IO, no clock, no tasks.
+//! The data of one file that has been written but not committed. The map tracks individual bytes and never sends a byte
+//! that this client did not write. Two clients that write different bytes of one page therefore do not overwrite each
+//! other. Segments never cross a multiple of the block size, and the range between two such multiples is called a
+//! window. Every byte is charged to the client's space reservation, either here or by its upload. This module uses no
+//! I/O, clock or tasks.
 //!
-//! The map orders bytes by offset, but a crash must keep a prefix of the writes in time (P3). So the map never holds more
-//! than one commit can carry ([`DirtyMap::has_room`]), and only a file that was written in ascending order is committed in
-//! parts ([`DirtyMap::is_ascending`]).
+//! The map orders bytes by offset, but a crash must preserve a prefix of the writes in time order (P3). The map
+//! therefore never holds more than one commit can carry ([`DirtyMap::has_room`]), and a file is committed in parts only
+//! if it was written in ascending order ([`DirtyMap::is_ascending`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,45 +19,46 @@ use cairn_common::tunables::tunables;
 
 use crate::blocks::upload::{Upload, inline_extent};
 
-/// A write this long at the start of a window will likely fill it: room for all of it is made at once.
+/// A write of this length at the start of a window is likely to be followed by writes that fill the window, so the
+/// whole buffer is allocated at once.
 const LIKELY_FULL_BYTES: usize = 128 << 10;
 
-/// What is charged for a segment besides its bytes: about what a record on a disk, and its place in the
-/// index, takes.
+/// The charge for a segment in addition to its bytes. It approximates the size of a record on disk and of its index
+/// entry.
 const SEGMENT_COST: u64 = 512;
 
-/// Dirty bytes of a file; the newest write of a byte wins.
+/// The dirty bytes of a file. The most recent write of each byte wins.
 #[derive(Debug, Default)]
 pub struct DirtyMap {
     segments: BTreeMap<u64, Segment>,
     bytes: u64,
-    /// Of these, those that are on stable storage.
+    /// The number of dirty bytes that are already on stable storage.
     synced_bytes: u64,
-    /// Segments that are not frozen, and the bytes in them.
+    /// The number of segments that are not frozen. `open_bytes` is their total length.
     open_segments: u64,
     open_bytes: u64,
-    /// For these; uploads have their own.
+    /// The charge for the segments that are not frozen. Uploads have their own charges.
     charge: Charge,
-    /// The order of the offsets may differ from the order of the writes.
+    /// Whether the order of the offsets may differ from the order of the writes.
     is_reordered: bool,
 }
 
 #[derive(Debug)]
 enum Segment {
-    /// May still grow and change.
+    /// Bytes that can still be extended or overwritten.
     Open(BytesMut),
-    /// On its way into the metadata itself because a program syncs it, or there already. What was one write may be in many
-    /// of these, so the next flush makes blocks of them.
+    /// Bytes that are being stored, or are already stored, inline in the metadata because an application synced them.
+    /// One write may be split over many inline extents, so the next flush turns these bytes into blocks.
     Synced { bytes: BytesMut, is_stored: bool },
-    /// A slice of something on its way into the cluster; `is_synced`: that was `Synced`.
+    /// A slice of an upload. `is_synced` means that the bytes were previously `Synced`.
     Frozen { bytes: Bytes, block_offset: u32, upload: Arc<Upload>, is_synced: bool },
 }
 
-/// Neighbouring bytes that become an upload, or a part of one.
+/// Contiguous bytes that become an upload or a part of one.
 struct Run {
     start: u64,
     bytes: BytesMut,
-    /// All of them are on stable storage.
+    /// Whether all of the bytes are on stable storage.
     is_synced: bool,
 }
 
@@ -66,7 +68,7 @@ impl Run {
     }
 }
 
-/// A part of a file that a commit names.
+/// A range of a file that a commit includes.
 #[derive(Clone, Debug)]
 pub struct Committing {
     offset: u64,
@@ -76,7 +78,7 @@ pub struct Committing {
 }
 
 impl Committing {
-    /// The extent for the commit, and how new its replicas are; None while its block is not durable.
+    /// Returns the extent for the commit and the generation of its replicas, or `None` while its block is not durable.
     pub fn extent(&self) -> Option<(NewExtent, Generation)> {
         self.upload.extent(self.offset, self.block_offset, self.length)
     }
@@ -98,7 +100,7 @@ impl Segment {
         matches!(self, Self::Synced { is_stored: true, .. } | Self::Frozen { is_synced: true, .. })
     }
 
-    /// Cuts off the first `length` bytes.
+    /// Splits off and returns the first `length` bytes.
     fn split_front(&mut self, length: u64) -> Self {
         match self {
             Self::Open(bytes) => Self::Open(bytes.split_to(length as usize)),
@@ -124,27 +126,27 @@ impl Segment {
 }
 
 impl DirtyMap {
-    /// Dirty bytes.
+    /// Returns the number of dirty bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Those that are not on stable storage.
+    /// Returns the number of dirty bytes that are not on stable storage.
     pub fn owed_bytes(&self) -> u64 {
         self.bytes - self.synced_bytes
     }
 
-    /// Whether nothing waits to be committed.
+    /// Returns whether nothing is waiting to be committed.
     pub fn is_empty(&self) -> bool {
         self.segments.is_empty()
     }
 
-    /// First offset behind all dirty bytes.
+    /// Returns the offset just past the last dirty byte.
     pub fn end(&self) -> Option<u64> {
         self.segments.last_key_value().map(|(start, segment)| start + segment.len())
     }
 
-    /// Whether all is on its way but for the beginning of the last window.
+    /// Returns whether everything is frozen except for one segment at the start of the last window.
     pub fn is_frozen_but_for_last_window(&self) -> bool {
         let last = self.segments.last_key_value();
         self.open_segments == 1
@@ -153,36 +155,37 @@ impl DirtyMap {
             })
     }
 
-    /// What must be charged before `bytes` bytes are written somewhere. What of it turns out not to be needed is
-    /// given back.
+    /// Returns the amount that must be charged before a write of `bytes` bytes at any offset. The part that turns out
+    /// to be unnecessary is released afterwards.
     pub fn cost(bytes: usize) -> u64 {
         let bytes = bytes as u64;
         bytes + (bytes / tunables().block_bytes + 2) * SEGMENT_COST
     }
 
-    /// Whether everything still fits into one commit after a write of this length. The write may add a segment in each
-    /// block that it touches, and split an older segment in two.
+    /// Returns whether everything still fits into one commit after a write of this length. The write may add a segment
+    /// in each block that it touches, and may split an older segment in two.
     pub fn has_room(&self, bytes: usize) -> bool {
         let added = (bytes as u64).div_ceil(tunables().block_bytes) as usize + 2;
         self.is_empty() || self.segments.len() + added <= tunables().extents_per_message
     }
 
-    /// Whether a flush should begin now, so that the application need not wait for room later.
+    /// Returns whether a flush should begin now, so that the application does not have to wait for a full map later.
     pub fn is_half_full(&self) -> bool {
         self.segments.len() > tunables().extents_per_message / 2
     }
 
-    /// Whether the bytes at lower offsets were all written before those at higher offsets.
+    /// Returns whether the bytes at lower offsets were all written before those at higher offsets.
     pub fn is_ascending(&self) -> bool {
         !self.is_reordered
     }
 
-    /// Records that a flush has left its frozen bytes here. Their order among later writes is not known.
+    /// Records that a failed flush has left its frozen bytes in the map. Their order relative to later writes is
+    /// unknown.
     pub fn flush_failed(&mut self) {
         self.is_reordered = true;
     }
 
-    /// Takes bytes in, for which at least [`Self::cost`] is charged.
+    /// Adds written bytes. `charge` must cover at least [`Self::cost`].
     pub fn write(&mut self, mut offset: u64, mut data: &[u8], charge: Charge) {
         self.charge.absorb(charge);
         self.is_reordered |= self.end().is_some_and(|end| offset < end);
@@ -196,7 +199,7 @@ impl DirtyMap {
         self.give_back();
     }
 
-    /// Gives back what is charged for more than is open.
+    /// Releases the part of the charge that the open segments do not need.
     fn give_back(&mut self) {
         self.charge.cut_to(self.open_bytes + self.open_segments * SEGMENT_COST);
     }
@@ -272,12 +275,12 @@ impl DirtyMap {
         Some(segment)
     }
 
-    /// Forgets everything.
+    /// Discards all dirty bytes.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// The dirty bytes within `[from, to)`, ascending.
+    /// Returns the dirty bytes within `[from, to)`, in ascending order.
     pub fn snapshot(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
         let first = self.segments.range(..from).next_back();
         first
@@ -300,8 +303,9 @@ impl DirtyMap {
         Some(upload)
     }
 
-    /// Takes all that is owed for a commit with the bytes in it; None if that is much, or on its way otherwise. The bytes
-    /// stay here. Behind the commit comes [`Self::synced`]; there is one at a time.
+    /// Returns inline extents for all bytes that are not on stable storage. Returns `None` if there are too many, or if
+    /// some are already part of an upload. The bytes stay in the map. The caller must call [`Self::synced`] after the
+    /// commit, and only one such commit may be in flight.
     pub fn sync_inline(&mut self) -> Option<Vec<(NewExtent, Generation)>> {
         let owed: Vec<(&u64, &Segment)> = self.segments.iter().filter(|(_, segment)| !segment.is_synced()).collect();
         let pieces: u64 = owed.iter().map(|(_, segment)| segment.len().div_ceil(tunables().inline_bytes as u64)).sum();
@@ -321,7 +325,7 @@ impl DirtyMap {
         Some(extents)
     }
 
-    /// The last such commit was carried out, or not.
+    /// Records whether the commit that [`Self::sync_inline`] prepared has succeeded.
     pub fn synced(&mut self, is_stored: bool) {
         let is_sent = |segment: &Segment| matches!(segment, Segment::Synced { is_stored: false, .. });
         let sent = self.segments.iter().filter(|(_, segment)| is_sent(segment)).map(|(start, _)| *start);
@@ -332,7 +336,8 @@ impl DirtyMap {
         }
     }
 
-    /// Turns all that is not on its way into uploads: one a run, short runs packed into one block.
+    /// Turns all segments that are not frozen into uploads. Each run becomes one upload, except that short runs are
+    /// packed together into one block.
     pub fn freeze_all(&mut self, inline: bool) {
         self.is_reordered = false;
         let mut pack: Vec<Run> = Vec::new();
@@ -354,7 +359,7 @@ impl DirtyMap {
         self.give_back();
     }
 
-    /// Takes the open segments out, neighbours within a window joined.
+    /// Removes the open segments and returns them as runs. Adjacent segments within one window are joined.
     fn take_open_runs(&mut self) -> Vec<Run> {
         let open: Vec<u64> =
             self.segments.iter().filter(|(_, segment)| !segment.is_frozen()).map(|(start, _)| *start).collect();
@@ -384,7 +389,7 @@ impl DirtyMap {
         upload
     }
 
-    /// An upload of bytes that were open, with what is charged for them.
+    /// Creates an upload from bytes that were open, and moves their charge to it.
     fn upload(&mut self, bytes: Bytes, inline: bool) -> Arc<Upload> {
         let charge = self.charge.split(bytes.len() as u64 + SEGMENT_COST);
         Upload::new(bytes, inline, charge)
@@ -409,7 +414,7 @@ impl DirtyMap {
         }
     }
 
-    /// The uploads that bytes here still belong to, each once.
+    /// Returns the distinct uploads that the frozen segments belong to.
     pub fn uploads(&self) -> Vec<Arc<Upload>> {
         let mut uploads: Vec<Arc<Upload>> = Vec::new();
         for segment in self.segments.values() {
@@ -422,7 +427,7 @@ impl DirtyMap {
         uploads
     }
 
-    /// Bytes that a commit could name now, counted from the first dirty byte on.
+    /// Returns the number of bytes that could be committed now, starting at the first dirty byte.
     pub fn stored_prefix_bytes(&self) -> u64 {
         self.stored_prefix().map(|(_, bytes, ..)| bytes.len() as u64).sum()
     }
@@ -437,8 +442,8 @@ impl DirtyMap {
         })
     }
 
-    /// What a commit can name: stored runs from the first dirty byte on, so that no size is shown
-    /// before the data below it (P3). At most `limit` extents.
+    /// Returns up to `limit` extents that can be committed now. These are the stored runs from the first dirty byte on,
+    /// so that a new file size never becomes visible before the data below it (P3).
     pub fn committable(&self, limit: usize) -> (Vec<NewExtent>, Vec<Committing>) {
         self.stored_prefix()
             .take(limit)
@@ -449,8 +454,8 @@ impl DirtyMap {
             .unzip()
     }
 
-    /// All that is frozen now, stored or not: what a flush owes, also if some of it is written again before
-    /// it is committed (the newer bytes come later, and until then these must be there).
+    /// Returns all frozen ranges, whether or not they are stored. A flush must commit all of them, even those that are
+    /// overwritten before the commit, because the newer bytes become durable only later.
     pub fn frozen(&self) -> Vec<Committing> {
         let part = |(start, segment): (&u64, &Segment)| match segment {
             Segment::Frozen { bytes, block_offset, upload, .. } => Some(Committing {
@@ -464,7 +469,7 @@ impl DirtyMap {
         self.segments.iter().filter_map(part).collect()
     }
 
-    /// Forgets what was committed, except bytes that were written again meanwhile.
+    /// Removes the committed ranges, except for bytes that were overwritten in the meantime.
     pub fn committed(&mut self, parts: &[Committing]) {
         for part in parts {
             let end = part.offset + part.length;
@@ -506,7 +511,7 @@ mod tests {
     }
 
     thread_local! {
-        /// Of the test that runs on the thread.
+        /// The space reservation of the test that runs on this thread.
         static GRANT: Arc<WriteGrant> = ample();
     }
 
@@ -523,12 +528,12 @@ mod tests {
             offset: u64,
         },
         Freeze,
-        /// Syncs what is little, while `meanwhile` is written; it works or not.
+        /// Syncs a small amount of data inline while `meanwhile` is written. `works` says whether the commit succeeds.
         Sync {
             meanwhile: (u64, usize, u8),
             works: bool,
         },
-        /// Commits what can be, after `meanwhile` was written.
+        /// Commits the committable ranges, after `meanwhile` has been written.
         Commit {
             meanwhile: (u64, usize, u8),
         },
@@ -563,12 +568,12 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// Zero in a model is "not dirty". Inline uploads count as stored, so no backend is needed.
+        /// In the model, a zero byte means "not dirty". Inline uploads count as stored, so the test needs no backend.
         #[test]
         fn dirty_bytes_are_the_newest_and_leave_only_when_committed(steps in prop::collection::vec(step(), 1..40)) {
             let mut map = DirtyMap::default();
             let mut dirty = vec![0u8; MODEL_BYTES];
-            // Zero: not dirty, or not on stable storage.
+            // A zero byte is either not dirty or not on stable storage.
             let mut synced = vec![0u8; MODEL_BYTES];
             let mut has_joined = false;
             for step in steps {
@@ -632,7 +637,7 @@ mod tests {
                 prop_assert!(charged >= map.bytes());
                 let count = |bytes: &[u8]| bytes.iter().filter(|byte| **byte != 0).count();
                 prop_assert_eq!(map.bytes() as usize, count(&dirty));
-                // Synced bytes that have become one upload with others are owed again.
+                // Synced bytes count as unsynced again once they are joined with other bytes in one upload.
                 let owed = count(&dirty) - count(&synced);
                 prop_assert!(map.owed_bytes() as usize == owed || has_joined && map.owed_bytes() as usize > owed);
                 let mut found = vec![0u8; MODEL_BYTES];
@@ -694,7 +699,7 @@ mod tests {
         assert!(!map.is_ascending());
     }
 
-    /// fsync waits for what was written before it, whatever is written while it waits.
+    /// fsync must store the data that was written before it, regardless of what is written while it waits.
     #[test]
     fn a_flush_owes_what_is_written_again_meanwhile() {
         let mut map = DirtyMap::default();

@@ -1,4 +1,5 @@
-//! Extents of a file as far as they were queried, of one data version; of another version nothing is answered. Pure.
+//! Caches the extents of a file that have been queried so far. They all belong to one data version, and lookups for any
+//! other version miss. This module is pure.
 
 use std::collections::BTreeMap;
 
@@ -8,17 +9,17 @@ use cairn_common::tunables::tunables;
 
 use crate::extent_page::{AllExtents, ExtentPage};
 
-/// Known extents.
+/// The known extents of a file.
 #[derive(Debug, Default)]
 pub struct ExtentMap {
     version: DataVersion,
     extents: BTreeMap<u64, Extent>,
-    /// Ranges that were answered: start → end, apart from each other.
+    /// The disjoint ranges whose extents are known, as a map from start to end.
     covered: BTreeMap<u64, u64>,
 }
 
 impl ExtentMap {
-    /// The extents within `[from, to)`, cut to it, if all of the range is known as of `version`.
+    /// Returns the extents within `[from, to)`, clipped to that range, if the whole range is known for `version`.
     pub fn lookup(&self, version: DataVersion, from: u64, to: u64) -> Option<Vec<Extent>> {
         if version != self.version || self.covered_to(from) < to {
             return None;
@@ -28,7 +29,7 @@ impl ExtentMap {
         Some(parts.filter_map(|(_, extent)| extent.slice(from, to)).collect())
     }
 
-    /// All extents of the file, if all are known as of `version` and there are at most so many.
+    /// Returns all extents of the file, if all are known for `version` and there are at most `most`.
     pub fn all(&self, version: DataVersion, most: usize) -> Option<AllExtents> {
         if self.extents.len() > most { None } else { self.lookup(version, 0, u64::MAX).map(AllExtents::complete) }
     }
@@ -57,14 +58,16 @@ impl ExtentMap {
         if version > self.version || self.extents.len() + extents.len() > tunables().open_file_extents {
             *self = Self { version, ..Self::default() };
         }
-        // An extent across the border of two answers comes with both: each counts for its own side.
+        // An extent that spans the boundary between two responses appears in both. Each response supplies only its own
+        // part.
         self.cut(from, to);
         let parts = extents.iter().filter_map(|extent| extent.slice(from, to));
         self.extents.extend(parts.map(|extent| (extent.offset, extent)));
         self.cover(from, to);
     }
 
-    /// This mount's own commit, and nothing else, made `after` of `before`, by writing these extents.
+    /// Applies a commit by this client that wrote these extents. It must be the only change between the versions
+    /// `before` and `after`.
     pub fn committed(&mut self, before: DataVersion, after: DataVersion, extents: impl IntoIterator<Item = Extent>) {
         if self.version != before {
             return;
@@ -81,7 +84,7 @@ impl ExtentMap {
         }
     }
 
-    /// Takes `[from, to)` out of what is there.
+    /// Removes the range `[from, to)` from the cached extents.
     fn cut(&mut self, from: u64, to: u64) {
         let first = self.extents.range(..from).next_back().filter(|(_, extent)| extent.end() > from);
         let starts = first.into_iter().chain(self.extents.range(from..to)).map(|(start, _)| *start);

@@ -1,5 +1,5 @@
-//! The lock of a file's state. Its mutex knows no poison: what a panic leaves half done under it would be used. So the
-//! guard marks the state as interrupted, and programs get that as an error.
+//! The guard for the lock on a file's state. The mutex has no poisoning, so a state that a panic left half updated
+//! would still be used. The guard therefore marks the state as interrupted, and applications receive an error.
 
 use std::ops::{Deref, DerefMut};
 
@@ -7,15 +7,15 @@ use parking_lot::MutexGuard;
 
 /// A state that a panic may leave half changed.
 pub trait Interruptible {
-    /// A panic has ended a change of it halfway.
+    /// Records that a panic has interrupted a change of the state.
     fn interrupted(&mut self);
 }
 
-/// A file's state, for as long as this lasts.
+/// Exclusive access to a file's state.
 #[derive(Debug)]
 pub struct FileGuard<'f, S: Interruptible> {
     state: MutexGuard<'f, S>,
-    /// Taken by something that is dropped because of a panic elsewhere.
+    /// Whether the lock was taken by a destructor during a panic that started elsewhere.
     is_cleanup: bool,
 }
 

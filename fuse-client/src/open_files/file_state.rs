@@ -1,5 +1,6 @@
-//! One file on this mount: attributes as known, dirty bytes over them, extents of one version,
-//! registrations with the cluster, failures to report. Shared by all handles of the inode.
+//! The client's state for one file: the known attributes, the dirty bytes, the extents of one version, the
+//! registrations with the cluster, and the failures that still have to be reported. All handles of the inode share this
+//! state.
 
 use std::sync::Arc;
 
@@ -19,103 +20,106 @@ use crate::open_files::PendingChanges;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::extent_map::ExtentMap;
 
-/// How an access time that a read has changed gets to the cluster.
+/// The way in which an access time that a read has updated reaches the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessIsSent {
-    /// In place of one that a program has set, and that is still in memory.
+    /// It replaces an access time that an application has set and that is still buffered.
     WithPendingChanges,
-    /// With those of other reads.
+    /// It is sent in a batch with the access times of other reads.
     ByItself,
 }
 
-/// A file.
+/// The client's state for one file.
 #[derive(Debug)]
 pub struct FileState {
-    /// Its inode.
+    /// The file's inode.
     pub inode: InodeId,
-    /// Held while a program's change of size or bytes is under way, until its answer is definite, so
-    /// that later ones come later. Taken before `changing`. Not held for flushes that another mount
-    /// waits for: two mounts that truncate one file would wait for each other.
+    /// Orders an application's changes to the size or the data. It is held until the outcome of a change is definite,
+    /// and is taken before `changing`. It is not held for a flush that another client waits for, because two clients
+    /// that truncate one file would then deadlock.
     pub ordering: tokio::sync::Mutex<()>,
-    /// Held while buffered bytes are committed, until the answer is definite: one commit at a time. A recall waits for
-    /// it, so its holder must not wait for another client or for an unreserved request slot.
+    /// Held while buffered bytes are committed, until the outcome is definite, so that only one commit runs at a time.
+    /// A recall waits for this lock, so its holder must not wait for another client or for an unreserved request slot.
     pub changing: tokio::sync::Mutex<()>,
-    /// Held while a registration or the exclusive lease is requested or given back.
+    /// Held while a registration or the exclusive lease is being requested or released.
     pub registering: Arc<tokio::sync::Mutex<()>>,
-    /// Notified when the exclusive lease has ended: writes that waited for that go on.
+    /// Notified when the exclusive lease has been released, so that waiting writes can continue.
     pub exclusive_ended: Notify,
-    /// The pool for new blocks, and when the leader said so. Held while it is asked.
+    /// The pool for new blocks, and the time at which the leader reported it. The lock is held during that query.
     pub pool: tokio::sync::Mutex<Option<(PoolId, Instant)>>,
     inner: Mutex<FileInner>,
 }
 
-/// The part of a file's state that changes under its lock. No lock is taken and nothing waits while
-/// it is held.
+/// The mutable part of a file's state. While its lock is held, no other lock is taken and nothing waits.
 #[derive(Debug)]
 pub struct FileInner {
-    /// Newest attributes seen, all of one answer.
+    /// The newest attributes that the client has seen. All fields come from one response.
     pub known: Option<Attributes>,
-    /// Bytes newer than those, seen without the attributes that go with them: their version, and the
-    /// file's length with them.
+    /// The data version and file length, if the client has seen data that is newer than `known` without the matching
+    /// attributes.
     newer_bytes: Option<(DataVersion, u64)>,
-    /// A local mutation has changed them, and its answer did not bring the new ones.
+    /// Whether a mutation by this client has changed the attributes without returning the new ones.
     stale: bool,
-    /// How often that has happened.
+    /// The number of times that the attributes have been marked stale.
     stale_marks: u64,
-    /// Bytes that are not committed.
+    /// The bytes that are not committed yet.
     pub dirty: DirtyMap,
-    /// Its last name is gone, and with it bytes that were not committed: what programs saw last.
+    /// The attributes that applications last saw, if uncommitted data was discarded when the file's last name was
+    /// removed.
     pub discarded: Option<Attributes>,
-    /// Attributes that a program has set under the exclusive lease; sent behind the dirty bytes.
+    /// The attribute changes that are buffered under the exclusive lease. They are sent after the dirty bytes.
     pub pending: Option<PendingChanges>,
-    /// The exclusive lease: whether `dirty` may wait, and programs be answered from all this.
+    /// The exclusive lease, which decides whether writes may be buffered and requests may be served from this state.
     pub exclusive_lease: ExclusiveLease,
-    /// When programs have read it, and attributes of before do not show it.
+    /// The time of the last read that updated the access time, which older attributes do not reflect.
     accessed: Option<Timestamp>,
-    /// When the oldest of them was written.
+    /// The time of the oldest buffered change.
     pub dirty_since: Option<Instant>,
-    /// When the last block of them was begun, if it has only been appended to since.
+    /// The time at which the last dirty block was started, if the file has only been appended to since.
     pub last_block_since: Option<Instant>,
-    /// When the newest of them was written, as programs see it. None: before a program set the modification
-    /// time, and the cluster knows that.
+    /// The time of the newest buffered write, as applications see it. It is `None` if an application has set the
+    /// modification time since that write and the cluster has stored it.
     pub local_mtime: Option<Timestamp>,
-    /// Some of `dirty` was written by somebody who takes suid and sgid away. Means nothing without `dirty`.
+    /// Whether some of `dirty` was written by a caller whose writes clear the setuid and setgid bits. It has no meaning
+    /// while `dirty` is empty.
     pub clear_suid_sgid: bool,
-    /// The directory in which this mount has made it.
+    /// The directory in which this client created the file, if it did.
     pub made_in: Option<InodeId>,
-    /// Extents as of one data version.
+    /// The known extents of one data version.
     pub extents: ExtentMap,
-    /// Whether a background task of the write path is at work on this file.
+    /// Whether a background flush of this file is running.
     pub flushing: bool,
-    /// An unbuffered write is in flight. Nothing is buffered meanwhile, because a recall would store it first.
+    /// Whether an unbuffered write is in flight. Nothing is buffered in the meantime, because a recall would store the
+    /// buffered data ahead of that write.
     pub is_writing_directly: bool,
-    /// Failures that lost data, counted; each handle reports what it has not reported.
+    /// The number of failures that lost data. Each handle reports the failures that it has not reported yet.
     pub failures: u64,
-    /// The newest of them.
+    /// The most recent of those failures.
     pub last_failure: Option<ClientError>,
-    /// `security.capability` is known not to exist, while the exclusive lease is held: another mount that sets it
-    /// recalls the lease first. The kernel requests it before the first write after it got attributes.
+    /// Whether `security.capability` is known not to exist. This is valid while the exclusive lease is held, because
+    /// another client must recall the lease to set the attribute. The kernel requests it before the first write after
+    /// it has received attributes.
     pub no_capability: bool,
-    /// Counts how often that was marked stale.
+    /// The number of times that `no_capability` has been marked stale.
     pub capability_epoch: u64,
-    /// For reading and for writing.
+    /// The registrations for reading and for writing.
     pub registrations: [Registration; 2],
 }
 
-/// How a file is registered with the cluster in one mode.
+/// The state of a file's registration with the cluster in one open mode.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Registration {
-    /// The cluster knows of it.
+    /// Whether the cluster has recorded the file as open in this mode.
     pub registered: bool,
-    /// Users: handles and opens under way.
+    /// The number of handles and opens in progress that use the registration.
     pub references: u32,
-    /// The releaser has it on its list.
+    /// Whether the registration is on the list of the task that releases idle registrations.
     pub queued: bool,
-    /// When the last user went.
+    /// The time at which the last reference was dropped.
     pub idle_since: Option<Instant>,
 }
 
-/// Index of a mode in [`FileInner::registrations`].
+/// Returns the index of a mode in [`FileInner::registrations`].
 pub fn mode_index(mode: OpenMode) -> usize {
     match mode {
         OpenMode::Read => 0,
@@ -124,7 +128,7 @@ pub fn mode_index(mode: OpenMode) -> usize {
 }
 
 impl FileState {
-    /// A file of which nothing is known.
+    /// Creates the state for a file about which nothing is known yet.
     pub fn new(inode: InodeId) -> Self {
         Self {
             inode,
@@ -160,19 +164,20 @@ impl FileState {
         }
     }
 
-    /// Its changing part.
+    /// Locks the mutable part of the state.
     pub fn lock(&self) -> FileGuard<'_, FileInner> {
         FileGuard::new(self.inner.lock())
     }
 
-    /// Takes in attributes from the cluster; answers what programs are to see.
+    /// Merges attributes from the cluster, and returns the attributes that applications should see.
     pub fn observe(&self, fresh: Attributes) -> Attributes {
         let mut inner = self.lock();
         inner.merge(fresh);
         inner.shown(fresh)
     }
 
-    /// The same of an answer to a query that was sent when they had been marked stale so often.
+    /// Like [`Self::observe`], for the response to a query. `stale_marks` is the value of that counter when the query
+    /// was sent. If it is unchanged, the attributes are no longer stale.
     pub fn observe_answer(&self, fresh: Attributes, stale_marks: u64) -> Attributes {
         let mut inner = self.lock();
         inner.merge(fresh);
@@ -182,17 +187,17 @@ impl FileState {
         inner.shown(fresh)
     }
 
-    /// Whether bytes or times wait to be committed.
+    /// Returns whether data or attribute changes are waiting to be committed.
     pub fn is_dirty(&self) -> bool {
         !self.lock().is_clean()
     }
 
-    /// Whether programs on this mount have it open, or are opening it.
+    /// Returns whether applications on this client have the file open or are opening it.
     pub fn is_open(&self) -> bool {
         self.lock().is_open()
     }
 
-    /// Until the exclusive lease is not on its way out. Answers whether that took waiting.
+    /// Waits while the exclusive lease is being released. Returns whether it had to wait.
     pub async fn wait_while_ending(&self) -> bool {
         let mut waited = false;
         loop {
@@ -209,93 +214,94 @@ impl FileState {
 }
 
 impl FileInner {
-    /// Keeps the newer of what is known and `fresh`: an answer may have been overtaken by a commit.
+    /// Keeps the newer of the known attributes and `fresh`, because a commit may have overtaken a response.
     pub fn merge(&mut self, fresh: Attributes) {
         let order = |attributes: &Attributes| (attributes.data_version, attributes.ctime);
         let known = self.known.as_ref().map(order);
         if known.is_none_or(|known| known <= order(&fresh)) {
-            // They stay stale: this may have been carried out before the mutation that made them so, and only its
-            // answer have come later.
+            // The attributes stay stale. This request may have been executed before the mutation that made them stale,
+            // even though its response arrived later.
             self.known = Some(fresh);
             self.newer_bytes = self.newer_bytes.filter(|(version, _)| *version > fresh.data_version);
         }
     }
 
-    /// A local mutation has changed the attributes, and its answer did not bring the new ones.
+    /// Records that a mutation by this client has changed the attributes without returning the new ones.
     pub fn mark_stale(&mut self) {
         self.stale = true;
         self.stale_marks += 1;
     }
 
-    /// Whether `security.capability` is known not to exist. Holds only under the exclusive lease.
+    /// Returns whether `security.capability` is known not to exist. The result is valid only under the exclusive lease.
     pub fn is_without_capability(&mut self) -> bool {
         self.no_capability |= self.certain().is_some_and(|known| !known.xattrs.may_have(mode::CAPABILITY_XATTR));
         self.no_capability
     }
 
-    /// From now on somebody may have set it.
+    /// Records that `security.capability` may be set from now on.
     pub fn mark_capability_stale(&mut self) {
         self.no_capability = false;
         self.capability_epoch += 1;
     }
 
-    /// What is known, if nothing newer than it can be.
+    /// Returns the known attributes unless they are stale.
     pub fn certain(&self) -> Option<Attributes> {
         self.known.filter(|_| !self.stale)
     }
 
-    /// How often the attributes were marked stale.
+    /// Returns how often the attributes have been marked stale.
     pub fn stale_marks(&self) -> u64 {
         self.stale_marks
     }
 
-    /// The file has bytes of this version now, and this length with them.
+    /// Records that the file's data now has this version and this length.
     pub fn saw_bytes(&mut self, version: DataVersion, size: u64) {
         if self.version().is_some_and(|seen| seen < version) {
             self.newer_bytes = Some((version, size));
         }
     }
 
-    /// Version of the newest bytes seen.
+    /// Returns the newest data version that the client has seen.
     pub fn version(&self) -> Option<DataVersion> {
         let newer = self.newer_bytes.map(|(version, _)| version);
         newer.or_else(|| self.known.map(|known| known.data_version))
     }
 
-    /// Length as the cluster has it.
+    /// Returns the file's length in the cluster.
     pub fn remote_size(&self) -> u64 {
         let newer = self.newer_bytes.map(|(_, size)| size);
         newer.or_else(|| self.known.map(|known| known.size)).unwrap_or(0)
     }
 
-    /// Length with the dirty bytes.
+    /// Returns the file's length including the dirty bytes.
     pub fn size(&self) -> u64 {
         self.remote_size().max(self.dirty.end().unwrap_or(0))
     }
 
-    /// Length that programs see.
+    /// Returns the length that applications see.
     pub fn shown_size(&self) -> u64 {
         if self.exclusive_lease.owns_memory() { self.size() } else { self.remote_size() }
     }
 
-    /// The dirty bytes that programs see within `[from, to)`. Without the exclusive lease there are none:
-    /// a write is nobody's business before it is committed, or a program here would see it and one on
-    /// another mount, later, would not.
+    /// Returns the dirty bytes that applications see within `[from, to)`. Without the exclusive lease they see none. An
+    /// uncommitted write must then stay invisible, or an application on this client could see it while a later read on
+    /// another client does not.
     pub fn shown_bytes(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
         if self.exclusive_lease.owns_memory() { self.dirty.snapshot(from, to) } else { Vec::new() }
     }
 
-    /// Whether a write of this length may be buffered as far as the state of the file is concerned.
+    /// Returns whether the state of the file allows a write of this length to be buffered.
     pub fn has_room(&self, bytes: usize) -> bool {
         !self.is_writing_directly && self.dirty.has_room(bytes)
     }
 
-    /// Nothing waits to be committed.
+    /// Returns whether nothing is waiting to be committed.
     pub fn is_clean(&self) -> bool {
         self.dirty.is_empty() && self.pending.is_none()
     }
 
-    /// Attributes with what programs see of the dirty bytes; `fallback` if nothing is known.
+    /// Returns the attributes that applications see, including the effects of buffered changes. Uses `fallback` if no
+    /// attributes are known.
     pub fn shown(&self, fallback: Attributes) -> Attributes {
         if let Some(discarded) = self.discarded.filter(|_| self.is_clean()) {
             return discarded;
@@ -322,7 +328,8 @@ impl FileInner {
         self.pending.map_or(shown, |pending| pending.shown(shown))
     }
 
-    /// A program reads it. Answers how the new access time gets to the cluster, if that changes it.
+    /// Records a read by an application. If the read updates the access time, returns how the new time reaches the
+    /// cluster.
     pub fn accessed(&mut self, at: Timestamp) -> Option<AccessIsSent> {
         let known = self.known.filter(|known| self.shown(*known).access_is_due(at))?;
         match self.pending.as_mut().and_then(|pending| pending.atime.as_mut()) {
@@ -337,35 +344,35 @@ impl FileInner {
         }
     }
 
-    /// A program has set the access time: reads of before do not show any more.
+    /// Discards the access time from earlier reads, because an application has set it explicitly.
     pub fn access_time_is_set(&mut self) {
         self.accessed = None;
     }
 
-    /// Bytes were lost.
+    /// Records a failure that lost data.
     pub fn record_failure(&mut self, error: ClientError) {
         self.failures += 1;
         self.last_failure = Some(error);
     }
 
-    /// The registration of a mode.
+    /// Returns the registration for an open mode.
     pub fn registration(&mut self, mode: OpenMode) -> &mut Registration {
         &mut self.registrations[mode_index(mode)]
     }
 
-    /// Whether programs on this mount have it open, or are opening it.
+    /// Returns whether applications on this client have the file open or are opening it.
     pub fn is_open(&self) -> bool {
         self.registrations.iter().any(|registration| registration.references > 0)
     }
 
-    /// Nobody uses the file, nothing waits in it.
+    /// Returns whether the file has no references, no registrations and no buffered changes.
     pub fn is_idle(&self) -> bool {
         self.is_clean() && self.registrations.iter().all(|r| r.references == 0 && !r.registered)
     }
 }
 
 impl Interruptible for FileInner {
-    /// Bytes may be lost, and nothing that is known is certain.
+    /// Records a failure and marks the cached state as stale, because data may have been lost.
     fn interrupted(&mut self) {
         self.extents = ExtentMap::default();
         self.mark_stale();

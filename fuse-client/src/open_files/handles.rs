@@ -1,4 +1,4 @@
-//! Numbers that the kernel holds for open files and directories.
+//! The handles by which the kernel refers to open files and directories.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,41 +14,43 @@ use super::open_options::OpenOptions;
 use super::references::OpenReference;
 use crate::open_files::read_pattern::ReadPattern;
 
-/// How the kernel's pages of a file are used by what is read and written through a handle.
+/// The way in which reads and writes through a handle use the kernel's page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KernelPages {
-    /// Those that it has are good.
+    /// The cached pages are valid, and the kernel keeps them.
     Keep,
-    /// It drops those that it has, and caches new ones.
+    /// The kernel drops the cached pages and then caches new ones.
     Renew,
-    /// Every read and write comes here (mappings still have pages). No lease covers the file when it is
-    /// opened, or one was recalled a moment ago: another mount uses it, too. Through its pages the kernel would read up
-    /// to a length that it requests first, and it throws that answer away when the attributes are invalidated
-    /// meanwhile. And a WRITE that waits for the other mount would hold pages that the other mount waits for.
+    /// Every read and write goes to the client, and only memory mappings use the page cache. This mode is used when
+    /// another client is also using the file, which shows as a missing or recently recalled lease at the open.
+    ///
+    /// The page cache would cause two problems for such a file. The kernel requests the file's length before a cached
+    /// read, and discards that reply if the attributes are invalidated in the meantime. In addition, a WRITE that waits
+    /// for the other client would lock pages that the other client is waiting for.
     Bypass,
 }
 
-/// An open file of a program.
+/// A file that an application has open.
 #[derive(Debug)]
 pub struct FileHandle {
     reference: OpenReference,
     opened_to_append: bool,
-    /// What the kernel does with pages for it.
+    /// The way in which this handle uses the kernel's page cache.
     pub pages: KernelPages,
-    /// Opened for writing: its close flushes.
+    /// Whether the file was opened for writing, in which case closing it may flush.
     pub writable: bool,
-    /// What is read through it changes the access time: opened without O_NOATIME.
+    /// Whether reads through this handle update the access time. They do unless it was opened with O_NOATIME.
     pub counts_accesses: bool,
-    /// What is written through it is on stable storage when that returns. The mount sees to it where Linux does
-    /// not: for copies, and for writes past its pages.
+    /// Whether writes through this handle must be on stable storage when they return. The client ensures this where
+    /// Linux does not, which is for copies and for writes that bypass the page cache.
     pub synchronous: bool,
-    /// What it reads, to read ahead.
+    /// The handle's recent reads, which control read-ahead.
     pub pattern: Mutex<ReadPattern>,
     reported_failures: AtomicU64,
 }
 
 impl FileHandle {
-    /// A handle that reports failures from now on.
+    /// Creates a handle that reports only failures that occur from now on.
     pub fn new(reference: OpenReference, options: OpenOptions, pages: KernelPages) -> Self {
         let reported_failures = AtomicU64::new(reference.file().lock().failures);
         Self {
@@ -63,7 +65,7 @@ impl FileHandle {
         }
     }
 
-    /// What a program has open goes on in another core: `of` is the handle that it had.
+    /// Creates the handle that replaces `of` in a new core, after the old session has ended.
     pub fn inherited(reference: OpenReference, of: &Self) -> Self {
         let options = OpenOptions {
             write: of.writable,
@@ -75,22 +77,22 @@ impl FileHandle {
         Self::new(reference, options, of.pages)
     }
 
-    /// Whether it was opened with O_APPEND.
+    /// Returns whether the file was opened with O_APPEND.
     pub fn opened_to_append(&self) -> bool {
         self.opened_to_append
     }
 
-    /// The mode in which it keeps its file open.
+    /// Returns the mode in which the handle keeps its file open.
     pub fn mode(&self) -> OpenMode {
         self.reference.mode()
     }
 
-    /// The file.
+    /// Returns the state of the file.
     pub fn file(&self) -> &Arc<FileState> {
         self.reference.file()
     }
 
-    /// A failure that this handle has not reported yet; each is answered once.
+    /// Returns a failure that this handle has not reported yet. Each failure is returned only once.
     pub fn unreported_failure(&self) -> Option<ClientError> {
         let (failures, last) = {
             let inner = self.file().lock();
@@ -101,7 +103,7 @@ impl FileHandle {
     }
 }
 
-/// Handles by number. Numbers are never reused.
+/// A table of handles, indexed by number. Numbers are never reused.
 #[derive(Debug)]
 pub struct HandleTable<T> {
     handles: RwLock<HashMap<u64, Arc<T>>>,
@@ -115,40 +117,40 @@ impl<T> Default for HandleTable<T> {
 }
 
 impl<T> HandleTable<T> {
-    /// Adds a handle; answers its number, and the handle.
+    /// Adds a handle, and returns its number together with the handle.
     pub fn insert(&self, handle: T) -> (u64, Arc<T>) {
         let (number, handle) = (self.next.fetch_add(1, Ordering::Relaxed), Arc::new(handle));
         self.handles.write().insert(number, handle.clone());
         (number, handle)
     }
 
-    /// The handle of a number.
+    /// Returns the handle with this number.
     pub fn get(&self, number: u64) -> Result<Arc<T>, ClientError> {
         self.handles.read().get(&number).cloned().ok_or(ClientError::Fs(FsError::Stale))
     }
 
-    /// Adds a handle with a number that another table gave it.
+    /// Adds a handle under the number that another table assigned to it.
     pub fn insert_as(&self, number: u64, handle: Arc<T>) {
         self.next.fetch_max(number + 1, Ordering::Relaxed);
         self.handles.write().insert(number, handle);
     }
 
-    /// Gives out no number that another table has given out.
+    /// Ensures that this table assigns no number that `other` has already assigned.
     pub fn continue_behind(&self, other: &Self) {
         self.next.fetch_max(other.next.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    /// All handles, with their numbers.
+    /// Returns all handles with their numbers.
     pub fn all(&self) -> Vec<(u64, Arc<T>)> {
         self.handles.read().iter().map(|(number, handle)| (*number, handle.clone())).collect()
     }
 
-    /// Handles in use.
+    /// Returns the number of handles in use.
     pub fn count(&self) -> usize {
         self.handles.read().len()
     }
 
-    /// Takes a handle out.
+    /// Removes a handle and returns it.
     pub fn remove(&self, number: u64) -> Option<Arc<T>> {
         self.handles.write().remove(&number)
     }

@@ -1,5 +1,5 @@
-//! The files that this mount has open, or had a moment ago: handles of programs, registrations with
-//! the cluster, and per file what is known and what is dirty.
+//! The files that this client has open or has recently closed: the applications' handles, the registrations with the
+//! cluster, and each file's cached state and dirty data.
 
 pub mod dirty_map;
 pub mod extent_map;

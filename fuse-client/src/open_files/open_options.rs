@@ -1,8 +1,8 @@
-//! How a program opens a file.
+//! The options with which an application opens a file.
 
 use cairn_common::protocol::metadata::OpenMode;
 
-/// The bits of open(2) that matter here.
+/// The flags of open(2) that affect the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenOptions {
     /// O_WRONLY or O_RDWR.
@@ -11,7 +11,7 @@ pub struct OpenOptions {
     pub append: bool,
     /// O_EXCL together with O_CREAT.
     pub exclusive: bool,
-    /// O_TRUNC together with O_CREAT. For other opens Linux truncates by a call of its own.
+    /// O_TRUNC together with O_CREAT. For other opens, Linux sends a separate request to truncate the file.
     pub truncate: bool,
     /// O_NOATIME.
     pub no_atime: bool,
@@ -20,7 +20,7 @@ pub struct OpenOptions {
 }
 
 impl OpenOptions {
-    /// The mode of the registration.
+    /// Returns the mode in which the file must be registered.
     pub fn mode(self) -> OpenMode {
         if self.write { OpenMode::Write } else { OpenMode::Read }
     }

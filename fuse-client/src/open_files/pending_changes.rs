@@ -1,34 +1,34 @@
-//! Attributes that a program has set under the exclusive lease, and that the cluster does not have yet: they
-//! are sent behind the dirty bytes, as one change.
+//! Attribute changes that an application has made under the exclusive lease and that the cluster has not stored yet.
+//! The client sends them as one mutation, after the dirty bytes.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::mode;
 use cairn_common::name_rules::TICK;
 use cairn_common::protocol::metadata::{AttributeChanges, Attributes, TimeChange};
 
-/// What is to be changed; None leaves an attribute as it is.
+/// The buffered attribute changes. `None` leaves an attribute unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PendingChanges {
     mode: Option<u32>,
     uid: Option<u32>,
     gid: Option<u32>,
-    /// Access time.
+    /// The new access time.
     pub atime: Option<Timestamp>,
-    /// Modification time.
+    /// The new modification time.
     pub mtime: Option<Timestamp>,
-    /// When the newest of them was made.
+    /// The time of the most recent change.
     ctime: Timestamp,
 }
 
 impl PendingChanges {
-    /// Whether these changes of a file, of which the cluster has the attributes `known`, may wait. Bytes that are
-    /// written later reach it first, and a crash may come in between: so nobody may lose a right that waits, and
-    /// what runs as somebody else does not change hands. Nor waits a new length, and a mode that changes an
-    /// access control list, too.
+    /// Returns whether these changes may be buffered for a file that has the attributes `known` in the cluster. Data
+    /// that is written later reaches the cluster first, and the client may crash in between. A buffered change
+    /// therefore must not revoke any user's access, or change the owner or the privileges of a setuid or setgid file. A
+    /// new size, and a mode that also changes an access control list, are not buffered either.
     pub fn may_wait(changes: &AttributeChanges, known: &Attributes) -> bool {
         let AttributeChanges { mode, uid, gid, size, atime: _, mtime: _, clear_suid_sgid, ctime: _ } = *changes;
         let only_gives = |mode: u32| known.mode & 0o7777 & !mode == 0 && !known.xattrs.access_acl;
-        // Root may read everything anyway.
+        // Root loses no access, because it can read every file anyway.
         let is_same_owner = uid.is_none_or(|uid| uid == known.uid || known.uid == 0);
         let is_same_group = gid.is_none_or(|gid| gid == known.gid || known.mode & 0o070 == 0);
         let takes = clear_suid_sgid || uid.is_some() || gid.is_some();
@@ -36,8 +36,8 @@ impl PendingChanges {
         size.is_none() && mode.is_none_or(only_gives) && is_same_owner && is_same_group && !runs_as_others
     }
 
-    /// More changes, made `now`. Programs have seen the ctime `before`, and the clock may have been set back since: the
-    /// cluster, too, gives each change a later one.
+    /// Adds changes that were made at `now`. Applications have already seen the ctime `before`, and the clock may have
+    /// been set back since. Like the cluster, the client gives each change a later ctime than the previous one.
     pub fn add(&mut self, changes: &AttributeChanges, now: Timestamp, before: Timestamp) {
         let AttributeChanges { mode, uid, gid, size: _, atime, mtime, clear_suid_sgid, ctime: _ } = changes;
         self.mode = mode.or(self.mode);
@@ -51,7 +51,8 @@ impl PendingChanges {
         self.ctime = now.max(before.plus(TICK));
     }
 
-    /// Bytes are written later than all this, and reach the cluster first: it gives what comes behind them a later time.
+    /// Records a write that follows these changes. Its data reaches the cluster first, so the cluster will give the
+    /// changes a later ctime than the write.
     pub fn written(&mut self, at: Timestamp, keeps_suid_sgid: bool) {
         self.mtime = None;
         self.ctime = self.ctime.max(at.plus(TICK));
@@ -60,12 +61,12 @@ impl PendingChanges {
         }
     }
 
-    /// Whether a mode is among them.
+    /// Returns whether the changes include a new mode.
     pub fn sets_mode(&self) -> bool {
         self.mode.is_some()
     }
 
-    /// Attributes as they are with these changes.
+    /// Returns the attributes with these changes applied.
     pub fn shown(&self, attributes: Attributes) -> Attributes {
         Attributes {
             mode: self.mode.unwrap_or(attributes.mode),
@@ -78,7 +79,7 @@ impl PendingChanges {
         }
     }
 
-    /// What is to be sent to the cluster.
+    /// Returns the changes in the form in which they are sent to the cluster.
     pub fn to_send(&self) -> AttributeChanges {
         AttributeChanges {
             mode: self.mode,
@@ -87,7 +88,8 @@ impl PendingChanges {
             size: None,
             atime: self.atime.map(TimeChange::At),
             mtime: self.mtime.map(TimeChange::At),
-            // Of the mode above they are gone already, and of others they do not wait.
+            // The bits have already been cleared from a buffered mode. A change that clears them from the stored mode
+            // is never buffered.
             clear_suid_sgid: false,
             ctime: Some(self.ctime),
         }

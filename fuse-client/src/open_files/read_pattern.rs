@@ -1,9 +1,10 @@
-//! Tells sequential readers from others. Pure.
+//! Detects sequential reads. This module is pure.
 
-/// Reads of the kernel arrive a little out of order; this far, in bytes, is still in sequence.
+/// The distance in bytes within which a read still counts as sequential. The kernel's reads arrive slightly out of
+/// order.
 const TOLERANCE: u64 = 2 << 20;
 
-/// What a handle has read lately.
+/// A summary of a handle's recent reads.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadPattern {
     next: u64,
@@ -11,7 +12,7 @@ pub struct ReadPattern {
 }
 
 impl ReadPattern {
-    /// Notes a read; answers whether the reader goes through the file in order.
+    /// Records a read, and returns whether the file is being read sequentially.
     pub fn observe(&mut self, offset: u64, length: u64) -> bool {
         let end = offset + length;
         let near = offset <= self.next.saturating_add(TOLERANCE) && end.saturating_add(TOLERANCE) >= self.next;

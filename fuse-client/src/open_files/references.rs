@@ -1,5 +1,5 @@
-//! Which files are in use. An [`OpenReference`] keeps a file and its registration; when the last one of a mode is
-//! gone, the releaser may give the registration back.
+//! Tracks which files are in use. An [`OpenReference`] keeps a file's state and its registration alive. When the last
+//! reference in one mode is dropped, a background task may release the registration.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::file_state::FileState;
 use crate::lease_book::LeaseBook;
 
-/// Files in use or lately so.
+/// The files that are in use or were used recently.
 #[derive(Debug)]
 pub struct OpenFiles {
     leases: Arc<LeaseBook>,
@@ -30,12 +30,12 @@ pub struct OpenReference {
 }
 
 impl OpenFiles {
-    /// No files. Leases of those in use are kept in the book.
+    /// Creates an empty table. Files in use are pinned in the cache of `leases`.
     pub fn new(leases: Arc<LeaseBook>) -> Self {
         Self { leases, files: Mutex::default(), idle: Mutex::default(), dirty: Mutex::default() }
     }
 
-    /// References a file: it stays in use until the reference is dropped.
+    /// Returns a reference to a file, which keeps the file in use until it is dropped.
     pub fn reference(self: &Arc<Self>, inode: InodeId, mode: OpenMode) -> OpenReference {
         let mut files = self.files.lock();
         let file = files.entry(inode).or_insert_with(|| Arc::new(FileState::new(inode))).clone();
@@ -49,25 +49,25 @@ impl OpenFiles {
         OpenReference { files: self.clone(), file, mode }
     }
 
-    /// References a file if applications have it open for reading. Whether it counts as registered does not matter: the
-    /// client assumes that after a recall of the last name, also if that removal then fails.
+    /// Returns a reference to a file if applications have it open for reading. The `registered` flag is ignored,
+    /// because the client sets it after a recall for the removal of the last name, even if that removal then fails.
     pub fn reference_reader(self: &Arc<Self>, inode: InodeId) -> Option<OpenReference> {
         let is_one = |file: Arc<FileState>| file.lock().registration(OpenMode::Read).references > 0;
-        // It may be closed by now: the reference goes without a trace then.
+        // The file may have been closed by now. In that case the reference has no lasting effect.
         self.get(inode).is_some_and(is_one).then(|| self.reference(inode, OpenMode::Read))
     }
 
-    /// The state of a file in use.
+    /// Returns the state of a file that is in use.
     pub fn get(&self, inode: InodeId) -> Option<Arc<FileState>> {
         self.files.lock().get(&inode).cloned()
     }
 
-    /// Whether the file is in use, or was lately.
+    /// Returns whether the file is in use or was used recently.
     pub fn is_in_use(&self, inode: InodeId) -> bool {
         self.files.lock().contains_key(&inode)
     }
 
-    /// Places of those of the inodes that are files in use.
+    /// Returns the indexes of those `inodes` that are files in use.
     pub fn which_are_in_use(&self, inodes: impl Iterator<Item = InodeId>) -> Vec<usize> {
         let files = self.files.lock();
         if files.is_empty() {
@@ -76,32 +76,32 @@ impl OpenFiles {
         inodes.enumerate().filter(|(_, inode)| files.contains_key(inode)).map(|(place, _)| place).collect()
     }
 
-    /// Drops the state of a file that nobody uses.
+    /// Drops the state of a file if it is idle.
     pub fn forget_if_idle(&self, file: &Arc<FileState>) {
         let mut files = self.files.lock();
-        // Somebody may hold a state that was forgotten before: the one in use now is another.
+        // The caller may hold a state that was dropped earlier and has since been replaced by a new one.
         let is_current = files.get(&file.inode).is_some_and(|current| Arc::ptr_eq(current, file));
         if is_current && file.lock().is_idle() {
             files.remove(&file.inode);
         }
     }
 
-    /// Registrations that may be released.
+    /// Removes and returns the registrations that are candidates for release.
     pub fn take_idle(&self) -> Vec<(Arc<FileState>, OpenMode)> {
         std::mem::take(&mut *self.idle.lock())
     }
 
-    /// Puts back what could not be released yet.
+    /// Puts back the registrations that could not be released yet.
     pub fn put_back_idle(&self, more: Vec<(Arc<FileState>, OpenMode)>) {
         self.idle.lock().extend(more);
     }
 
-    /// Notes that a file has dirty bytes.
+    /// Records that a file has buffered changes.
     pub fn mark_dirty(&self, file: &Arc<FileState>) {
         self.dirty.lock().entry(file.inode).or_insert_with(|| file.clone());
     }
 
-    /// Takes a file off the list of dirty ones if it has nothing dirty any more.
+    /// Removes a file from the list of dirty files if it no longer has buffered changes.
     pub fn unmark_if_clean(&self, file: &Arc<FileState>) {
         let mut dirty = self.dirty.lock();
         if !file.is_dirty() {
@@ -109,35 +109,35 @@ impl OpenFiles {
         }
     }
 
-    /// Files with dirty bytes.
+    /// Returns the files that have buffered changes.
     pub fn dirty_files(&self) -> Vec<Arc<FileState>> {
         self.dirty.lock().values().cloned().collect()
     }
 
-    /// Files that programs have open.
+    /// Returns the files that applications have open.
     pub fn open_files(&self) -> Vec<Arc<FileState>> {
         self.files.lock().values().filter(|file| file.is_open()).cloned().collect()
     }
 
-    /// Whether any file has dirty bytes.
+    /// Returns whether any file has buffered changes.
     pub fn any_dirty(&self) -> bool {
         !self.dirty.lock().is_empty()
     }
 }
 
 impl OpenReference {
-    /// The file.
+    /// Returns the state of the file.
     pub fn file(&self) -> &Arc<FileState> {
         &self.file
     }
 
-    /// Whether the file lost its last name before this reference, and bytes with it: whoever found it by that name has
-    /// to look again.
+    /// Returns whether the file's last name was removed, and its buffered data discarded, before this reference was
+    /// taken. A caller that found the file by that name must repeat the lookup.
     pub fn came_too_late(&self) -> bool {
         self.file.lock().discarded.is_some()
     }
 
-    /// The mode it is kept in.
+    /// Returns the mode in which the file is kept open.
     pub fn mode(&self) -> OpenMode {
         self.mode
     }
@@ -158,7 +158,7 @@ impl Drop for OpenReference {
             (unregistered, unused && !unregistered && !std::mem::replace(&mut registration.queued, true))
         };
         if unregistered {
-            // Nothing has to be given back: it goes here, and not on the releaser's thread.
+            // There is no registration to release, so the state is dropped here instead of in the background task.
             self.files.forget_if_idle(&self.file);
         }
         if queue {
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
     use crate::settings::MountSettings;
 
-    /// Two states of one file would not see each other's dirty bytes.
+    /// If one file had two states, neither would see the other's dirty bytes.
     #[test]
     fn a_state_that_was_forgotten_does_not_take_its_successor_with_it() {
         let clock = Arc::new(LeaseClock::new(Arc::new(SystemClock)));

@@ -7,41 +7,46 @@ use cairn_common::address;
 use cairn_common::config::NodeConfig;
 use clap::Parser;
 
-/// Keeps blocks on the disks of one machine.
+/// Run a Cairn chunk server, which stores file data as blocks on the disks of one machine.
 #[derive(Parser)]
 #[command(name = "cairn-chunk", version = cairn_common::program_version::text())]
 pub struct Arguments {
-    /// The configuration, a TOML file. Flags go over it.
+    /// The configuration file, in TOML format. The other options override its settings.
     #[arg(long)]
     pub config: PathBuf,
-    /// Data folder.
+    /// The data directory [default: `data` in the configuration]
     #[arg(long)]
     pub data: Option<PathBuf>,
-    /// Address to serve; others must reach the server there.
+    /// The address to listen on. Clients and other servers must be able to reach it [default: `listen` in the
+    /// configuration]
     #[arg(long, value_parser = address::one)]
     pub listen: Option<SocketAddr>,
-    /// Address of the Prometheus endpoint.
+    /// The address on which to serve Prometheus metrics [default: `metrics` in the configuration, or none]
     #[arg(long, value_parser = address::one)]
     pub metrics: Option<SocketAddr>,
-    /// A metadata server; once for each.
+    /// The address of a metadata server. Repeat the option for each server [default: `metadata` in the configuration]
     #[arg(long, value_parser = address::one)]
     pub metadata: Vec<SocketAddr>,
-    /// What fails together with this server.
+    /// The failure domain, a name shared by servers that can fail together, such as those in one rack [default:
+    /// `failure_domain` in the configuration, or the server's name]
     #[arg(long)]
     pub failure_domain: Option<String>,
-    /// A disk folder; once for each.
+    /// A directory in which to store blocks. Repeat the option for each disk [default: `disks` in the configuration, or
+    /// `disk1` in the data directory]
     #[arg(long)]
     pub disk: Vec<PathBuf>,
-    /// Bytes that each disk may hold; 0: the size of its file system.
+    /// The maximum number of bytes to store on each disk, or 0 for the size of its file system [default:
+    /// `capacity_bytes` in the configuration, or 0]
     #[arg(long)]
     pub capacity_bytes: Option<u64>,
-    /// Bytes a second that the scrub reads on each disk; 0: no scrub.
+    /// The number of bytes per second to read from each disk in the background to detect corruption, or 0 to disable
+    /// scrubbing [default: 8388608]
     #[arg(long)]
     pub scrub_bytes_per_second: Option<u64>,
 }
 
 impl Arguments {
-    /// Puts what was given over the configuration.
+    /// Overrides the configuration with the options that were given on the command line.
     pub fn over(self, config: &mut NodeConfig) {
         config.data = self.data.or(config.data.take());
         config.listen = self.listen.or(config.listen);

@@ -1,5 +1,5 @@
-//! Requests of an administrator to the metadata servers. Reads go to all servers at once, so that dead
-//! ones cost no time; changes go to the leader alone.
+//! Sends an administrator's requests to the metadata servers. Queries go to all servers in parallel, so that
+//! unresponsive servers cause no delay. Changes go only to the leader.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -24,17 +24,17 @@ use tokio::time::Instant;
 
 use crate::error::ControlError;
 
-/// A leader answers within this time, or there is none.
+/// If no leader responds within this time, the cluster is assumed to have none.
 pub(crate) const STATUS_WAIT: Duration = Duration::from_secs(5);
-/// Between two looks at how far long work is.
+/// The interval at which the progress of a long operation is polled.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Every command waits this long for an election that is in progress.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
-/// The pause before a server that does not lead is asked again.
+/// The delay before a request is sent again to a server that is not the leader.
 const ELECTION_POLL: Duration = Duration::from_millis(200);
-/// So long nobody may lead while such work is waited for.
+/// How long the cluster may be without a leader while a command waits for a long operation.
 const ELECTION_PATIENCE: Duration = Duration::from_secs(60);
-/// A change of the member list moves a snapshot: it may take this long.
+/// The timeout of a change. It is long because a membership change transfers a snapshot.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A connection to the metadata servers with the administrator's identity.
@@ -45,12 +45,12 @@ pub(crate) struct AdminClient {
 }
 
 impl AdminClient {
-    /// Talks to these servers over that transport.
+    /// Creates a client that reaches these servers over the given transport.
     pub(crate) fn new(transport: Arc<dyn Transport>, metadata: KnownServers) -> Self {
         Self { transport, metadata, certificate_directory: None }
     }
 
-    /// Notes the file of the administrator's certificate.
+    /// Records the location of the administrator's certificate.
     pub(crate) fn with_certificate(self, file: &Path) -> Self {
         Self { certificate_directory: file.parent().map(Path::to_owned), ..self }
     }
@@ -60,7 +60,8 @@ impl AdminClient {
         self.certificate_directory.as_deref()
     }
 
-    /// Sends the leader a request that earlier releases do not know. They cause [`ControlError::OldLeader`].
+    /// Sends the leader a request that earlier releases do not support. A leader of such a release causes
+    /// [`ControlError::OldLeader`].
     pub(crate) async fn ask_newer(
         &self,
         leader: SocketAddr,
@@ -73,7 +74,7 @@ impl AdminClient {
         })
     }
 
-    /// The state of the cluster, from its leader; waits at most `timeout`.
+    /// Returns the leader's address and the cluster status that it reports. Waits at most `timeout`.
     pub(crate) async fn status(&self, timeout: Duration) -> Result<(SocketAddr, ClusterStatus), ControlError> {
         let what = "state of the cluster";
         let (address, reply) = self.send_to_leader(what, &AdminRequest::Status, timeout).await?;
@@ -86,7 +87,7 @@ impl AdminClient {
         }
     }
 
-    /// What a server says of itself; None if it does not answer.
+    /// Returns a server's own status, or `None` if the server does not respond.
     pub(crate) async fn local(&self, address: SocketAddr, timeout: Duration) -> Option<LocalStatus> {
         match self.send(address, &AdminRequest::Local, timeout).await {
             Ok(AdminReply::Local(local)) => Some(local),
@@ -94,12 +95,12 @@ impl AdminClient {
         }
     }
 
-    /// What else the leader can say of the cluster, in as long as it takes, at most `timeout`.
+    /// Fetches additional details about the cluster from the leader. Waits at most `timeout`.
     pub(crate) async fn details(&self, leader: SocketAddr, timeout: Duration) -> Details {
         Details::ask(|message| async move { self.send(leader, &message, timeout).await.ok() }).await
     }
 
-    /// Whether files could be written and read if these chunk servers were away.
+    /// Returns whether files could still be read and written if these chunk servers were down.
     pub(crate) async fn availability(
         &self,
         leader: SocketAddr,
@@ -108,7 +109,7 @@ impl AdminClient {
         let what = "say what depends on a server";
         match self.change(leader, what, &AdminRequest::Availability { without }).await {
             Ok(AdminReply::Availability(availability)) => Ok(availability),
-            // A leader that does not know the request.
+            // The leader is too old to support the request.
             Ok(_) | Err(ControlError::Refused { error: ServiceError::Invalid { .. }, .. }) => {
                 Err(ControlError::OldLeader { address: leader, what })
             }
@@ -116,7 +117,8 @@ impl AdminClient {
         }
     }
 
-    /// A part of a disk, compared with what files refer to; the leader may be another one each time.
+    /// Compares one page of a disk's blocks with the blocks that files reference. A different leader may serve each
+    /// page.
     pub(crate) async fn check(
         &self,
         disk: DiskId,
@@ -130,7 +132,7 @@ impl AdminClient {
         }
     }
 
-    /// Paths of files among a part of all names, and where to go on.
+    /// Searches one page of the namespace for the paths of these inodes. Also returns the position of the next page.
     pub(crate) async fn paths(
         &self,
         inodes: Vec<InodeId>,
@@ -143,8 +145,8 @@ impl AdminClient {
         }
     }
 
-    /// One request to all servers at once: only the leader answers. They may name one that joined after the configuration
-    /// was written.
+    /// Sends a request to all servers in parallel, and returns the leader's response. A follower may redirect the
+    /// request to a leader that joined after the configuration was written.
     async fn send_to_leader(
         &self,
         what: &'static str,
@@ -183,11 +185,11 @@ impl AdminClient {
                 _ => {}
             }
         }
-        // Who does not lead says only that.
+        // Prefer the leader's rejection, because the other servers only report that they are not the leader.
         Err(refused.unwrap_or(ControlError::NoAnswer { what, tried }))
     }
 
-    /// What each server says of itself, in the order of the addresses; waits at most `timeout`.
+    /// Returns each server's own status, in the order of the addresses. Waits at most `timeout`.
     pub(crate) async fn locals(&self, timeout: Duration) -> Vec<(SocketAddr, Result<LocalStatus, String>)> {
         let send = |address: SocketAddr| async move {
             let answer = match self.send(address, &AdminRequest::Local, timeout).await {
@@ -200,7 +202,7 @@ impl AdminClient {
         join_all(self.metadata.list().into_iter().map(send)).await
     }
 
-    /// A number for a new metadata server.
+    /// Allocates a node ID for a new metadata server.
     pub(crate) async fn allocate(&self, leader: SocketAddr) -> Result<MetadataNodeId, ControlError> {
         let what = "give a number to a new metadata server";
         match self.change(leader, what, &AdminRequest::AllocateMetadataNode).await? {
@@ -209,7 +211,7 @@ impl AdminClient {
         }
     }
 
-    /// Puts a new metadata server in the place of a lost one.
+    /// Replaces a lost metadata server with a new one.
     pub(crate) async fn replace(
         &self,
         leader: SocketAddr,
@@ -223,7 +225,7 @@ impl AdminClient {
         }
     }
 
-    /// Leases as the leader has them; waits at most `timeout`.
+    /// Returns the leases that the leader has on record. Each request waits at most `timeout`.
     pub(crate) async fn leases(&self, of: &LeasesOf, timeout: Duration) -> Result<LeaseReport, ControlError> {
         let what = "leases";
         let (leader, _) = self.status(timeout).await?;
@@ -235,7 +237,7 @@ impl AdminClient {
         }
     }
 
-    /// Locks of files as the leader has them; waits at most `timeout`.
+    /// Returns the file locks that the leader has on record. Each request waits at most `timeout`.
     pub(crate) async fn locks(&self, path: Option<Vec<u8>>, timeout: Duration) -> Result<LockReport, ControlError> {
         let what = "locks";
         let (leader, _) = self.status(timeout).await?;
@@ -247,7 +249,8 @@ impl AdminClient {
         }
     }
 
-    /// The feature level; raised to the newest that all metadata servers can, if wanted.
+    /// Returns the feature level. If `raise` is set, it is first raised to the highest that all metadata servers
+    /// support.
     pub(crate) async fn feature_level(&self, raise: bool) -> Result<FeatureLevelStatus, ControlError> {
         let what = if raise { "raise the feature level" } else { "feature level" };
         let (leader, _) = self.status(STATUS_WAIT).await?;
@@ -257,7 +260,7 @@ impl AdminClient {
         }
     }
 
-    /// Ends a session against its mount's will.
+    /// Forcibly ends a client's session.
     pub(crate) async fn evict(&self, leader: SocketAddr, session: SessionId) -> Result<(), ControlError> {
         let what = "evict the session";
         match self.change(leader, what, &AdminRequest::EvictSession { session }).await? {
@@ -286,7 +289,8 @@ impl AdminClient {
         }
     }
 
-    /// Asks all servers for what only the leader knows, and that takes no time.
+    /// Sends a request to all servers in parallel, and returns the leader's response. Use it for requests that finish
+    /// quickly.
     pub(crate) async fn ask(
         &self,
         what: &'static str,
@@ -296,7 +300,8 @@ impl AdminClient {
         self.send_to_leader(what, message, timeout).await.map(|(_, reply)| reply)
     }
 
-    /// The same for work that goes on under another leader: an election is waited for.
+    /// Works like [`Self::ask`], but waits for an election. Use it to poll an operation that continues under a new
+    /// leader.
     pub(crate) async fn follow(&self, what: &'static str, message: &AdminRequest) -> Result<AdminReply, ControlError> {
         let begun = Instant::now();
         loop {
@@ -307,7 +312,7 @@ impl AdminClient {
         }
     }
 
-    /// Asks whoever leads for what has no answer but that it was done.
+    /// Sends the current leader a request whose only response is an acknowledgment.
     pub(crate) async fn tell(&self, what: &'static str, message: &AdminRequest) -> Result<(), ControlError> {
         match self.ask_leader(what, message).await? {
             AdminReply::Done => Ok(()),
@@ -324,7 +329,7 @@ impl AdminClient {
         self.send(leader, message, CHANGE_TIMEOUT).await.map_err(|error| failure(leader, what, error))
     }
 
-    /// One request to one server. The limit counts for the whole of it, connecting included.
+    /// Sends one request to one server. The timeout includes the time to connect.
     async fn send(
         &self,
         address: SocketAddr,
@@ -350,7 +355,7 @@ fn failure(leader: SocketAddr, what: &'static str, error: TransportError) -> Con
     }
 }
 
-/// The error without the address, which stands beside it.
+/// Describes an error without the server's address, which the caller prints next to it.
 pub(crate) fn reason(error: &TransportError) -> String {
     match error {
         TransportError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
@@ -368,7 +373,7 @@ pub(crate) fn reason(error: &TransportError) -> String {
     }
 }
 
-/// A cluster without anything, for tests.
+/// Returns the status of an empty cluster, for tests.
 #[cfg(test)]
 pub(crate) fn empty_status() -> ClusterStatus {
     ClusterStatus {
@@ -398,7 +403,7 @@ mod tests {
 
     use super::*;
 
-    /// Scripted servers: what is not in the map is silent forever.
+    /// Servers with scripted responses. A server that is not in the map never responds.
     struct Scripted(HashMap<SocketAddr, Result<AdminReply, ServiceError>>);
 
     #[async_trait]
@@ -441,7 +446,8 @@ mod tests {
         }
     }
 
-    /// The first server is dead. The second refuses requests until it is elected, except for the status if it `flaps`.
+    /// Two servers, of which the first never responds. The second rejects requests until it is elected. If `flaps` is
+    /// set, it responds to status requests even before that.
     struct Electing {
         elected: Instant,
         flaps: bool,

@@ -1,4 +1,4 @@
-//! Where `cairnctl meta backup` writes: a new file, or standard output.
+//! The destination of `cairnctl meta backup`, which is a new file or standard output.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -35,14 +35,14 @@ impl BackupOutput {
         }
     }
 
-    /// Creates a temporary file, or takes standard output for `-`. An interrupted backup therefore leaves nothing that
-    /// looks like a backup or prevents the next one.
+    /// Creates a temporary file, or uses standard output if the path is `-`. An interrupted backup therefore leaves no
+    /// file that looks like a backup or blocks the next attempt.
     pub(crate) fn open(path: &Path) -> Result<Self, ControlError> {
         if path != Path::new("-") {
             check_absent(path)?;
             let partial = partial_name(path);
             durable_file::remove(&partial)?;
-            // A backup contains all names and the data of small files.
+            // Only the owner may read the file, because a backup contains all file names and the data of small files.
             let file = File::options().write(true).create_new(true).mode(0o600).open(partial).doing("create", path)?;
             return Ok(Self { file, path: Some(path.to_owned()) });
         }
@@ -62,7 +62,7 @@ impl BackupOutput {
         self.path.is_none()
     }
 
-    /// Returns what error messages call the destination.
+    /// Returns the name of the destination for use in error messages.
     pub(crate) fn name(&self) -> &Path {
         self.path.as_deref().unwrap_or(Path::new(STANDARD_OUTPUT))
     }
@@ -78,7 +78,7 @@ impl BackupOutput {
         Ok(())
     }
 
-    /// Gives the file of a complete backup its name.
+    /// Renames the temporary file of a complete backup to its final name.
     pub(crate) fn publish(&self) -> Result<(), ControlError> {
         let Some(path) = &self.path else { return Ok(()) };
         let Some(partial) = self.own_partial() else {
@@ -93,14 +93,14 @@ impl BackupOutput {
         self.own_partial().map_or(Ok(()), |partial| std::fs::remove_file(&partial).doing("remove", partial))
     }
 
-    /// Returns the temporary name, unless a later backup has taken it over.
+    /// Returns the path of the temporary file, unless a later backup has replaced that file.
     fn own_partial(&self) -> Option<PathBuf> {
         let partial = partial_name(self.path.as_ref()?);
         (partial.symlink_metadata().ok()?.ino() == self.file.metadata().ok()?.ino()).then_some(partial)
     }
 }
 
-/// An existing file may be the only good backup.
+/// Fails if the path exists, because the existing file may be the only good backup.
 fn check_absent(path: &Path) -> Result<(), ControlError> {
     match path.symlink_metadata() {
         Ok(_) => Err(ControlError::unusable(path, "it exists, and a backup never replaces a file: name a new one")),

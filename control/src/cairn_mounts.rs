@@ -1,4 +1,4 @@
-//! Finds out whether a path is on a Cairn mount, where a cluster must keep neither its own data nor its backups.
+//! Detects whether a path is on a Cairn mount. A cluster must not store its own data or its backups there.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -10,7 +10,7 @@ use rustix::fs::{major, minor};
 use crate::error::ControlError;
 
 /// Returns the device of a path or, if the path does not exist, of its nearest existing ancestor. All subvolumes of a
-/// btrfs file system have the same one.
+/// btrfs file system count as the same device.
 pub(crate) fn device_of(path: &Path) -> Option<u64> {
     path.ancestors().find_map(|path| BackingDevice::of(path).ok()).map(|found| found.number())
 }
@@ -31,7 +31,8 @@ pub(crate) fn check_local(directory: &Path) -> Result<(), ControlError> {
     }
 }
 
-/// Returns whether a device is the mount of one of these sessions. A session is called `HOST:MOUNT_POINT (NAME)`.
+/// Returns whether a device is the mount of one of these sessions. A session's client name has the form
+/// `HOST:MOUNT_POINT (NAME)`.
 pub(crate) fn has_session(device: u64, sessions: &[SessionStatus]) -> bool {
     let host = format!("{}:", rustix::system::uname().nodename().to_string_lossy());
     let mut points = sessions.iter().filter_map(|session| session.client.strip_prefix(&host)?.rsplit_once(" ("));

@@ -1,5 +1,5 @@
-//! `cairnctl certificate …`: lists, admits and revokes certificates. The field names of the JSON are part of the
-//! interface: fields are added, never renamed.
+//! `cairnctl certificate …`: lists, admits and revokes certificates. The JSON field names are a stable interface:
+//! fields may be added, but are never renamed.
 
 use std::path::PathBuf;
 
@@ -25,39 +25,41 @@ pub(crate) enum CertificateCommand {
     List {
         #[command(flatten)]
         target: Target,
-        /// Print JSON.
+        /// Print the output as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Refuse all existing certificates of a name, and close their connections. A new certificate of that name is admitted.
+    /// Revoke all existing certificates with a given role and name, and close their connections. A certificate that is
+    /// issued later for the same name is accepted.
     Revoke {
         #[command(flatten)]
         target: Target,
         /// The role in the certificate.
         #[arg(long)]
         role: RoleWord,
-        /// The name in the certificate, as `cairnctl certificate list` shows it.
+        /// The name in the certificate, as shown by `cairnctl certificate list`.
         #[arg(long)]
         name: String,
         #[command(flatten)]
         check: NameCheck,
     },
-    /// List the names that were revoked.
+    /// List the names whose certificates have been revoked.
     Revoked {
         #[command(flatten)]
         target: Target,
-        /// Print JSON.
+        /// Print the output as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Record a certificate that the cluster refuses as unknown, for example after a backup was restored.
+    /// Register a certificate that the cluster rejects as unknown, for example after a backup has been restored.
     Admit {
         #[command(flatten)]
         target: Target,
-        /// The certificate (NAME.pem), copied from the machine that has its key.
+        /// The certificate file (NAME.pem), copied from the machine that has its private key.
         file: PathBuf,
     },
-    /// After an upgrade from release 0.2.0: stop admitting unknown certificates that were obtained with a token.
+    /// Stop accepting unknown certificates that were obtained with a token. Run this after an upgrade from release
+    /// 0.2.0.
     RequireRecords {
         #[command(flatten)]
         target: Target,
@@ -68,7 +70,7 @@ pub(crate) enum CertificateCommand {
 struct RevocationView {
     role: &'static str,
     name: String,
-    /// Seconds since 1970.
+    /// The time of the revocation, in seconds since 1970.
     revoked_s: i64,
 }
 
@@ -76,7 +78,7 @@ struct RevocationView {
 struct KeyView {
     role: &'static str,
     name: String,
-    /// It is "admitted", "revoked", or "unrecorded" if only the name is known.
+    /// One of "admitted", "revoked" and "unrecorded". The last means that only the name is known.
     state: &'static str,
     /// The hash of the public key.
     key: Option<String>,

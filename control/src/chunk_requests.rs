@@ -1,4 +1,5 @@
-//! Requests to the leader with the identity of a chunk server, so that its machine needs no administrator's key.
+//! Sends requests to the leader with a chunk server's identity, so that the server's machine needs no administrator
+//! key.
 
 use std::time::Duration;
 
@@ -15,11 +16,11 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use crate::admin_client::reason;
 use crate::error::ControlError;
 
-/// The leader may have to count copies first.
+/// The timeout of a request. It is long because the leader may have to count replicas first.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Sends a request to all metadata servers, and returns the leader's response. If nobody answers and a server is too old
-/// for the request, the error is [`ControlError::OldLeader`].
+/// Sends a request to all metadata servers, and returns the leader's response. If no leader responds and one of the
+/// servers is too old for the request, the error is [`ControlError::OldLeader`].
 pub(crate) async fn ask(
     config: &NodeConfig,
     what: &'static str,

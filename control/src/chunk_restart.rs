@@ -1,4 +1,4 @@
-//! Restarts the chunk server of this machine for `disk add` and `disk remove`, if the cluster can do without it.
+//! Restarts this machine's chunk server for `disk add` and `disk remove`, if the cluster can tolerate the restart.
 
 use std::path::{Path, PathBuf};
 
@@ -15,21 +15,21 @@ const WHAT: &str = "say whether the server may be restarted";
 /// The options of a command that restarts a chunk server.
 #[derive(Args)]
 pub(crate) struct RestartOptions {
-    /// Restart nothing.
+    /// Do not restart the chunk server. The change takes effect when you restart it yourself.
     #[arg(long)]
     pub(crate) no_start: bool,
-    /// Restart the server even if `cairnctl node may-stop` would say no, or cannot be asked.
+    /// Restart the chunk server even if the check of `cairnctl node may-stop` fails or cannot be run.
     #[arg(long, conflicts_with = "no_start")]
     pub(crate) force: bool,
 }
 
-/// The unit of a chunk server, and what a command may do with it.
+/// The systemd unit of a chunk server, and whether the command may restart it.
 pub(crate) struct ChunkUnit {
     /// This is `None` if systemd does not run the server.
     name: Option<String>,
     restarts: bool,
     is_forced: bool,
-    /// This file exists from a change of the configuration until the restart.
+    /// A marker file that exists from the time the configuration is changed until the server has been restarted.
     marker: PathBuf,
 }
 
@@ -67,7 +67,7 @@ impl ChunkUnit {
             Ok(ChunkControlReply::WithoutSender { replicas, availability: Some(without) }) => {
                 may_stop::chunk_objections(&without, replicas)
             }
-            // Waiting would never change the answer.
+            // There is no other chunk server, so retrying later would not change the result.
             Ok(ChunkControlReply::WithoutSender { availability: None, .. }) => {
                 output::line(format!("{name} is the only chunk server, so reads and writes wait until it is back."));
                 Vec::new()
@@ -84,12 +84,12 @@ impl ChunkUnit {
         if reasons.is_empty() { Ok(()) } else { Err(ControlError::MayNotStop { name: name.clone(), reasons }) }
     }
 
-    /// Lets the unit write to these disks from its next start on.
+    /// Allows the unit to write to these disks after its next start.
     pub(crate) fn allow_disks(&self, disks: &[PathBuf]) -> Result<(), ControlError> {
         self.name.as_ref().map_or(Ok(()), |unit| units::allow_disks(unit, disks))
     }
 
-    /// Carries out a change of the configuration and, if the options allow it, restarts the server.
+    /// Applies a configuration change and, if the options allow it, restarts the server.
     pub(crate) fn restart_after(&self, change: impl FnOnce() -> Result<(), ControlError>) -> Result<(), ControlError> {
         if !self.restarts {
             return change();

@@ -1,5 +1,5 @@
-//! `cairnctl cluster …`: the certificate authority of a cluster, identities, and the first members of
-//! the metadata group. The authority's key never leaves this folder.
+//! `cairnctl cluster …`: creates a cluster's certificate authority (CA), its identities, and the first members of the
+//! metadata group. The CA's private key never leaves the directory in which it is created.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,48 +18,50 @@ use crate::members::{Member, Members};
 use crate::pending::{self, NewFile};
 use crate::{output, server_address};
 
-/// Where servers have their data: the units of systemd allow them to write there.
+/// The parent of the servers' data directories. The systemd units allow the servers to write there.
 const DATA_FOLDERS: &str = "/var/lib/cairn";
 
 /// `cairnctl cluster …`
 #[derive(Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Make a cluster whose first server this machine is. It says how others join.
+    /// Create a cluster with this machine as its first server, and print the commands with which other machines join.
     Create(Box<CreateArguments>),
-    /// Let machines join a cluster that `cluster init` has made: makes what its metadata servers need for that.
+    /// Enable joining with tokens for a cluster that was set up with `cluster init`. This creates the certificate and
+    /// key that the metadata servers need to admit new machines.
     Joining {
-        /// The folder that `cluster init` made.
+        /// The directory that `cluster init` created.
         #[arg(long, value_name = "PKI")]
         dir: PathBuf,
     },
-    /// Make the certificate authority of a new cluster and an administrator's identity, to set everything up by hand.
+    /// Create the certificate authority (CA) and an administrator's identity for a cluster that you set up manually.
     Init {
-        /// Folder to make: ca.pem, ca.key (secret), NAME.pem, NAME.key.
+        /// The directory to create. It receives ca.pem, ca.key (which must stay secret), NAME.pem and NAME.key.
         #[arg(long, value_name = "PKI")]
         dir: PathBuf,
-        /// Name of the administrator.
+        /// The name of the administrator.
         #[arg(long, default_value = "admin")]
         name: String,
-        /// A first metadata server: its identity is issued and it becomes a member of the group. Give
-        /// it 1, 3 or 5 times.
+        /// An initial member of the metadata group, for which an identity is also issued. Give this option 1, 3 or 5
+        /// times.
         #[arg(long = "metadata", value_name = "NAME=ADDRESS:PORT", value_parser = parse_server)]
         metadata: Vec<(String, SocketAddr)>,
     },
-    /// Make the authority that follows the cluster's one. It says what to do then: first every machine trusts both.
+    /// Create a CA to replace the cluster's current one, and print the remaining steps. The first step is to make every
+    /// machine trust both CAs.
     NextAuthority {
-        /// The folder that `cluster init` made.
+        /// The directory that `cluster init` created.
         #[arg(long, value_name = "PKI")]
         dir: PathBuf,
     },
-    /// Issue an identity for a server, a mount or an administrator.
+    /// Issue a certificate and a private key for a server, a client or an administrator.
     Issue {
-        /// The folder that `cluster init` made.
+        /// The directory that `cluster init` created.
         #[arg(long, value_name = "PKI")]
         dir: PathBuf,
-        /// What the holder may do.
+        /// The role, which determines what the holder of the certificate may do.
         #[arg(long)]
         role: RoleWord,
-        /// Its name, as in its configuration.
+        /// The holder's name, which must match `name` in its configuration.
         #[arg(long)]
         name: String,
     },
@@ -72,7 +74,7 @@ pub(crate) enum RoleWord {
     Metadata,
     /// A chunk server.
     Chunk,
-    /// A mount.
+    /// A client, which mounts the file system.
     Mount,
     /// An administrator.
     Admin,
@@ -169,7 +171,7 @@ fn group_files(admin: &str, metadata: &[(String, SocketAddr)]) -> Result<Vec<New
     Ok(files)
 }
 
-/// Says how to format the servers.
+/// Prints the commands that format the metadata servers.
 fn print_group(dir: &Path, admin: &str, metadata: &[(String, SocketAddr)]) {
     output::line(format!("members    {}", dir.join("members.toml").display()));
     output::line(format!("status     cairnctl status --config {}", ShellPath(&dir.join(format!("{admin}.toml")))));
@@ -208,7 +210,7 @@ fn next_authority(dir: &Path) -> Result<(), ControlError> {
         }
         let current = load_authority(dir)?;
         let next = current.successor()?;
-        // The one that signs stays the first: machines that join know the cluster by it.
+        // The current CA stays first in the file, because joining machines identify the cluster by it.
         let both = [current.certificate_pem(), next.certificate_pem()].concat();
         Ok(vec![
             NewFile::secret("next.key", next.key_pem()),
@@ -243,7 +245,7 @@ fn print_identity(dir: &Path, role: Role, name: &str) {
     output::line(format!("{:9}  {} and {}", role.as_str(), certificate.display(), key.display()));
 }
 
-/// NAME=ADDRESS:PORT
+/// Parses `NAME=ADDRESS:PORT`.
 pub(crate) fn parse_server(text: &str) -> Result<(String, SocketAddr), String> {
     let (name, address) = text.split_once('=').ok_or("write NAME=ADDRESS:PORT, as in meta1=192.0.2.1:7001")?;
     cairn_common::config::check_name(name).map_err(|reason| format!("the name {reason}"))?;
@@ -297,7 +299,7 @@ mod tests {
         issue(dir.path(), Role::Mount, "old").unwrap();
         std::fs::rename(at("next.key"), at("ca.key")).unwrap();
         issue(dir.path(), Role::Mount, "new").unwrap();
-        // Without the first authority, whom that has signed is a stranger.
+        // Once the first CA is removed, the certificates that it signed are no longer trusted.
         std::fs::copy(at("next.pem"), at("ca.pem")).unwrap();
         let known = |name| Identity::load(&files(dir.path(), name)).unwrap().ends().authority().is_some();
         assert_eq!([known("old"), known("new")], [false, true]);
@@ -344,7 +346,7 @@ mod tests {
                      next.key next.pem";
         for name in names.split_whitespace() {
             let directory = tempfile::tempdir().unwrap();
-            // A directory in the place of its temporary file keeps a file from being written.
+            // A directory at the path of the temporary file makes the write fail.
             let (dir, obstacle) = (directory.path(), directory.path().join(format!("{name}.tmp")));
             std::fs::create_dir(&obstacle).unwrap();
             let failed = (0..4).find(|index| commands(dir, *index).is_err()).expect(name);

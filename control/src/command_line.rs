@@ -9,7 +9,8 @@ use clap::Parser;
 
 /// The largest number of arguments into which line breaks may have split a token.
 const MAX_PIECES: usize = 8;
-/// After the prefix of a token, a word of this length counts as a piece of it. The secret has 22 characters.
+/// The minimum length of a word that counts as a piece of a token once a token's prefix has been seen. The secret in a
+/// token has 22 characters.
 const MIN_PIECE: usize = 16;
 /// A word of this length counts as a token even if the prefix is missing.
 const MIN_WITHOUT_PREFIX: usize = 64;
@@ -27,7 +28,8 @@ impl CommandLine {
     /// Joins the pieces of a token that the shell has split into several arguments.
     pub(crate) fn new(mut arguments: Vec<OsString>) -> Self {
         let texts: Vec<String> = arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
-        // The last start and the first end leave out neighboring arguments, which the parser would skip.
+        // Choose the last possible start and the first possible end. A wider range could swallow neighboring arguments,
+        // because the token parser skips surrounding text.
         let starts = (1..texts.len()).rev().filter(|start| JoinToken::has_prefix(&texts[*start]));
         let mut ranges =
             starts.flat_map(|start| (start + 1..=texts.len().min(start + MAX_PIECES)).map(move |end| start..end));
@@ -55,13 +57,14 @@ impl CommandLine {
         self.token.map(|index| &*self.arguments[index])
     }
 
-    /// Removes everything from a message that looks like a token of this command line.
+    /// Removes from a message everything that looks like part of a token on this command line.
     pub(crate) fn redact(&self, message: &str) -> String {
         self.secrets.iter().fold(message.to_owned(), |message, secret| message.replace(secret, "[token]"))
     }
 
     /// Executes this program again with the token in an environment variable. Every local user can read the arguments
-    /// of a process, but not its environment. It returns only if that fails; the command can then still run.
+    /// of a process, but not its environment. The function returns only if that fails, in which case the command can
+    /// still run.
     pub(crate) fn restart_without_token(&self, variable: &str) {
         let (Some(index), Ok(program)) = (self.token, std::env::current_exe()) else { return };
         let mut arguments = self.arguments.clone();

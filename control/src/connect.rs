@@ -1,5 +1,5 @@
-//! Opens the administrator's connection: identity files in, client out. From the middle of its certificate's life on, each
-//! command has the next one fetched beside its own work.
+//! Creates an admin client from the administrator's identity files. Once half of the certificate's lifetime has passed,
+//! each command also renews the certificate in the background.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use cairn_common::transport::quic::QuicTransport;
 use crate::admin_client::AdminClient;
 use crate::error::ControlError;
 
-/// A client of these metadata servers with that identity. Connects with the first request.
+/// Returns a client for these metadata servers that uses the given identity. It connects when it sends its first
+/// request.
 pub(crate) fn connect(files: &IdentityFiles, metadata: Vec<SocketAddr>) -> Result<AdminClient, ControlError> {
     let identity = Identity::load(files)?;
     let transport = Arc::new(QuicTransport::new(&identity)?);

@@ -1,4 +1,4 @@
-//! `cairnctl cluster create`: a cluster whose first machine this is. Others join it with tokens.
+//! `cairnctl cluster create`: creates a cluster with this machine as its first server. Other machines join with tokens.
 
 use std::path::Path;
 
@@ -20,9 +20,9 @@ use crate::target::configured;
 use crate::tokens::{self, Programs};
 use crate::{output, preflight};
 
-/// Where the key of the cluster's authority is, in the folder of configurations.
+/// The subdirectory of the configuration directory that contains the private key of the cluster's CA.
 pub(crate) const AUTHORITY: &str = "authority";
-/// The name of this command's record.
+/// The name of the record from which this command resumes after an interruption.
 const RECORD: &str = "create";
 
 /// `cairnctl cluster create`
@@ -30,12 +30,13 @@ const RECORD: &str = "create";
 pub(crate) struct CreateArguments {
     #[command(flatten)]
     machine: Machine,
-    /// Copies of everything.
+    /// The default replication factor, which is the number of replicas of each block.
     #[arg(long, default_value_t = DEFAULT_REPLICAS)]
     replicas: u8,
 }
 
-/// Makes the cluster, starts a metadata and a chunk server here, and says how others join.
+/// Creates the cluster, starts a metadata server and a chunk server on this machine, and prints how other machines
+/// join.
 pub(crate) async fn run(arguments: &CreateArguments) -> Result<(), ControlError> {
     let machine = &arguments.machine;
     let options = format!("--replicas {}{}", arguments.replicas, machine.options());
@@ -50,7 +51,7 @@ pub(crate) async fn run(arguments: &CreateArguments) -> Result<(), ControlError>
     pending.finish(outcome)
 }
 
-/// Checks the machine, and generates the cluster in memory.
+/// Checks the machine, and generates the cluster's files in memory.
 fn decide(machine: &Machine, replicas: u8) -> Result<(Vec<NewFile>, Setup), ControlError> {
     let directory = machine.folder();
     if directory.join("ca.pem").exists() || directory.join(AUTHORITY).exists() {

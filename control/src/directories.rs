@@ -1,4 +1,4 @@
-//! Directories that an administrator names, and that are written into configurations and units.
+//! Validates the directory paths that an administrator supplies for configuration files and systemd units.
 
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -10,7 +10,7 @@ use rustix::fs::{Access, access};
 
 use crate::error::{ControlError, FileContext};
 
-/// The only entry of a new file system.
+/// The only entry in the root directory of a new file system.
 const LOST_FOUND: &str = "lost+found";
 
 /// Parses an argument with [`configurable`].
@@ -31,7 +31,7 @@ pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
     let mut resolved = PathBuf::new();
     for component in std::path::absolute(path).doing("find", path)?.components() {
         if component == Component::ParentDir {
-            // The parent of a symbolic link is that of its target.
+            // `..` after a symbolic link refers to the parent of the link's target.
             resolved = resolved.canonicalize().unwrap_or(resolved);
             resolved.pop();
         } else {

@@ -1,4 +1,4 @@
-//! Asks the cluster whether it can do without a disk.
+//! Asks the leader whether a disk can be removed safely.
 
 use std::path::{Path, PathBuf};
 
@@ -12,21 +12,22 @@ use serde::de::DeserializeOwned;
 use crate::chunk_requests;
 use crate::error::ControlError;
 
-/// What is needed of a server's `identity.toml`.
+/// The part of a chunk server's `identity.toml` that this module needs.
 #[derive(Deserialize)]
 struct ServerFile {
     #[serde(rename = "disk")]
     disks: Vec<Disk>,
 }
 
-/// The same of a disk in there, and of its own `disk.toml`.
+/// The fields of a disk that this module needs, from `identity.toml` or from the disk's own `disk.toml`.
 #[derive(Deserialize)]
 struct Disk {
     uuid: String,
     path: Option<PathBuf>,
 }
 
-/// An error, with the reason, unless the leader says that the disk in this folder may go.
+/// Fails with the reason, unless the leader confirms that the disk in this directory may be removed or the server has
+/// never used the directory.
 pub(crate) async fn check(config: &NodeConfig, folder: &Path) -> Result<(), ControlError> {
     let Some(uuid) = uuid_of(config.data()?, folder)? else { return Ok(()) };
     let what = "let the disk go";
@@ -36,7 +37,8 @@ pub(crate) async fn check(config: &NodeConfig, folder: &Path) -> Result<(), Cont
     }
 }
 
-/// The disk that is in a folder or, if that cannot be read, was made there. None: the server has never used the folder.
+/// Returns the UUID of the disk in a directory. If the directory is unreadable, the UUID comes from the server's record
+/// of the disk that was formatted there. Returns `None` if the server has never used the directory.
 fn uuid_of(data: &Path, folder: &Path) -> Result<Option<DiskUuid>, ControlError> {
     let own = folder.join("disk.toml");
     let disk = match read::<Disk>(&own) {

@@ -1,5 +1,5 @@
-//! `cairnctl node drain`, `undrain`, `weight` and `remove` for chunk servers, and `cairnctl disk`. The cluster moves the
-//! data by itself: a command that waits only watches, so it can be ended and called again.
+//! `cairnctl node drain`, `undrain`, `weight` and `remove` for chunk servers, and `cairnctl disk`. The cluster moves
+//! the data automatically. A waiting command only polls the progress, so it can be interrupted and run again.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -21,10 +21,11 @@ use crate::target::Target;
 pub(crate) struct DrainArguments {
     #[command(flatten)]
     target: Target,
-    /// The chunk servers, as `status` names them.
+    /// The names of the chunk servers, as shown by `cairnctl status`.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
-    /// Wait until all data is on other servers. Ctrl-C ends the waiting, not the move; the same command goes on with it.
+    /// Wait until all data has moved to other servers. Ctrl-C stops the waiting but not the drain. Run the command
+    /// again to resume waiting.
     #[arg(long)]
     wait: bool,
 }
@@ -34,7 +35,7 @@ pub(crate) struct DrainArguments {
 pub(crate) struct UndrainArguments {
     #[command(flatten)]
     target: Target,
-    /// The chunk servers.
+    /// The names of the chunk servers.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
@@ -44,10 +45,10 @@ pub(crate) struct UndrainArguments {
 pub(crate) struct WeightArguments {
     #[command(flatten)]
     target: Target,
-    /// The chunk server.
+    /// The name of the chunk server.
     #[arg(value_name = "NAME")]
     name: String,
-    /// The part of its capacity that counts when data is shared out, in percent.
+    /// The percentage of the server's capacity that counts when the cluster distributes data.
     #[arg(value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(1..=i64::from(FULL_WEIGHT)))]
     percent: u32,
 }
@@ -55,32 +56,34 @@ pub(crate) struct WeightArguments {
 /// `cairnctl disk …`
 #[derive(Subcommand)]
 pub(crate) enum DiskCommand {
-    /// Give the chunk server of this machine more disks.
+    /// Add disks to this machine's chunk server.
     Add(AddArguments),
-    /// Take a drained disk from the chunk server of this machine. Refused while any block needs it.
+    /// Remove a drained disk from this machine's chunk server. The command fails while any block still depends on the
+    /// disk.
     Remove(RemoveArguments),
-    /// Have the data of disks moved to others, while they go on serving it. Then they can be taken out.
+    /// Move all data from the given disks to other disks, so that they can be removed. They keep serving data in the
+    /// meantime.
     Drain {
         #[command(flatten)]
         target: Target,
-        /// Numbers of the disks, as `status --json` has them.
+        /// The disk IDs, as shown by `cairnctl status --json`.
         #[arg(required = true, value_name = "DISK")]
         disks: Vec<u32>,
-        /// Wait until all data is on other disks. Ctrl-C ends the waiting, not the move.
+        /// Wait until all data has moved to other disks. Ctrl-C stops the waiting but not the drain.
         #[arg(long)]
         wait: bool,
     },
-    /// Let drained disks have data again.
+    /// Allow drained disks to store data again.
     Undrain {
         #[command(flatten)]
         target: Target,
-        /// Numbers of the disks.
+        /// The disk IDs.
         #[arg(required = true, value_name = "DISK")]
         disks: Vec<u32>,
     },
 }
 
-/// Has the data of chunk servers moved to others.
+/// Starts moving the data of chunk servers to other servers.
 pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
     let (_, status) = client.status(STATUS_WAIT).await?;
@@ -93,12 +96,12 @@ pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError
     Ok(())
 }
 
-/// Lets chunk servers have data again.
+/// Allows drained chunk servers to store data again.
 pub(crate) async fn undrain(arguments: &UndrainArguments) -> Result<(), ControlError> {
     fill(&arguments.target.client()?, servers(&arguments.names)).await
 }
 
-/// Says how much of a chunk server's capacity counts.
+/// Sets the percentage of a chunk server's capacity that counts for data placement.
 pub(crate) async fn weigh(arguments: &WeightArguments) -> Result<(), ControlError> {
     let (client, percent) = (arguments.target.client()?, arguments.percent);
     let of = vec![Weighed::Server(arguments.name.clone())];
@@ -107,7 +110,7 @@ pub(crate) async fn weigh(arguments: &WeightArguments) -> Result<(), ControlErro
     Ok(())
 }
 
-/// The same for disks.
+/// Runs a `disk` command.
 pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
     let of = |disks: &[u32]| disks.iter().map(|disk| Weighed::Disk(DiskId(*disk))).collect();
     match command {
@@ -123,7 +126,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
     }
 }
 
-/// What is less safe afterwards: copies of a block are in different failure domains only while there are enough.
+/// Returns a warning if the drain leaves too few failure domains to keep each replica of a block in a different one.
 fn shared_domains(status: &ClusterStatus, names: &[String]) -> Option<String> {
     let domains = |servers: &mut dyn Iterator<Item = &ChunkStatus>| {
         servers.map(|server| server.failure_domain.clone()).collect::<BTreeSet<_>>().len()
@@ -145,7 +148,7 @@ fn named(of: &[Weighed]) -> String {
     of.iter().map(name).collect::<Vec<_>>().join(", ")
 }
 
-/// Has data moved away. True: all of it has.
+/// Starts draining servers or disks. Returns true if it has waited until all their data has moved.
 async fn empty(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Result<bool, ControlError> {
     client.tell("drain", &AdminRequest::SetWeight { of: of.clone(), percent: 0 }).await?;
     if waits {
@@ -157,19 +160,19 @@ async fn empty(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Result<bo
     Ok(waits)
 }
 
-/// Lets data come again.
+/// Restores the full weight of servers or disks, so that they receive data again.
 async fn fill(client: &AdminClient, of: Vec<Weighed>) -> Result<(), ControlError> {
     client.tell("undrain", &AdminRequest::SetWeight { of, percent: FULL_WEIGHT }).await?;
     output::line("they get their share of the data again");
     Ok(())
 }
 
-/// Takes a drained chunk server out of the cluster.
+/// Removes a drained chunk server from the cluster.
 pub(crate) async fn remove(client: &AdminClient, name: &str) -> Result<(), ControlError> {
     client.tell("remove the chunk server", &AdminRequest::RemoveChunkServer { name: name.to_owned() }).await
 }
 
-/// Shows how far the data is, until all of it has moved.
+/// Shows the progress of a drain until all data has moved.
 async fn wait(client: &AdminClient, of: &[Weighed]) -> Result<(), ControlError> {
     let mut progress = Progress::new();
     progress.step(format!("moving the data of {} to others", named(of)));
@@ -202,7 +205,7 @@ async fn wait(client: &AdminClient, of: &[Weighed]) -> Result<(), ControlError> 
     }
 }
 
-/// How long the rest takes if it goes on as since the beginning of the waiting; None before anything has moved.
+/// Estimates the remaining time from the average rate since the wait began. Returns `None` if nothing has moved yet.
 fn time_left(first: u64, left: u64, elapsed: Duration) -> Option<Duration> {
     let moved = first.checked_sub(left).filter(|moved| *moved > 0)?;
     Some(Duration::from_secs_f64(elapsed.as_secs_f64() * left as f64 / moved as f64))

@@ -1,5 +1,5 @@
-//! What can go wrong in `cairnctl`. Every message names the server or file, what was tried, and what
-//! to do next. No variant holds a bare text without its context.
+//! The errors of `cairnctl`. Every message names the server or file, the operation that failed, and what to do next. No
+//! variant holds a bare message without its context.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -14,20 +14,20 @@ use cairn_common::printable::ShellPath;
 use cairn_common::protocol::ServiceError;
 use cairn_common::transport::quic::QuicError;
 
-/// A command that was not carried out.
+/// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ControlError {
     /// A file operation failed.
     #[error("cannot {doing} {}: {source}", path.display())]
     File {
-        /// The verb: "read", "write", "create".
+        /// The operation as a verb, such as "read", "write" or "create".
         doing: &'static str,
         /// The file.
         path: PathBuf,
         /// The operating system's reason.
         source: io::Error,
     },
-    /// A file of ours is not as we write it.
+    /// One of Cairn's own files has invalid content.
     #[error("{} is not valid: {reason}. Put it back from a copy, or start with an empty folder.", path.display())]
     BadFile {
         /// The file.
@@ -35,23 +35,23 @@ pub(crate) enum ControlError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The folder holds something else.
+    /// The directory contains files that do not belong to a local cluster.
     #[error("{} is not empty and holds no cluster. Name an empty or new folder with --data.", path.display())]
     NotEmpty {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// No dev cluster there.
+    /// The directory contains no local cluster.
     #[error(
         "there is no local cluster in {}. Start one with: cairnctl dev up --data {} --mount DIR",
         path.display(),
         ShellPath(path)
     )]
     NoCluster {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// A number of servers or replicas that cannot be.
+    /// The requested number of servers or replicas is invalid.
     #[error("--{flag} {wanted} is not possible: {rule}")]
     BadSize {
         /// The flag.
@@ -61,7 +61,7 @@ pub(crate) enum ControlError {
         /// The rule that it breaks.
         rule: &'static str,
     },
-    /// A flag contradicts what the cluster was made with.
+    /// A flag contradicts the settings with which the cluster was created.
     #[error(
         "the cluster in {} was made with --{flag} {kept}, not {wanted}. Leave --{flag} out to go on with it, or \
          name another --data folder for a new cluster.",
@@ -70,45 +70,45 @@ pub(crate) enum ControlError {
     Contradiction {
         /// The flag.
         flag: &'static str,
-        /// What the cluster has.
+        /// The cluster's value.
         kept: u64,
-        /// What was wanted.
+        /// The requested value.
         wanted: u64,
-        /// The cluster's folder.
+        /// The cluster's directory.
         path: PathBuf,
     },
-    /// An address that an existing cluster does not have.
+    /// The requested address differs from that of the existing cluster.
     #[error("the cluster in {} listens at {kept}, not at {wanted}. Leave --address out, or name another --data folder for a \
         new cluster.", path.display())]
     OtherAddress {
-        /// Where it listens.
+        /// The cluster's address.
         kept: IpAddr,
-        /// What was wanted.
+        /// The requested address.
         wanted: IpAddr,
-        /// The cluster's folder.
+        /// The cluster's directory.
         path: PathBuf,
     },
-    /// Another `cairnctl` works on the same folder.
+    /// Another `cairnctl` process holds the lock on the cluster's directory.
     #[error("another cairnctl works on {} for more than {}s. Wait for it, or end it.", path.display(), waited.as_secs())]
     Locked {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// How long we waited.
+        /// How long this command waited for the lock.
         waited: Duration,
     },
-    /// A program of Cairn is not beside this one.
+    /// A Cairn binary is missing from the directory that contains `cairnctl`.
     #[error("{} is missing. Build it into the same folder as cairnctl: cargo build --release --locked", path.display())]
     NoProgram {
-        /// Where it was looked for.
+        /// The expected path of the binary.
         path: PathBuf,
     },
-    /// A server answered something else than what was asked for.
+    /// A server's response does not match the request.
     #[error("cannot {what}: the leader answered something else; do cairnctl and the servers have different versions?")]
     UnexpectedAnswer {
-        /// What was asked.
+        /// A description of the request.
         what: &'static str,
     },
-    /// A port of the cluster is taken by a stranger.
+    /// Another program is using one of the cluster's ports.
     #[error(
         "{name} cannot start: {address} is used by another program ({source}). Find it with \
          `ss -ulnp 'sport = :{}'` and end it; the cluster keeps its addresses.",
@@ -125,13 +125,13 @@ pub(crate) enum ControlError {
     /// No free ports were found.
     #[error("no {wanted} free ports on {host} between {low} and {high}: end some programs and try again")]
     NoPorts {
-        /// Where.
+        /// The IP address whose ports were searched.
         host: IpAddr,
-        /// How many are needed.
+        /// The number of ports needed.
         wanted: usize,
-        /// Where the search began.
+        /// The lower end of the port range.
         low: u16,
-        /// Where it ended.
+        /// The upper end of the port range.
         high: u16,
     },
     /// A program could not be started.
@@ -144,12 +144,12 @@ pub(crate) enum ControlError {
         /// The operating system's reason.
         source: io::Error,
     },
-    /// A program ended with an error.
+    /// A program or an operation failed.
     #[error("{name}: {reason}")]
     Failed {
-        /// What it was for.
+        /// The program, server or path that the failure concerns.
         name: String,
-        /// How it ended, and what it said.
+        /// The reason, such as a program's exit status and error output.
         reason: String,
     },
     /// `cairn-meta format` failed.
@@ -157,18 +157,18 @@ pub(crate) enum ControlError {
     Format {
         /// The server.
         name: String,
-        /// What it printed.
+        /// The exit status and the error output.
         reason: String,
     },
-    /// Servers ended or did not become ready.
+    /// Servers exited or did not become ready.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n\n"))]
     NotReady(Vec<Failure>),
-    /// Something could not be stopped.
+    /// A process did not exit after SIGKILL.
     #[error("{name} (pid {pid}) is still there after SIGKILL: the kernel holds it. See /proc/{pid}/stack.")]
     Unkillable {
         /// The server.
         name: String,
-        /// Its process.
+        /// Its process ID.
         pid: u32,
     },
     /// The mount point cannot be used.
@@ -176,31 +176,31 @@ pub(crate) enum ControlError {
     MountPoint {
         /// The directory.
         path: PathBuf,
-        /// Why, and what to do.
+        /// The cause and the remedy.
         reason: String,
     },
-    /// Nobody of the metadata servers gave the answer.
+    /// No metadata server returned a successful response.
     #[error(
         "{what}: no metadata server gave an answer.\n{}\nSee whether a majority of them runs, and their logs.",
         tried.iter().map(|(address, reason)| format!("  {address}: {reason}")).collect::<Vec<_>>().join("\n")
     )]
     NoAnswer {
-        /// The request, for people.
+        /// A description of the request.
         what: &'static str,
-        /// Whom, and what came of it.
+        /// The servers that were tried, each with its error.
         tried: Vec<(SocketAddr, String)>,
     },
-    /// The leader did not do it.
+    /// The leader rejected the request.
     #[error("the leader {address} did not {what}: {error}")]
     Refused {
         /// The leader.
         address: SocketAddr,
-        /// The request, for people.
+        /// A description of the request.
         what: &'static str,
         /// Its reason.
         error: ServiceError,
     },
-    /// A command would restrict a certificate that nobody has.
+    /// A command would restrict a certificate that the cluster does not know.
     #[error(
         "the cluster knows no certificate with the role {role} and the name {name:?}, so nothing was changed.{hint} \
          `cairnctl certificate list` shows all names. For a certificate that has not been used yet, add --unused"
@@ -210,7 +210,7 @@ pub(crate) enum ControlError {
         role: &'static str,
         /// The name that was given.
         name: String,
-        /// A sentence with similar names, or nothing.
+        /// A sentence that suggests similar names, or an empty string.
         hint: String,
     },
     /// A certificate that is to be admitted belongs to another cluster.
@@ -221,23 +221,23 @@ pub(crate) enum ControlError {
         /// Its cluster.
         cluster: cairn_common::ids::ClusterId,
     },
-    /// The leader does not know the request.
+    /// The leader is too old to support the request.
     #[error("the leader {address} runs an older program, which cannot {what}: update the metadata servers first")]
     OldLeader {
         /// The leader.
         address: SocketAddr,
-        /// The request, for people.
+        /// A description of the request.
         what: &'static str,
     },
-    /// The leader answered another message.
+    /// The leader responded with the wrong type of message.
     #[error("the leader {address} answered {what} with another message: it runs another version than this cairnctl")]
     WrongAnswer {
         /// The leader.
         address: SocketAddr,
-        /// The request, for people.
+        /// A description of the request.
         what: &'static str,
     },
-    /// A new member that would be taken for another one.
+    /// A new metadata server has the same name or address as an existing member.
     #[error(
         "{name} cannot be added at {address}: {by} has that name or address. To put a new server in its place, call \
         `cairnctl node replace`"
@@ -245,12 +245,12 @@ pub(crate) enum ControlError {
     Taken {
         /// The new server.
         name: String,
-        /// Where it is to listen.
+        /// The address of the new server.
         address: SocketAddr,
-        /// Who is there.
+        /// The name of the existing member.
         by: String,
     },
-    /// A name that stands for two servers.
+    /// A metadata server and a chunk server have the same name.
     #[error(
         "{name} is the name of a metadata server and of a chunk server: start one of them under another name first"
     )]
@@ -258,35 +258,35 @@ pub(crate) enum ControlError {
         /// The name.
         name: String,
     },
-    /// Somebody has ended what a command waits for.
+    /// The drain that the command was waiting for has been canceled.
     #[error("{name} is not being drained any more: somebody has called `cairnctl node undrain`, or has removed it")]
     NotDrained {
         /// The server.
         name: String,
     },
-    /// No server of that name, of any kind.
+    /// No server of any kind has this name.
     #[error("there is no server {name} in this cluster; there are: {known}")]
     NoServer {
-        /// The name asked for.
+        /// The requested name.
         name: String,
         /// The names that exist.
         known: String,
     },
-    /// No metadata server of that name.
+    /// No metadata server has this name.
     #[error("there is no metadata server {name} in this cluster; there are: {known}")]
     NoSuchServer {
-        /// The name asked for.
+        /// The requested name.
         name: String,
         /// The names that exist.
         known: String,
     },
-    /// A certificate authority is there already.
+    /// The directory already contains a CA.
     #[error("{} holds a cluster's authority already. Use `cairnctl cluster issue`, or name a new folder.", path.display())]
     AuthorityExists {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// An identity is there already.
+    /// An identity with this name already exists.
     #[error("{} exists already. To replace the identity of {name}, move its certificate and key away first.", path.display())]
     IdentityExists {
         /// The name of the identity.
@@ -294,16 +294,16 @@ pub(crate) enum ControlError {
         /// Its certificate.
         path: PathBuf,
     },
-    /// Files that a command would create exist.
+    /// Files that a command would create already exist.
     #[error(
         "these files exist, and are never replaced: {}. Move all of them away, or choose another name. Nothing was changed.",
         paths.iter().map(|path| ShellPath(path).to_string()).collect::<Vec<_>>().join(" ")
     )]
     FilesExist {
-        /// All of them.
+        /// The paths of all such files.
         paths: Vec<PathBuf>,
     },
-    /// All programs that a token yields are in the cluster.
+    /// This machine has already joined the cluster in all roles that the token provides.
     #[error(
         "this machine has already joined the cluster as {names}. Nothing was changed, and the token was not used.{advice}"
     )]
@@ -313,7 +313,7 @@ pub(crate) enum ControlError {
         /// How each of them can join again.
         advice: String,
     },
-    /// The leader has refused the token of a machine that is in the cluster.
+    /// The leader rejected the token, and this machine has already joined the cluster.
     #[error("{cause}\nThis machine has already joined the cluster as {names}. Nothing was changed.")]
     RefusedMember {
         /// The refusal.
@@ -330,10 +330,10 @@ pub(crate) enum ControlError {
     Unfinished {
         /// Why it failed.
         cause: Box<ControlError>,
-        /// The record from which it continues.
+        /// The record from which the command resumes.
         record: PathBuf,
     },
-    /// An interrupted command is repeated with other options.
+    /// An interrupted command was run again with different options.
     #[error(
         "this command was interrupted earlier, when it had other options: `{}`. Run it with those to finish it, or \
          delete {} to abandon it. Nothing was changed.",
@@ -346,7 +346,7 @@ pub(crate) enum ControlError {
         /// The record of the earlier command.
         record: PathBuf,
     },
-    /// The cluster cannot do without a server that a command would restart.
+    /// The cluster cannot currently tolerate the restart of a server.
     #[error(
         "{name} may not be restarted now, so nothing was changed:\n  {}\nTry again later, add --no-start and restart it \
          yourself, or add --force to accept this.",
@@ -355,18 +355,18 @@ pub(crate) enum ControlError {
     MayNotStop {
         /// The server.
         name: String,
-        /// What would happen without it.
+        /// What would happen if the server were stopped.
         reasons: Vec<String>,
     },
-    /// A server that must be down is up.
+    /// A server that must be stopped is still running.
     #[error("{name} runs (pid {pid}). Only a lost server is replaced: stop it first.")]
     StillRunning {
         /// The server.
         name: String,
-        /// Its process.
+        /// Its process ID.
         pid: u32,
     },
-    /// A folder that must be empty is not.
+    /// The data directory of a server that is to be replaced is not empty.
     #[error(
         "the data folder of {name}, {}, is not empty, so {name} may not be lost: try `cairnctl dev up` first. If it \
          is lost indeed, move the folder away and call this again.",
@@ -375,20 +375,20 @@ pub(crate) enum ControlError {
     FolderInUse {
         /// The server.
         name: String,
-        /// Its folder.
+        /// Its data directory.
         path: PathBuf,
     },
-    /// An argument that does not parse.
+    /// An argument is invalid.
     #[error("{what} {given:?} is not valid: {rule}")]
     BadArgument {
-        /// What it stands for.
+        /// A description of the argument.
         what: &'static str,
         /// The text.
         given: String,
         /// What is expected.
         rule: &'static str,
     },
-    /// A text that should be a token is not one.
+    /// The text that was given as a token is not a valid token.
     #[error("the token from {origin} cannot be used: {error}")]
     BadToken {
         /// Where the text came from.
@@ -427,7 +427,7 @@ pub(crate) enum ControlError {
     /// The administrator's configuration cannot be used.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// Certificates.
+    /// A certificate or key could not be loaded or created.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The transport could not be set up.
@@ -447,7 +447,7 @@ impl ControlError {
 pub(crate) struct Failure {
     /// The server, or "the cluster".
     pub(crate) name: String,
-    /// What was waited for and what came instead.
+    /// What went wrong.
     pub(crate) reason: String,
     /// Its log.
     pub(crate) log: Option<PathBuf>,
@@ -473,7 +473,7 @@ impl std::fmt::Display for Failure {
 
 /// Adds the file and the verb to an IO error.
 pub(crate) trait FileContext<T> {
-    /// Names what was done to which file.
+    /// Converts an I/O error into an error that names the operation and the file.
     fn doing(self, doing: &'static str, path: impl Into<PathBuf>) -> Result<T, ControlError>;
 }
 

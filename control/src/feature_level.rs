@@ -1,5 +1,5 @@
-//! `cairnctl feature-level`: what the metadata servers may store. Field names of the JSON are part of the
-//! interface: fields are added, never renamed.
+//! `cairnctl feature-level`: shows or raises the feature level, which determines what the metadata servers may store.
+//! The JSON field names are a stable interface: fields may be added, but are never renamed.
 
 use cairn_common::cluster_report::json_text;
 use cairn_common::protocol::admin::FeatureLevelStatus;
@@ -15,30 +15,30 @@ use crate::target::Target;
 pub(crate) struct FeatureLevelArguments {
     #[command(flatten)]
     target: Target,
-    /// Raise it to the newest level that all metadata servers can. Older programs cannot read the metadata
-    /// after that: there is no way back.
+    /// Raise the feature level to the highest that all metadata servers support. This cannot be undone, and older
+    /// releases cannot read the metadata afterwards.
     #[arg(long)]
     raise: bool,
-    /// For programs.
+    /// Print the output as JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// The level, for people and for JSON.
+/// The output of the command, which is printed as text or as JSON.
 #[derive(Serialize)]
 struct Report {
-    /// In force.
+    /// The current feature level.
     feature_level: u32,
-    /// The newest that the leader's program can.
+    /// The highest level that the leader supports.
     newest: u32,
-    /// Metadata servers that keep it from the newest.
+    /// The metadata servers that prevent raising the level to `newest`.
     older: Vec<OlderServer>,
 }
 
 #[derive(Serialize)]
 struct OlderServer {
     name: String,
-    /// The newest level that it can; null: it does not answer.
+    /// The highest level that the server supports, or null if it does not respond.
     newest: Option<u32>,
 }
 

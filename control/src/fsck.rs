@@ -1,5 +1,5 @@
-//! `cairnctl fsck`: compares what files refer to with what disks have, while the cluster works. Field names of the
-//! JSON are part of the interface: fields are added, never renamed.
+//! `cairnctl fsck`: compares the blocks that files reference with the blocks on the disks, while the cluster is in use.
+//! The JSON field names are a stable interface: fields may be added, but are never renamed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,9 +21,9 @@ use crate::output;
 use crate::progress::Progress;
 use crate::target::Target;
 
-/// A page of a disk, or of all names, takes no longer.
+/// The timeout for one page of a disk check or of the search for paths.
 const PAGE_WAIT: Duration = Duration::from_secs(20);
-/// The exit code if something is not as it should be.
+/// The exit code if the check finds a problem.
 const FOUND: u8 = 4;
 
 /// `cairnctl fsck`
@@ -31,48 +31,48 @@ const FOUND: u8 = 4;
 pub(crate) struct FsckArguments {
     #[command(flatten)]
     target: Target,
-    /// Have missing and damaged copies made again from good ones.
+    /// Recreate missing and damaged replicas from intact ones.
     #[arg(long)]
     repair: bool,
-    /// For programs.
+    /// Print the output as JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// What a check has found.
+/// The result of a check.
 #[derive(Debug, Default, Serialize)]
 struct Findings {
-    /// Nothing is missing or damaged.
+    /// Whether every disk was checked completely and nothing is missing or damaged.
     sound: bool,
-    /// Blocks without any copy that works: their files have lost data.
+    /// The number of blocks without a usable replica. The files that reference them have lost data.
     lost_blocks: u64,
-    /// Blocks with too few copies, the lost ones among them.
+    /// The number of blocks with too few replicas, including the lost blocks.
     under_replicated: u64,
     disks: Vec<DiskFindings>,
-    /// Paths of files that refer to missing, damaged or lost copies; not all, if there are very many.
+    /// The paths of files with missing, damaged or lost replicas. The list is truncated if there are very many.
     files: Vec<String>,
-    /// Missing and damaged copies are being made again.
+    /// Whether missing and damaged replicas are being repaired.
     repairing: bool,
 }
 
-/// What is wrong on a disk.
+/// The result of checking one disk.
 #[derive(Debug, Default, Serialize)]
 struct DiskFindings {
     disk: u32,
     server: String,
-    /// Blocks that were compared.
+    /// The number of blocks that were compared.
     blocks: u64,
-    /// Copies that should be there.
+    /// The number of replicas that should be on the disk but are not.
     missing: u64,
-    /// Copies with wrong bytes.
+    /// The number of corrupt replicas.
     damaged: u64,
-    /// Blocks that no file refers to; the cluster deletes them by itself.
+    /// The number of blocks that no file references. The cluster deletes them automatically.
     unreferenced: u64,
     unreferenced_bytes: u64,
-    /// Copies that other disks have taken over; the server deletes them by itself.
+    /// The number of replicas that have moved to other disks. The chunk server deletes them automatically.
     moved: u64,
     moved_bytes: u64,
-    /// Why it could not be checked to its end.
+    /// The error that ended the check of this disk early, if any.
     problem: Option<String>,
 }
 
@@ -137,7 +137,7 @@ impl fmt::Display for Findings {
     }
 }
 
-/// Checks the cluster. The exit code tells programs whether something was found.
+/// Checks the cluster. The exit code indicates whether a problem was found.
 pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlError> {
     let client = arguments.target.client()?;
     let (leader, status) = client.status(STATUS_WAIT).await?;
@@ -172,7 +172,7 @@ fn lost_files(redundancy: &Redundancy) -> BTreeSet<InodeId> {
     redundancy.lost.iter().flat_map(|lost| &lost.files).copied().collect()
 }
 
-/// All disks, with the names of their servers.
+/// Returns all disks, each with the name of its server.
 fn disks(status: &ClusterStatus) -> Vec<(DiskId, String)> {
     let of_server = |server: &cairn_common::protocol::admin::ChunkStatus| {
         let name = server.name.clone();
@@ -181,7 +181,7 @@ fn disks(status: &ClusterStatus) -> Vec<(DiskId, String)> {
     status.chunk.iter().flat_map(of_server).collect()
 }
 
-/// Checks a disk page by page. A page that fails ends it: the others go on.
+/// Checks a disk page by page. An error ends the check of this disk, but the other disks are still checked.
 async fn check(
     client: &AdminClient,
     progress: &Progress,
@@ -197,7 +197,7 @@ async fn check(
                 findings.add(&page);
                 files.extend(page.findings.iter().flat_map(|finding| &finding.files));
                 let Some(next) = page.next else { return findings };
-                // Names of blocks are spread evenly.
+                // Block hashes are uniformly distributed, so the next hash indicates the progress.
                 let [high, low] = [next.hash.0[0], next.hash.0[1]];
                 progress.percent(f64::from(u16::from_be_bytes([high, low])) / 655.36);
                 after = Some(next);
@@ -210,7 +210,7 @@ async fn check(
     }
 }
 
-/// Paths of the files, by name.
+/// Looks up the paths of the given files.
 async fn paths(client: &AdminClient, files: &BTreeSet<InodeId>) -> Result<Vec<String>, ControlError> {
     let wanted: Vec<InodeId> = files.iter().copied().take(MAX_FINDINGS).collect();
     let mut found: BTreeMap<InodeId, Vec<String>> = BTreeMap::new();

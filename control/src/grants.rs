@@ -1,5 +1,5 @@
-//! `cairnctl grant …`: what the certificates of mounts open. Field names of the JSON are part of the interface: fields
-//! are added, never renamed.
+//! `cairnctl grant …`: manages grants, the access rules for client certificates. The JSON field names are a stable
+//! interface: fields may be added, but are never renamed.
 
 use std::path::PathBuf;
 
@@ -18,17 +18,18 @@ use crate::target::Target;
 /// `cairnctl grant …`
 #[derive(Subcommand)]
 pub(crate) enum GrantCommand {
-    /// Say what a mount's certificate opens, in place of what it opened before. Its mounts begin anew with that.
+    /// Set what a client certificate may access, replacing any earlier grant. Clients that use the certificate start
+    /// new sessions under the new grant.
     Add(AddArguments),
-    /// List what was granted. Certificates that are not listed open everything.
+    /// List the grants. A certificate that is not listed has unrestricted access.
     List {
         #[command(flatten)]
         target: Target,
-        /// For programs.
+        /// Print the output as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Take everything away from a certificate: it opens nothing until `grant add`.
+    /// Deny a client certificate all access until `cairnctl grant add` is run for it.
     Remove {
         #[command(flatten)]
         target: Target,
@@ -46,16 +47,16 @@ pub(crate) struct AddArguments {
     target: Target,
     /// The name in the certificate.
     certificate: String,
-    /// The folder that the mount sees as its root, counted from the root of the file system.
+    /// The directory that the client sees as its root, given as a path from the root of the Cairn file system.
     #[arg(long, value_name = "PATH", default_value = "/")]
     folder: PathBuf,
-    /// Nothing can be changed.
+    /// Allow only read access.
     #[arg(long)]
     read_only: bool,
-    /// Root of the mount's machine has no rights of root: what it makes is nobody's.
+    /// Give root on the client's machine no special privileges. Files that root creates belong to the user `nobody`.
     #[arg(long, conflicts_with = "users")]
     squash_root: bool,
-    /// Users, and groups, that the mount may speak for; all others are nobody there.
+    /// The range of user and group IDs for which the client may act. All other IDs are mapped to `nobody`.
     #[arg(long, value_name = "FIRST-LAST", value_parser = parse_users)]
     users: Option<(u32, u32)>,
     #[command(flatten)]
@@ -65,7 +66,7 @@ pub(crate) struct AddArguments {
 #[derive(Serialize)]
 struct GrantView {
     certificate: String,
-    /// Null: it opens nothing, or the folder is gone.
+    /// The client's root directory, or null if the certificate has no access or the directory was deleted.
     folder: Option<String>,
     read_only: bool,
     first_user: u32,
@@ -137,7 +138,7 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
     }
 }
 
-/// FIRST-LAST
+/// Parses `FIRST-LAST`.
 fn parse_users(text: &str) -> Result<(u32, u32), String> {
     let parsed = text.split_once('-').and_then(|(first, last)| Some((first.parse().ok()?, last.parse().ok()?)));
     parsed.filter(|(first, last)| first <= last).ok_or_else(|| "write two numbers, as in 1000-1999".to_owned())

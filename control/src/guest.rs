@@ -14,11 +14,11 @@ use cairn_common::transport::{TransportError, request};
 use crate::admin_client::reason;
 use crate::error::ControlError;
 
-/// What error messages call a guest's requests.
+/// The description of a guest's requests in error messages.
 pub(crate) const WHAT: &str = "join the cluster";
-/// The longest wait for a response.
+/// The timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest wait for a group to elect a leader.
+/// How long to wait for the metadata servers to elect a leader.
 const LEADER_WAIT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(500);
 

@@ -1,5 +1,6 @@
-//! Files of a program beside its certificate: its configuration, and the authority with which metadata servers let others
-//! join. Paths in them are relative, so that a folder can be copied.
+//! Generates a program's files: its certificate and key, its configuration, and the joining CA, with which metadata
+//! servers issue certificates to new machines. A configuration refers to these files by relative paths, so that the
+//! directory can be copied.
 
 use std::net::SocketAddr;
 
@@ -11,7 +12,7 @@ use cairn_common::protocol::Role;
 use crate::error::ControlError;
 use crate::pending::NewFile;
 
-/// Files of the authority with which metadata servers let others join.
+/// The file names of the joining CA's certificate and key.
 pub(crate) const JOINING: [&str; 2] = ["joining.pem", "joining.key"];
 
 /// Returns the file `INSTANCE.toml` with a configuration.
@@ -30,7 +31,8 @@ pub(crate) fn issue(authority: &ClusterAuthority, role: Role, name: &str) -> Res
     ])
 }
 
-/// Paths of identities are relative to the file's folder, so that they can be copied together.
+/// Returns a minimal configuration. The paths of the identity files are relative to the configuration's directory, so
+/// that the files can be copied together.
 pub(crate) fn identity_config(name: &str, metadata: &[SocketAddr]) -> NodeConfig {
     NodeConfig {
         name: name.to_owned(),
@@ -54,13 +56,13 @@ pub(crate) fn identity_config(name: &str, metadata: &[SocketAddr]) -> NodeConfig
     }
 }
 
-/// Returns the key and the certificate of a new authority with which metadata servers let others join.
+/// Returns the key and the certificate of a new joining CA.
 pub(crate) fn joining_authority(authority: &ClusterAuthority) -> Result<[NewFile; 2], ControlError> {
     let ([certificate, key], joining) = (JOINING, authority.delegate()?);
     Ok([NewFile::secret(key, joining.key_pem()), NewFile::public(certificate, joining.certificate_pem())])
 }
 
-/// Returns the files of the joining authority. `suffix` distinguishes those of several clusters in one directory.
+/// Returns the paths of the joining CA's files. `suffix` distinguishes the files of several clusters in one directory.
 pub(crate) fn joining_files(suffix: &str) -> JoiningFiles {
     let [certificate, key] = JOINING.map(|name| name.replace('.', &format!("{suffix}.")).into());
     JoiningFiles { certificate, key }

@@ -1,5 +1,5 @@
-//! Sets up the programs of this machine for `cluster create` and `join`: directories, configurations and units. Every step
-//! can be repeated.
+//! Sets up this machine's programs for `cluster create` and `join`: their directories, configurations and systemd
+//! units. Every step is idempotent.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -21,18 +21,18 @@ use crate::system::{give_like, run};
 use crate::units::{self, UNITS_WRITE};
 use crate::{dev, output};
 
-/// What a command has decided, apart from the content of its files.
+/// The plan of a command, apart from the content of the files that it writes.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Setup {
     pub(crate) cluster: ClusterId,
     pub(crate) programs: Vec<PlannedProgram>,
-    /// The metadata servers that the cluster has.
+    /// The addresses of the cluster's metadata servers.
     pub(crate) metadata: Vec<SocketAddr>,
     /// The new metadata server of this machine.
     pub(crate) member: Option<MetadataMember>,
-    /// The token that was used. Without one, the new metadata server founds the cluster.
+    /// The token that was used. If there is none, the new metadata server is the first member of a new cluster.
     pub(crate) token: Option<TokenId>,
-    /// The arguments that follow the configuration in the command of a mount, if one is started.
+    /// The arguments that follow `--config FILE` on the client's command line, if a client is started.
     pub(crate) mount_arguments: Option<String>,
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn install(machine: &Machine, pending: &mut Pending<Setup>) -> Result
     pending.mark_installed().map(|()| programs)
 }
 
-/// Gives a server its directories and the joining authority's key.
+/// Creates a server's directories, and makes the server's user the owner of them and of the joining CA's key.
 fn create_directories(machine: &Machine, server: &OwnProgram) -> Result<(), ControlError> {
     let config = &server.config;
     if let Some(parent) = config.data()?.parent().filter(|_| server.role == Role::Metadata) {
@@ -101,7 +101,7 @@ fn create_directories(machine: &Machine, server: &OwnProgram) -> Result<(), Cont
     if server.is_kept {
         return Ok(());
     }
-    // A unit creates the data directory only in its usual place.
+    // systemd creates the data directory only if it is at the default location.
     let data = config.data.as_ref().filter(|_| machine.uses_units());
     for directory in data.into_iter().chain(&config.disks) {
         if is_unused(directory)? {
@@ -112,7 +112,8 @@ fn create_directories(machine: &Machine, server: &OwnProgram) -> Result<(), Cont
     Ok(())
 }
 
-/// Formats the data directory of a metadata server, either as a group of its own or to be added to a group.
+/// Formats the data directory of a metadata server, either as the only member of a new group or as a server that will
+/// be added to an existing group.
 fn format(machine: &Machine, server: &OwnProgram, setup: &Setup, member: &MetadataMember) -> Result<(), ControlError> {
     let (data, list) = (server.config.data()?, machine.file(&server.instance, "members"));
     let (node, incarnation) = (member.node.to_string(), member.incarnation.to_string());
@@ -128,15 +129,15 @@ fn format(machine: &Machine, server: &OwnProgram, setup: &Setup, member: &Metada
     give_to_server(machine, server, data, true)
 }
 
-/// Gives a path to the user of the units or, without units, to the owner of `--data-dir`.
+/// Changes the owner of a path to the user that the units run as or, without units, to the owner of `--data-dir`.
 fn give_to_server(machine: &Machine, server: &OwnProgram, path: &Path, is_recursive: bool) -> Result<(), ControlError> {
     let data = server.config.data()?;
     let reference = if machine.uses_units() { Path::new(UNITS_WRITE) } else { data.parent().unwrap_or(data) };
     give_like(path, reference, is_recursive)
 }
 
-/// Starts the programs, now and at every boot. Those that run already are not disturbed. If no units are used, it prints
-/// the commands and returns false.
+/// Starts the programs and enables them at boot. Programs that are already running are not affected. If systemd units
+/// are not used, it prints the start commands instead and returns false.
 pub(crate) fn start(machine: &Machine, setup: &Setup, programs: &[OwnProgram]) -> Result<bool, ControlError> {
     let started: Vec<&OwnProgram> = programs.iter().filter(|program| setup.starts(program.role)).collect();
     if started.is_empty() {

@@ -1,5 +1,5 @@
-//! `cairnctl join`: makes this machine a part of a cluster, with a token and nothing else. Keys are made here and never
-//! leave. The token is used only after every check that is possible on this machine.
+//! `cairnctl join`: adds this machine to a cluster, using only a token. Private keys are generated on this machine and
+//! never leave it. The token is used only after all local checks have passed.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -27,9 +27,9 @@ use crate::progress::Progress;
 use crate::token_source::TokenSource;
 use crate::{join_plan, output, preflight};
 
-/// Longest wait for an answer.
+/// The timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// A new metadata server is in the group within this, if it runs.
+/// How long to wait for a new metadata server to become a member of the group.
 const ENTERED_WITHIN: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -44,7 +44,7 @@ pub(crate) struct JoinArguments {
     machine: Machine,
 }
 
-/// Joins, or finishes an interrupted attempt.
+/// Joins the cluster, or finishes an interrupted attempt.
 pub(crate) async fn run(arguments: &JoinArguments) -> Result<(), ControlError> {
     let (machine, token) = (&arguments.machine, arguments.token.read()?);
     let record = format!("join-{}-{}", machine.host()?, token.cluster);
@@ -60,7 +60,7 @@ pub(crate) async fn run(arguments: &JoinArguments) -> Result<(), ControlError> {
         }
     }
     let (files, setup) = match decide(arguments, &token).await {
-        // The earlier command has installed everything that this token yields.
+        // The earlier command has already installed everything that this token provides.
         Err(ControlError::AlreadyJoined { .. }) if is_repeated => return Ok(()),
         decided => decided?,
     };
@@ -79,7 +79,7 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
         preflight::check(machine, &programs, token.cluster, mount.is_some()).map(|()| (programs, mount))
     };
     let ask = async |message: JoiningRequest| match guest.ask(&message).await {
-        // A token that is used up does not tell its roles, and this machine may be the one that has used it.
+        // The leader does not reveal the roles of an exhausted token, and this machine may have used it up itself.
         Err(error @ ControlError::Refused { error: ServiceError::Forbidden { .. }, .. }) => {
             Err(match join_plan::joined_names(machine, token, address) {
                 Some(names) => ControlError::RefusedMember { cause: Box::new(error), names },
@@ -124,7 +124,7 @@ struct Certified {
     joined: Joined,
 }
 
-/// Asks which roles the token yields, checks their programs, and uses the token.
+/// Fetches the token's roles, checks that their programs can be installed, and exchanges the token for certificates.
 async fn obtain_certificates(
     secret: TokenSecret,
     prepare: impl Fn(&[Role]) -> Result<(Vec<OwnProgram>, Option<BootMount>), ControlError>,
@@ -147,8 +147,8 @@ async fn obtain_certificates(
         if !matches!(error, ControlError::Refused { error: ServiceError::Unavailable { .. }, .. }) {
             return Err(error);
         }
-        // Another machine may have become the last metadata server in the meantime. With any other cause the token may
-        // have been used, so the request is not repeated.
+        // Another machine may have taken the last place for a metadata server in the meantime. If the error has any
+        // other cause, the token may have been used, so the request is not repeated.
         match look().await {
             Ok(fewer) if fewer.len() < roles.len() => roles = fewer,
             _ => return Err(error),
@@ -156,7 +156,7 @@ async fn obtain_certificates(
     }
 }
 
-/// Returns the files of a program. An existing configuration or file of authorities is never changed.
+/// Returns the files to write for a program. An existing configuration or CA file is never changed.
 fn files_of(
     directory: &Path,
     program: &OwnProgram,
@@ -214,8 +214,8 @@ async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<()
     }
 }
 
-/// Takes the new metadata server of this machine into the group, with its own certificate. A configuration that was kept
-/// may name none of the present metadata servers, so those of the leader's response are asked as well.
+/// Adds this machine's new metadata server to the group, using the server's own certificate. An existing configuration
+/// may list none of the current metadata servers, so the servers in the leader's response are contacted as well.
 async fn enter(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataMember) -> Result<(), ControlError> {
     let others = metadata.iter().filter(|server| !config.metadata.contains(server));
     let client = connect(&config.identity, config.metadata.iter().chain(others).copied().collect())?;
@@ -227,10 +227,10 @@ async fn enter(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataMember
         match client.ask(what, &message, TIMEOUT).await {
             Ok(AdminReply::Done) => break,
             Ok(_) => return Err(ControlError::UnexpectedAnswer { what }),
-            // Waiting helps only against what passes.
+            // A rejection is permanent, so retrying would not help.
             Err(error @ ControlError::Refused { .. }) => return Err(error),
             Err(error) if begun.elapsed() > ENTERED_WITHIN => return Err(error),
-            // It has not come up, or is still behind.
+            // The new server has not started yet, or is still catching up.
             Err(_) => tokio::time::sleep(PAUSE).await,
         }
     }

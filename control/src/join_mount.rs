@@ -1,4 +1,4 @@
-//! The mount of `cairnctl join --mount`: its options, and the environment file of its unit.
+//! Sets up the mount for `cairnctl join --mount`: its options, and the environment file of its systemd unit.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -18,25 +18,26 @@ use crate::{cairn_mounts, directories, output};
 /// The options of `cairnctl join` for a mount.
 #[derive(Args)]
 pub(crate) struct MountOptions {
-    /// For a mount: where, now and at every start. It is mounted with nosuid and nodev.
+    /// Mount the file system at this directory, now and at every boot. This requires a token for a client. By default,
+    /// the mount has the options nosuid and nodev.
     #[arg(long, value_name = "DIR", value_parser = directories::parser())]
     mount: Option<PathBuf>,
-    /// Honor setuid and setgid bits and file capabilities on the mount. Root of any machine that can write to the
-    /// cluster can then become root here.
+    /// Honor setuid and setgid bits and file capabilities on the mount. The root user of any machine with write access
+    /// to the cluster can then become root on this machine.
     #[arg(long, requires = "mount")]
     allow_suid: bool,
-    /// Allow device files on the mount. Root of any machine that can write to the cluster can then open this machine's
-    /// devices to every user.
+    /// Allow device files on the mount. The root user of any machine with write access to the cluster can then give
+    /// every user access to this machine's devices.
     #[arg(long, requires = "mount")]
     allow_devices: bool,
 }
 
-/// A mount that starts with the machine.
+/// A mount that is started at boot.
 pub(crate) struct BootMount {
     instance: String,
     point: PathBuf,
     flags: Vec<String>,
-    /// Its environment file exists, and has these settings.
+    /// Whether its environment file already exists with these settings.
     is_kept: bool,
 }
 
@@ -48,7 +49,7 @@ impl MountOptions {
         point.unwrap_or_default() + &String::from_iter(flags.into_iter().flatten())
     }
 
-    /// Refuses `--mount` with a token that yields no mount.
+    /// Rejects `--mount` if the token is not for a client.
     pub(crate) fn check_roles(&self, roles: &[Role]) -> Result<(), ControlError> {
         if self.mount.is_none() || roles.contains(&Role::Mount) {
             return Ok(());
@@ -91,14 +92,14 @@ impl MountOptions {
 }
 
 impl BootMount {
-    /// Returns the environment file for its unit, unless that exists.
+    /// Returns the environment file for the mount's unit, unless the file already exists.
     pub(crate) fn file(&self) -> Option<NewFile> {
         (!self.is_kept).then(|| NewFile::public(format!("{}.env", self.instance), self.environment()))
     }
 
     /// Returns the same settings as arguments of `cairn-mount`, for a shell.
     pub(crate) fn arguments(&self) -> String {
-        // An IPv6 address has brackets.
+        // An IPv6 address contains brackets, which must be quoted for the shell.
         let flags =
             self.flags.iter().map(|flag| if flag.contains('[') { format!("'{flag}' ") } else { format!("{flag} ") });
         format!("{}{}", String::from_iter(flags), ShellPath(&self.point))
@@ -120,7 +121,8 @@ fn other_environments(directory: &Path, own: &Path) -> Vec<(PathBuf, String)> {
     files.filter_map(|file| durable_file::read_to_string(&file).ok().map(|text| (file, text))).collect()
 }
 
-/// Returns the address that a mount has for its metrics, or else the first from `first` on that nothing else uses.
+/// Returns the metrics address in the mount's existing environment file or, for a new mount, the first unused address
+/// starting at `first`.
 fn metrics_address(
     first: SocketAddr,
     kept: Option<&str>,
@@ -141,7 +143,7 @@ fn metrics_address(
     candidates.find(is_free).ok_or(ControlError::NoPorts { host: first.ip(), wanted, low, high: u16::MAX })
 }
 
-/// Refuses a directory on which a new mount would fail, or would hide something.
+/// Rejects a directory on which a new mount would fail or would hide existing files.
 fn check_point(point: &Path, others: &[(PathBuf, String)]) -> Result<(), ControlError> {
     // Release 0.2.0 wrote the path without quotes.
     let lines = [point_line(point).trim_end().to_owned(), format!("MOUNT_POINT={}", point.display())];
@@ -158,7 +160,7 @@ fn check_point(point: &Path, others: &[(PathBuf, String)]) -> Result<(), Control
     directories::check_unused(point)
 }
 
-/// Says how to mount after a `join` without `--mount`.
+/// Prints how to mount the file system after a `join` without `--mount`.
 pub(crate) fn print_advice(machine: &Machine, name: &str) {
     if machine.file(name, "env").exists() && units::are_used_for(machine.folder()) {
         return output::line(format!("Mount with:  systemctl restart cairn-mount@{name}"));
@@ -174,7 +176,7 @@ mod tests {
 
     #[test]
     fn further_mounts_get_their_own_directory_and_port() {
-        // This address is reserved for documentation, so no port of it is in use here.
+        // This address is reserved for documentation, so none of its ports is in use on this machine.
         let first: SocketAddr = "192.0.2.1:9201".parse().unwrap();
         let released = "MOUNT_POINT=/nonexistent/a\nOPTIONS=--metrics=192.0.2.1:9201\n";
         let others = [(PathBuf::from("a.env"), released.to_owned())];

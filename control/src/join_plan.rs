@@ -1,4 +1,4 @@
-//! Decides which programs `cairnctl join` sets up, and how they fit in with the files that this machine has already.
+//! Decides which programs `cairnctl join` sets up, taking into account the files that already exist on this machine.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -16,8 +16,8 @@ use crate::machine::{Machine, OwnProgram};
 /// The number of characters of a cluster's identifier that distinguish its files from those of another cluster.
 const SHORT_ID: usize = 8;
 
-/// Returns the programs for the roles that a token yields. It leaves out those that this machine has in the cluster
-/// already, and fails if none remains.
+/// Returns the programs for the roles that a token provides. It omits those that have already joined the cluster, and
+/// fails if none remains.
 pub(crate) fn programs(
     machine: &Machine,
     token: &JoinToken,
@@ -45,7 +45,8 @@ fn names(programs: &[OwnProgram]) -> String {
     programs.iter().map(|program| program.config.name.as_str()).collect::<Vec<_>>().join(" and ")
 }
 
-/// A metadata server without data has to join again, whatever certificate it has.
+/// Returns whether a program has already joined the token's cluster. A metadata server without data must join again,
+/// even if it has a certificate.
 fn has_joined(program: &OwnProgram, token: &JoinToken) -> bool {
     let has_no_data = || program.config.data.as_deref().is_some_and(|data| is_unused(data).unwrap_or(false));
     program.is_kept
@@ -100,8 +101,9 @@ fn program(machine: &Machine, token: &JoinToken, role: Role, address: IpAddr) ->
     Ok(OwnProgram { instance, ..program })
 }
 
-/// Returns the name of a program's files. A mount or an administrator whose usual files belong to another cluster gets
-/// files with the cluster's identifier. A server would need its own ports and data directory as well.
+/// Returns the base name of a program's files. If the usual files of a client or an administrator belong to another
+/// cluster, part of the cluster ID is appended. Servers are not handled this way, because they would also need their
+/// own ports and data directory.
 fn instance(machine: &Machine, token: &JoinToken, role: Role, name: &str) -> String {
     let further = format!("{name}-{}", &token.cluster.to_string()[..SHORT_ID]);
     let exists = |instance: &str| ["toml", "pem"].iter().any(|ending| machine.file(instance, ending).exists());
@@ -114,8 +116,8 @@ fn instance(machine: &Machine, token: &JoinToken, role: Role, name: &str) -> Str
     if is_further { further } else { name.to_owned() }
 }
 
-/// Returns what is appended to the names of the authorities' files. The first cluster of a machine has `ca.pem`, and each
-/// further one has files with its identifier.
+/// Returns the suffix for the names of the CA files. The first cluster that a machine joins uses `ca.pem`, and each
+/// additional cluster uses file names that contain its ID.
 fn suffix(directory: &Path, token: &JoinToken) -> Result<String, ControlError> {
     let file = |suffix: &str| directory.join(format!("ca{suffix}.pem"));
     let own = format!("-{}", token.cluster);
@@ -129,8 +131,8 @@ fn suffix(directory: &Path, token: &JoinToken) -> Result<String, ControlError> {
     }
 }
 
-/// Returns whether a file contains the authority of the token, or `None` if it does not exist. The cluster's identifier
-/// would not do, because another cluster can claim any.
+/// Returns whether a file contains the token's CA, or `None` if the file does not exist. Comparing cluster IDs would
+/// not be enough, because another cluster can claim any ID.
 fn has_authority(file: &Path, token: &JoinToken) -> Result<Option<bool>, ControlError> {
     match durable_file::read(file) {
         Err(error) if error.is_not_found() => Ok(None),

@@ -1,5 +1,5 @@
-//! The names that a cluster knows. A command that restricts a certificate checks its name here first, because a
-//! restriction of a mistyped name would succeed and restrict nothing.
+//! The certificate names that a cluster knows. A command that restricts a certificate first checks the name against
+//! them, because restricting a mistyped name would succeed without any effect.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,10 +16,10 @@ use crate::error::ControlError;
 
 /// A known name is suggested if at most this many characters differ.
 const MAX_TYPOS: usize = 2;
-/// The most names in a suggestion.
+/// The maximum number of names to suggest.
 const MAX_SUGGESTIONS: usize = 5;
 
-/// The cluster's access list, and all names in it or in use.
+/// The cluster's access list, and all names that are on the list or in use.
 pub(crate) struct Known {
     pub(crate) policy: RecordPolicy,
     pub(crate) entries: Vec<AccessEntry>,
@@ -51,17 +51,18 @@ impl Known {
     }
 }
 
-/// The option that permits a name which the cluster has never seen.
+/// The option that permits a name that the cluster has never seen.
 #[derive(Args)]
 pub(crate) struct NameCheck {
-    /// The certificate was issued with `cairnctl cluster issue` and has not been used yet, so the cluster cannot know it.
+    /// Accept a name that the cluster does not know. Use this for a certificate that was issued with `cairnctl cluster
+    /// issue` and has not been used yet.
     #[arg(long)]
     unused: bool,
 }
 
 impl NameCheck {
-    /// Fails unless the cluster knows a certificate with this role and name, or one was issued into the directory of the
-    /// administrator's own certificate, or into that of the authority below it.
+    /// Fails unless the cluster knows a certificate with this role and name, or such a certificate exists locally. The
+    /// local search covers the directory of the administrator's own certificate and its `authority` subdirectory.
     pub(crate) async fn check(&self, client: &AdminClient, role: Role, name: &str) -> Result<(), ControlError> {
         if self.unused || client.certificate_directory().is_some_and(|directory| is_issued_in(directory, role, name)) {
             return Ok(());

@@ -1,5 +1,5 @@
-//! `cairnctl leases` and `cairnctl session …`: who may cache what, and mounts that must go. Field
-//! names of the JSON are part of the interface: fields are added, never renamed.
+//! `cairnctl leases` and `cairnctl session …`: shows which clients hold which leases, and evicts clients. The JSON
+//! field names are a stable interface: fields may be added, but are never renamed.
 
 use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
@@ -24,13 +24,13 @@ use crate::target::Target;
 pub(crate) struct LeasesArguments {
     #[command(flatten)]
     target: Target,
-    /// Who holds this path, counted from the root of the file system.
+    /// Show the sessions that hold a lease on this path, given from the root of the Cairn file system.
     #[arg(long, value_name = "PATH", conflicts_with = "session")]
     path: Option<PathBuf>,
-    /// What this session holds.
+    /// Show the leases that this session holds.
     #[arg(long, value_name = "N")]
     session: Option<u64>,
-    /// For programs.
+    /// Print the output as JSON.
     #[arg(long)]
     json: bool,
 }
@@ -38,37 +38,37 @@ pub(crate) struct LeasesArguments {
 /// `cairnctl session …`
 #[derive(Subcommand)]
 pub(crate) enum SessionCommand {
-    /// List the sessions of mounts with their leases.
+    /// List the client sessions and their leases.
     List {
         #[command(flatten)]
         target: Target,
-        /// For programs.
+        /// Print the output as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// End a session. Its mount is told at its next keep-alive and serves nothing any more; what it has
-    /// not written is lost. Takes up to the exclusive lease when the mount is silent.
+    /// Forcibly end a client's session, which discards the writes that the client has not yet stored. The client is
+    /// notified at its next keep-alive. If it is unresponsive, the command may wait until its exclusive leases expire.
     Evict {
         #[command(flatten)]
         target: Target,
-        /// The number that `session list` shows.
+        /// The session ID, as shown by `cairnctl session list`.
         #[arg(long, value_name = "N")]
         session: u64,
     },
 }
 
-/// Leases, for people and for JSON.
+/// The output of `cairnctl leases`, which is printed as text or as JSON.
 #[derive(Serialize)]
 struct Leases {
-    /// Shared leases of all sessions.
+    /// The number of shared leases across all sessions.
     leases: u64,
-    /// Inodes that changes under way pin.
+    /// The number of inodes that are pinned by mutations in progress.
     pinned: u64,
-    /// Recalls that are not answered.
+    /// The number of recalls that clients have not yet acknowledged.
     recalls: u64,
-    /// The sessions asked for.
+    /// The requested sessions.
     sessions: Vec<SessionLeases>,
-    /// Of a path.
+    /// The leases on the inode that `--path` selects.
     #[serde(skip_serializing_if = "Option::is_none")]
     inode: Option<InodeLeases>,
     /// Inodes on which the session has a shared lease.
@@ -90,13 +90,13 @@ struct SessionLeases {
     shared: u64,
     exclusive: u64,
     recalls: u64,
-    /// Name in the certificate that has opened it; null: not recorded.
+    /// The name in the certificate that opened the session, or null if it was not recorded.
     certificate: Option<String>,
-    /// Where the mount was heard last.
+    /// The client's most recent address.
     address: Option<SocketAddr>,
-    /// Since when, in seconds since 1970.
+    /// When the session was opened, in seconds since 1970.
     opened_s: Option<i64>,
-    /// The folder that it sees as its root.
+    /// The directory that the client sees as its root.
     folder: Option<String>,
 }
 
@@ -153,7 +153,8 @@ impl SessionLeases {
         }
     }
 
-    /// Takes in whose it is; a certificate without a grant opens everything.
+    /// Adds the session's certificate, address, start time and root directory. A certificate without a grant has access
+    /// to the whole file system.
     fn add_origin(&mut self, origin: &SessionOrigin, grants: &[GrantStatus]) {
         let granted =
             origin.certificate.as_ref().and_then(|name| grants.iter().find(|grant| grant.certificate == *name));
@@ -223,7 +224,7 @@ impl fmt::Display for SessionLeases {
     }
 }
 
-/// Numbers, or a dash.
+/// Formats a list of numbers, or returns a dash if the list is empty.
 fn list(numbers: &[u64]) -> String {
     if numbers.is_empty() {
         return "-".to_owned();
@@ -255,7 +256,7 @@ pub(crate) async fn run(command: &SessionCommand) -> Result<(), ControlError> {
             let client = target.client()?;
             let report = client.leases(&LeasesOf::Cluster, STATUS_WAIT).await?;
             let mut sessions = Leases::of(report, false).sessions;
-            // An older leader knows neither.
+            // An older leader supports neither of these requests.
             let origins = client.ask_leader("sessions", &AdminRequest::Sessions).await;
             let grants = client.ask_leader("grants", &AdminRequest::Grants).await;
             if let (Ok(AdminReply::Sessions(origins)), Ok(AdminReply::Grants(grants))) = (origins, grants) {

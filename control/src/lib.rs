@@ -1,7 +1,7 @@
-//! `cairnctl`: makes identities, runs local clusters, shows and changes the state of a cluster. It
-//! owns nothing and links no server code: it starts programs and speaks the admin protocol.
+//! `cairnctl`: issues certificates, runs local clusters, and shows and changes the state of a cluster. It owns no
+//! cluster state and links no server code. It only starts programs and uses the admin protocol.
 //!
-//! A library, so that its manual pages can be made from its command line.
+//! The crate is a library so that the manual pages can be generated from its command-line definition.
 
 mod admin_client;
 mod backup_output;
@@ -61,7 +61,7 @@ use rustix::process::umask;
 use crate::command_line::CommandLine;
 use crate::error::ControlError;
 
-/// Control of Cairn, a distributed file system.
+/// Set up and administer clusters of the Cairn distributed file system.
 #[derive(Parser)]
 #[command(name = "cairnctl", version = cairn_common::program_version::text(), arg_required_else_help = true)]
 struct Arguments {
@@ -71,59 +71,60 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Local clusters on this machine.
+    /// Run a local cluster on this machine for development and testing.
     #[command(subcommand)]
     Dev(dev::DevCommand),
-    /// Certificate authority and identities of a cluster.
+    /// Create a cluster, or manage its certificate authority and issue certificates.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Make this machine a part of a cluster, with a token: a server, a mount, or an administrator.
+    /// Add this machine to a cluster as a server, a client or an administrator, using a token.
     Join(Box<join::JoinArguments>),
-    /// Tokens with which machines join.
+    /// Manage the tokens with which machines join the cluster.
     #[command(subcommand)]
     Token(tokens::TokenCommand),
-    /// Show leader, servers, data and sessions of a cluster, and what is wrong with it.
+    /// Show the cluster's leader, servers, data and sessions, and report any problems.
     Status(status::StatusArguments),
-    /// Repair the copies on chunk servers that are down now, instead of waiting 10 minutes for their return.
+    /// Start re-creating the replicas of chunk servers that are down, without waiting 10 minutes for the servers to
+    /// return.
     Repair(repair::RepairArguments),
-    /// Servers of a cluster.
+    /// List, add, drain, replace and remove servers.
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Disks of chunk servers.
+    /// Add, drain and remove the disks of chunk servers.
     #[command(subcommand)]
     Disk(drain::DiskCommand),
-    /// How many copies the files of a folder have.
+    /// Show or set the replication factor of directories.
     #[command(subcommand)]
     Replicas(replicas::ReplicasCommand),
-    /// Show who may cache what.
+    /// Show the leases under which clients cache files and directories.
     Leases(leases::LeasesArguments),
-    /// Show who has locked what, and who waits for it.
+    /// Show the file locks that processes hold or are waiting for.
     Locks(locks::LocksArguments),
-    /// Sessions of mounts.
+    /// List client sessions, or evict a client.
     #[command(subcommand)]
     Session(leases::SessionCommand),
-    /// What the certificates of mounts open: a folder, reading only, some users.
+    /// Restrict client certificates to a directory, to read-only access or to a range of users.
     #[command(subcommand)]
     Grant(grants::GrantCommand),
-    /// Certificates that no server admits any more: a stolen key.
+    /// List, admit and revoke certificates, for example after a key has been stolen.
     #[command(subcommand)]
     Certificate(certificates::CertificateCommand),
-    /// Backups of the metadata.
+    /// Back up and restore the metadata.
     #[command(subcommand)]
     Meta(meta::MetaCommand),
-    /// Compare what files refer to with what disks have, while the cluster works. Exit code 4: something is missing
-    /// or damaged.
+    /// Check that the disks have all blocks that files reference, while the cluster is in use. The exit code is 4 if
+    /// anything is missing or damaged.
     Fsck(fsck::FsckArguments),
-    /// Show the cluster's feature level, or raise it after an update of all metadata servers.
+    /// Show the cluster's feature level, or raise it after all metadata servers have been upgraded.
     FeatureLevel(feature_level::FeatureLevelArguments),
 }
 
-/// The command line.
+/// Returns the definition of the command line.
 pub fn command() -> clap::Command {
     Arguments::command()
 }
 
-/// The program: does what its command line says.
+/// Parses the command line and runs the command.
 pub fn run() -> anyhow::Result<ExitCode> {
     let line = CommandLine::new(std::env::args_os().collect());
     let arguments: Arguments = match line.parse() {
@@ -133,7 +134,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
     restrict_umask();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let outcome = check_token(&line, &arguments.command).and_then(|()| runtime.block_on(carry_out(arguments.command)));
-    // A probe of a silent mount may still hang in a thread: it is not waited for.
+    // A thread may still be blocked in a probe of an unresponsive mount, so do not wait for it.
     runtime.shutdown_background();
     match outcome {
         Ok(code) => Ok(code),
@@ -150,8 +151,8 @@ fn restrict_umask() {
     umask(umask(others_write).difference(Mode::RWXU) | others_write);
 }
 
-/// Refuses a token in the place of a name or a path, where it would be stored or printed. The token of `join` is removed
-/// from the process list.
+/// Rejects a token that was given in place of a name or a path, where it would be stored or printed. For `join`, it
+/// removes the token from the process list.
 fn check_token(line: &CommandLine, command: &Command) -> Result<(), ControlError> {
     match (line.token(), command) {
         (None, _) | (_, Command::Token(tokens::TokenCommand::Remove { .. })) => Ok(()),

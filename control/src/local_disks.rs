@@ -1,5 +1,5 @@
-//! `cairnctl disk add` and `remove`, on the machine of a chunk server. What an administrator has written into the
-//! configuration stays as it is, comments included.
+//! `cairnctl disk add` and `remove`, which run on the machine of a chunk server. They change only the list of disks in
+//! the configuration file, and preserve everything else, including comments.
 
 use std::path::{Path, PathBuf};
 
@@ -23,13 +23,13 @@ use crate::{disk_removal, output};
 /// `cairnctl disk add`
 #[derive(Args)]
 pub(crate) struct AddArguments {
-    /// An empty directory on each new disk. For a disk that the server has already, only its unit is brought up to date.
+    /// An empty directory on each new disk. If the server already has the disk, only its systemd unit is updated.
     #[arg(required = true, value_name = "DIR", value_parser = directories::parser())]
     folders: Vec<PathBuf>,
-    /// Configuration of the chunk server, if this machine has several.
+    /// The chunk server's configuration file [default: the only NAME-chunk.toml in /etc/cairn]
     #[arg(long, value_name = "FILE")]
     server: Option<PathBuf>,
-    /// Take folders that are on one disk with others of the server, or with the system.
+    /// Accept a directory that is on the same file system as another disk of the server, its data directory or `/`.
     #[arg(long)]
     same_disk: bool,
     #[command(flatten)]
@@ -39,17 +39,17 @@ pub(crate) struct AddArguments {
 /// `cairnctl disk remove`
 #[derive(Args)]
 pub(crate) struct RemoveArguments {
-    /// The folder of the disk. What is in it is left as it is.
+    /// The directory of the disk. Its contents are not deleted.
     #[arg(value_name = "DIR", value_parser = directories::absolute_parser())]
     folder: PathBuf,
-    /// Configuration of the chunk server, if this machine has several.
+    /// The chunk server's configuration file [default: the only NAME-chunk.toml in /etc/cairn]
     #[arg(long, value_name = "FILE")]
     server: Option<PathBuf>,
     #[command(flatten)]
     restart: RestartOptions,
 }
 
-/// Adds the disks, and has the server use them.
+/// Adds the disks to the configuration and, if the options allow it, restarts the server.
 pub(crate) async fn run_add(arguments: &AddArguments) -> Result<(), ControlError> {
     let file = server_file(arguments.server.as_deref())?;
     let (config, unit) = (load(&file)?, ChunkUnit::of(&file, &arguments.restart)?);
@@ -89,7 +89,7 @@ pub(crate) async fn run_add(arguments: &AddArguments) -> Result<(), ControlError
     Ok(())
 }
 
-/// Has the server go on without a disk, if the cluster can.
+/// Removes a disk from the server's configuration, if the cluster no longer needs the disk.
 pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
     let file = server_file(arguments.server.as_deref())?;
     let (config, unit) = (load(&file)?, ChunkUnit::of(&file, &arguments.restart)?);
@@ -128,12 +128,13 @@ fn write(file: &Path, text: &str, config: &NodeConfig, disks: &[PathBuf]) -> Res
     Ok(())
 }
 
-/// The path is absolute, so that the paths that are read from the file and written back are absolute, too.
+/// Returns the path of the server's configuration file. The path is absolute, so that paths that are read from the file
+/// and written back are also absolute.
 fn server_file(named: Option<&Path>) -> Result<PathBuf, ControlError> {
     named.map_or_else(|| only_config(Path::new(UNITS_READ), Role::Chunk, "--server"), directories::absolute)
 }
 
-/// Refuses what is no new disk.
+/// Rejects a directory that is unsuitable as a new disk.
 fn check(folder: &Path, disks: &[PathBuf], config: &NodeConfig, same_disk: bool) -> Result<(), ControlError> {
     let refused =
         |reason: &str| Err(ControlError::Failed { name: folder.display().to_string(), reason: reason.to_owned() });
@@ -198,7 +199,7 @@ mod tests {
         add(&server, &new, true).await.unwrap();
         let written = fs::read_to_string(&server).unwrap();
         assert!(written.starts_with("# Ours since the flood\n"), "{written}");
-        // The first one had no entry, because it is where disks are by themselves.
+        // The first disk was not listed in the file before, because it is at the default location.
         assert_eq!(config::load(&server).unwrap().disks().unwrap(), [path.join("data/disk1"), new.clone()]);
         add(&server, &new, false).await.expect("it can be repeated");
         assert!(add(&server, &new.join("inner"), true).await.unwrap_err().to_string().contains("inside"));

@@ -1,5 +1,5 @@
-//! `cairnctl locks`: locks of files, who has them and who waits. Field names of the JSON are part of the
-//! interface: fields are added, never renamed.
+//! `cairnctl locks`: shows the file locks that processes hold or are waiting for. The JSON field names are a stable
+//! interface: fields may be added, but are never renamed.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -22,21 +22,21 @@ use crate::target::Target;
 pub(crate) struct LocksArguments {
     #[command(flatten)]
     target: Target,
-    /// Of this path, counted from the root of the file system.
+    /// Show only the locks on this path, given from the root of the Cairn file system.
     #[arg(long, value_name = "PATH")]
     path: Option<PathBuf>,
-    /// For programs.
+    /// Print the output as JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// Locks, for people and for JSON.
+/// The output of the command, which is printed as text or as JSON.
 #[derive(Serialize)]
 struct Locks {
     held: Vec<Lock>,
-    /// First come first.
+    /// The waiting requests, in order of arrival.
     waiting: Vec<Lock>,
-    /// There are more than are shown.
+    /// Whether the lists are truncated.
     more: bool,
 }
 
@@ -48,9 +48,9 @@ struct Lock {
     kind: &'static str,
     write: bool,
     start: u64,
-    /// The last byte; absent: to the end of the file, wherever that is.
+    /// The last byte of the range, or `None` if the lock extends to the end of the file, however large the file grows.
     end: Option<u64>,
-    /// The process, on its own machine.
+    /// The process ID on the client's machine.
     pid: u32,
 }
 

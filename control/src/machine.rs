@@ -1,5 +1,5 @@
-//! This machine, on which a cluster is made or which joins one: what its programs are called, where their files go, and by
-//! what address others reach them.
+//! Describes the machine that creates or joins a cluster: the names of its programs, the locations of their files, and
+//! the address at which other machines reach them.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -14,54 +14,59 @@ use crate::identity_files::identity_config;
 use crate::units::{self, UNITS_READ, UNITS_WRITE};
 use crate::{directories, server_address};
 
-/// Where metadata servers listen.
+/// The port on which metadata servers listen.
 const METADATA_PORT: u16 = 7001;
-/// Where chunk servers listen.
+/// The port on which chunk servers listen.
 const CHUNK_PORT: u16 = 7101;
-/// Where metadata servers, chunk servers and mounts serve their metrics.
+/// The ports on which metadata servers, chunk servers and clients serve metrics.
 const METRICS_PORTS: [(Role, u16); 3] = [(Role::Metadata, 9001), (Role::Chunk, 9101), (Role::Mount, 9201)];
-/// Reserved for documentation: the way there is the way to other networks. Nothing is sent.
+/// An address that is reserved for documentation, used to find the route to other networks. Nothing is sent to it.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
-/// What can be said of this machine.
+/// The options that describe this machine.
 #[derive(Args)]
 pub(crate) struct Machine {
-    /// Name of this machine in the cluster, instead of its host name. Its programs are called NAME-meta, NAME-chunk …
+    /// The name of this machine in the cluster. Its servers are named NAME-meta and NAME-chunk, and other roles follow
+    /// the same pattern [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// Address by which others reach its servers, instead of the one that its way to them has.
+    /// The address at which other machines reach this machine's servers [default: the source address of the route to
+    /// the cluster, or of the default route for a new cluster]
     #[arg(long, value_name = "HOST", value_parser = server_address::parse_host)]
     address: Option<IpAddr>,
-    /// What fails together with its chunk server, such as the rack. Without this: the machine.
+    /// The chunk server's failure domain, a name shared by servers that can fail together, such as those in one rack
+    /// [default: this machine alone]
     #[arg(long, value_name = "WORD")]
     failure_domain: Option<String>,
-    /// An empty directory on each disk of its chunk server, instead of one in the data directory.
+    /// An empty directory in which the chunk server stores blocks. Repeat the option for each disk [default: `disk1` in
+    /// the server's data directory]
     #[arg(long = "disk", value_name = "DIR", value_parser = directories::parser())]
     disks: Vec<PathBuf>,
-    /// Serve metrics and the status page at this machine's address, without a password: on the ports 9001 (metadata
-    /// server), 9101 (chunk server) and 9201 (the mount of --mount; further mounts get the next free port).
+    /// Serve metrics and the status page on this machine's address, without authentication. The ports are 9001 for the
+    /// metadata server, 9101 for the chunk server and 9201 for the client of --mount. Additional clients get the next
+    /// free port.
     #[arg(long)]
     metrics: bool,
-    /// Folder for configurations and keys.
+    /// The directory for configuration files, certificates and keys.
     #[arg(long, value_name = "DIR", default_value = UNITS_READ, value_parser = directories::absolute_parser())]
     config_dir: PathBuf,
-    /// Folder for the data of servers.
+    /// The directory in which the servers' data directories are created.
     #[arg(long, value_name = "DIR", default_value = UNITS_WRITE, value_parser = directories::parser())]
     data_dir: PathBuf,
-    /// Start nothing, and say how to.
+    /// Do not start anything, and print the commands for starting it instead.
     #[arg(long)]
     no_start: bool,
 }
 
-/// A program of this machine.
+/// A server, client or administrator that is configured on this machine.
 pub(crate) struct OwnProgram {
     pub(crate) role: Role,
-    /// The name of its files and of its unit's instance. It differs from the name in the cluster only if that is in use for
-    /// another cluster.
+    /// The base name of the program's files, and the instance name of its systemd unit. It differs from the program's
+    /// name in the cluster only if this machine already uses that name for another cluster.
     pub(crate) instance: String,
-    /// Relative paths in it start at the directory of configurations.
+    /// The configuration. Its relative paths are resolved against the configuration directory.
     pub(crate) config: NodeConfig,
-    /// The configuration was there before this command, and is not changed.
+    /// Whether the configuration existed before this command, in which case it is not changed.
     pub(crate) is_kept: bool,
 }
 
@@ -87,12 +92,12 @@ impl Machine {
         options.into_iter().flatten().chain(self.disks.iter().map(|disk| path("--disk", disk))).collect()
     }
 
-    /// Where configurations and keys are.
+    /// Returns the directory for configuration files and keys.
     pub(crate) fn folder(&self) -> &Path {
         &self.config_dir
     }
 
-    /// Returns whether this command starts programs, as units of systemd.
+    /// Returns whether this command starts the programs as systemd units.
     pub(crate) fn uses_units(&self) -> bool {
         !self.no_start && units::are_used_for(&self.config_dir)
     }
@@ -102,7 +107,7 @@ impl Machine {
         self.name_with("")
     }
 
-    /// Returns the name of this machine's program with a role.
+    /// Returns the name of this machine's program that has the given role.
     pub(crate) fn name(&self, role: Role) -> Result<String, ControlError> {
         self.name_with(&name_ending(role))
     }
@@ -123,8 +128,9 @@ impl Machine {
         Ok(name)
     }
 
-    /// Returns the files that must not exist before a program is installed. A metadata server that keeps its configuration
-    /// replaces its identity: it has an empty data directory, and the leader refuses it while its name is in the group.
+    /// Returns the files that must not exist before a program is installed. There are none for a metadata server with
+    /// an existing configuration, whose identity is replaced. That is safe because its data directory is empty, and the
+    /// leader rejects it as long as its name is in the group.
     pub(crate) fn new_files(&self, program: &OwnProgram) -> Vec<PathBuf> {
         if program.is_kept && program.role == Role::Metadata {
             return Vec::new();
@@ -151,8 +157,8 @@ impl Machine {
         programs.iter().filter(|program| program.is_kept).try_for_each(|program| self.check_kept(program))
     }
 
-    /// Returns the options that describe servers if none of these programs is one. They are accepted, because
-    /// provisioning scripts pass the same description of a machine for every role.
+    /// Returns the server options that were given although none of these programs is a server. Such options are
+    /// accepted, because provisioning scripts pass the same description of a machine for every role.
     pub(crate) fn unused_options(&self, programs: &[OwnProgram]) -> Vec<&'static str> {
         let options = [
             self.address.filter(|_| !self.metrics).map(|_| "--address"),
@@ -162,7 +168,7 @@ impl Machine {
         options.into_iter().flatten().filter(|_| !has_server).collect()
     }
 
-    /// Refuses options that contradict the configuration that a server keeps.
+    /// Rejects options that contradict a server's existing configuration.
     fn check_kept(&self, program: &OwnProgram) -> Result<(), ControlError> {
         let kept = &program.config;
         let Some(listen) = kept.listen else { return Ok(()) };
@@ -184,7 +190,7 @@ impl Machine {
         self.config_dir.join(format!("{name}.{ending}"))
     }
 
-    /// The address of this machine on its way to a server, or to others at all.
+    /// Returns the address from `--address`, or else the source address of the route to `towards` or to other networks.
     pub(crate) fn own_address(&self, towards: Option<SocketAddr>) -> Result<IpAddr, ControlError> {
         if let Some(address) = self.address {
             return Ok(address);
@@ -218,7 +224,7 @@ impl Machine {
         let mut config = identity_config(&self.name(role)?, metadata);
         config.listen = port.map(|port| SocketAddr::new(address, port));
         config.data = port.map(|_| self.data_dir.join(&config.name));
-        // Many mounts may share a configuration, and only one can have the port.
+        // Several clients may share a configuration, but only one of them can bind the port.
         config.metrics = self.metrics_address(role, address).filter(|_| role != Role::Mount);
         config.status_page_hosts = (role == Role::Metadata).then(Vec::new);
         if role == Role::Chunk {
@@ -227,25 +233,25 @@ impl Machine {
         Ok(OwnProgram { role, instance: config.name.clone(), config, is_kept: false })
     }
 
-    /// Where a program serves its metrics, if it is to.
+    /// Returns the address on which a program serves metrics, if `--metrics` was given.
     pub(crate) fn metrics_address(&self, role: Role, address: IpAddr) -> Option<SocketAddr> {
         let (_, port) = METRICS_PORTS.into_iter().find(|(known, _)| self.metrics && *known == role)?;
         Some(SocketAddr::new(address, port))
     }
 
-    /// Where the metadata servers listen whose machine has this address.
+    /// Returns the address on which the metadata server of the machine with this IP address listens.
     pub(crate) fn metadata_address(address: IpAddr) -> SocketAddr {
         SocketAddr::new(address, METADATA_PORT)
     }
 }
 
-/// What follows the name of the machine in that of a program.
+/// Returns the suffix that is appended to the machine's name to form the name of a program.
 fn name_ending(role: Role) -> String {
     format!("-{}", if role == Role::Metadata { "meta" } else { role.as_str() })
 }
 
-/// The configuration that `cluster create` or `join` has written into a folder for a role. If there is not exactly one,
-/// the error asks for one with `flag`.
+/// Returns the configuration file that `cluster create` or `join` wrote into a directory for a role. If there is not
+/// exactly one, the error asks the user to select a file with `flag`.
 pub(crate) fn only_config(folder: &Path, role: Role, flag: &str) -> Result<PathBuf, ControlError> {
     let ending = format!("{}.toml", name_ending(role));
     let files = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());

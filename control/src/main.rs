@@ -1,4 +1,4 @@
-//! `cairnctl`: all of it is in the library.
+//! The entry point of `cairnctl`. The implementation is in the library.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,6 @@
-//! `cairnctl node may-stop`: whether servers can be stopped without programs noticing more than a pause. Identifiers and
-//! field names of the JSON are part of the interface: they are added, never renamed.
+//! `cairnctl node may-stop`: checks whether servers can be stopped with no more effect on applications than a brief
+//! stall. The reason identifiers and JSON field names are a stable interface: they may be added to, but are never
+//! renamed.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -15,9 +16,9 @@ use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
 
-/// The exit code of a no. Others than 0 and this one are of the call itself.
+/// The exit code if the servers may not be stopped. Any other nonzero code means that the command itself failed.
 const NO: u8 = 3;
-/// A metadata server that is so many entries behind cannot take the place of another at once.
+/// A metadata server that lags by more than this many log entries cannot immediately take over from another server.
 const FAR_BEHIND: u64 = 10_000;
 
 /// `cairnctl node may-stop`
@@ -25,30 +26,31 @@ const FAR_BEHIND: u64 = 10_000;
 pub(crate) struct MayStopArguments {
     #[command(flatten)]
     target: Target,
-    /// The servers, as `status` names them: all that would be away at once, as when their machine restarts.
+    /// The names of the servers, as shown by `cairnctl status`. List all servers that would be down at the same time,
+    /// for example during a reboot of their machine.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
-    /// For programs.
+    /// Print the output as JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// The answer.
+/// The result of the check.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Verdict {
     may_stop: bool,
     servers: Vec<String>,
-    /// Data is on them.
+    /// Whether the servers include a running chunk server.
     #[serde(skip)]
     has_data: bool,
-    /// Why not; empty if they may be stopped.
+    /// The reasons against stopping the servers. The list is empty if they may be stopped.
     reasons: Vec<Reason>,
 }
 
-/// What speaks against it.
+/// A reason against stopping the servers.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Reason {
-    /// What kind of reason; stable.
+    /// A stable identifier for the kind of reason.
     id: &'static str,
     text: String,
 }
@@ -59,7 +61,7 @@ impl Reason {
     }
 }
 
-/// Says yes or no, also with the exit code.
+/// Prints whether the servers may be stopped, and returns the corresponding exit code.
 pub(crate) async fn run(arguments: &MayStopArguments) -> Result<ExitCode, ControlError> {
     let client = arguments.target.client()?;
     let (leader, status) = client.status(STATUS_WAIT).await?;
@@ -87,14 +89,14 @@ fn check_names(status: &ClusterStatus, names: &[String]) -> Result<(), ControlEr
     }
 }
 
-/// Whether a majority of the metadata servers would be left.
+/// Returns the reasons against stopping the named metadata servers. An up-to-date majority must remain.
 fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     let is_named = |server: &&MetadataStatus| names.contains(&server.member.name);
-    // One that was stopped a moment ago counts as up still, and does not tell its clock.
+    // A server that has just stopped is still listed as up, but no longer reports its clock.
     let is_up = |server: &&MetadataStatus| server.state == NodeState::Up && server.clock_skew_ms.is_some();
     let voters: Vec<&MetadataStatus> =
         status.metadata.iter().filter(|server| server.state != NodeState::Learner).collect();
-    // What is down already changes nothing.
+    // Stopping a server that is already down changes nothing.
     if !voters.iter().any(|server| is_named(server) && is_up(server)) {
         return Vec::new();
     }
@@ -121,7 +123,7 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     Vec::new()
 }
 
-/// The named chunk servers that run.
+/// Returns the named chunk servers that are running.
 fn chunk_servers(status: &ClusterStatus, names: &[String]) -> Vec<ChunkNodeId> {
     let runs = status.chunk.iter().filter(|server| server.state != NodeState::Down && names.contains(&server.name));
     runs.map(|server| server.node).collect()
@@ -132,7 +134,7 @@ pub(crate) fn chunk_objections(without: &Availability, replicas: u8) -> Vec<Stri
     chunk_reasons(without, replicas).into_iter().map(|reason| reason.text).collect()
 }
 
-/// What would happen to the data.
+/// Returns the reasons against stopping chunk servers, given the availability of the data without them.
 fn chunk_reasons(without: &Availability, replicas: u8) -> Vec<Reason> {
     let mut reasons = Vec::new();
     let share = |part: u64| format!("{}%", (part * 100).div_ceil(without.partitions.max(1)));
@@ -199,7 +201,7 @@ mod tests {
     use super::*;
     use crate::admin_client::empty_status;
 
-    /// Entries behind of a server that has stopped and is not taken for down yet.
+    /// The lag value that marks a server that has stopped but is not yet considered down.
     const SILENT: u64 = u64::MAX;
 
     fn group(states: &[(NodeState, u64)]) -> ClusterStatus {

@@ -1,5 +1,5 @@
-//! The initial member list that `cairn-meta format` reads: `[[member]]` tables with node,
-//! incarnation, name and address. Written here, never read.
+//! Writes the initial member list that `cairn-meta format` reads. The file consists of `[[member]]` tables with a node
+//! ID, an incarnation, a name and an address. `cairnctl` never reads it.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,25 +13,25 @@ use crate::error::ControlError;
 /// The list in the file.
 #[derive(Debug, Serialize)]
 pub(crate) struct Members {
-    /// The members; empty for a server that waits to be taken into a group.
+    /// The members. The list is empty for a server that will be added to an existing group.
     pub(crate) member: Vec<Member>,
 }
 
 /// One member.
 #[derive(Debug, Serialize)]
 pub(crate) struct Member {
-    /// Its number, never reused.
+    /// The node ID, which is never reused.
     pub(crate) node: u64,
-    /// This life of its folder, as a UUID.
+    /// The incarnation of the member's data directory, as a UUID.
     pub(crate) incarnation: String,
     /// Its name.
     pub(crate) name: String,
-    /// Where it listens.
+    /// The address on which the member listens.
     pub(crate) address: SocketAddr,
 }
 
 impl Member {
-    /// A member of these parts.
+    /// Creates a member.
     pub(crate) fn new(node: u64, incarnation: Incarnation, name: &str, address: SocketAddr) -> Self {
         Self { node, incarnation: incarnation.to_string(), name: name.to_owned(), address }
     }

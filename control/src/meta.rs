@@ -29,33 +29,34 @@ const SECONDS_PER_DAY: u64 = 24 * 3600;
 /// `cairnctl meta …`
 #[derive(Subcommand)]
 pub(crate) enum MetaCommand {
-    /// Write all names, attributes and places of data into a file, as they are at one moment, while the cluster works.
-    /// Data that the backup names is kept, also if it is deleted or overwritten.
+    /// Write a consistent snapshot of the metadata (names, attributes and data locations) to a file while the cluster
+    /// is in use. The cluster retains the data that the backup references, even if files are deleted or overwritten.
     Backup(BackupArguments),
-    /// List backups that data is kept for.
+    /// List the backups for which the cluster retains data.
     Backups {
         #[command(flatten)]
         target: Target,
-        /// For programs.
+        /// Print the output as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Keep no data for a backup any more. It should not be restored after that.
+    /// Stop retaining data for a backup. The backup should not be restored afterwards.
     Forget {
         #[command(flatten)]
         target: Target,
-        /// Its number, as `backups` shows it.
+        /// The backup ID, as shown by `cairnctl meta backups`.
         backup: u64,
     },
-    /// When all metadata servers are lost: restore a backup on the machine of a new one. Run it as root.
+    /// Restore a backup after all metadata servers have been lost. Run this as root on the machine of a new metadata
+    /// server.
     Restore {
-        /// The file of the backup, or `-` for standard input.
+        /// The backup file, or `-` for standard input.
         file: PathBuf,
-        /// Configuration file of the new metadata server, whose data folder is empty.
+        /// The configuration file of the new metadata server. Its data directory must be empty.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// The file `access-list.json` from the data directory of a chunk server. It has the revocations, grants and
-        /// machines that are newer than the backup.
+        /// The file `access-list.json` from the data directory of a chunk server. It contains the revocations, grants
+        /// and machines that were added after the backup was taken.
         #[arg(long, value_name = "FILE")]
         access_list: Option<PathBuf>,
     },
@@ -66,9 +67,9 @@ pub(crate) enum MetaCommand {
 pub(crate) struct BackupArguments {
     #[command(flatten)]
     target: Target,
-    /// A new file, or `-` for standard output.
+    /// The file to create, or `-` for standard output.
     file: PathBuf,
-    /// Data that the backup names is kept for so many days.
+    /// The number of days for which the cluster retains the data that the backup references.
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     keep_days: u32,
 }
@@ -76,11 +77,11 @@ pub(crate) struct BackupArguments {
 #[derive(Serialize)]
 struct BackupView {
     backup: u64,
-    /// Seconds since 1970.
+    /// When the backup was taken, in seconds since 1970.
     made_s: i64,
-    /// Data is kept until then.
+    /// The time until which the data is retained, in seconds since 1970.
     until_s: i64,
-    /// False: it is being taken.
+    /// This is false while the backup is in progress.
     complete: bool,
 }
 
@@ -142,7 +143,8 @@ async fn backup(arguments: &BackupArguments) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// Writes the backup. The cluster learns that it is complete only after all of it has arrived.
+/// Writes the backup. The leader is notified that the backup is complete only after all of it has reached the
+/// destination.
 async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32) -> Result<Timestamp, ControlError> {
     let (path, unexpected) = (destination.name(), ControlError::UnexpectedAnswer { what: BACKUP });
     let mut progress = Progress::new();
@@ -167,8 +169,8 @@ async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32)
     Ok(head.made)
 }
 
-/// Has the metadata server's program do it, and gives the result to the user of the server. That user may be unable to
-/// read the backup.
+/// Runs `cairn-meta restore`, and then makes the server's user the owner of the restored data. The restore does not run
+/// as that user, who may be unable to read the backup.
 fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(), ControlError> {
     let program = program("cairn-meta")?;
     let data = config::load(config)?.data()?.to_owned();

@@ -1,5 +1,5 @@
-//! `cairnctl node add`, `lead`, `remove` and `replace` for metadata servers. Each asks again until it is done, whoever leads
-//! meanwhile: the leader goes on where the one before was.
+//! `cairnctl node add`, `lead`, `remove` and `replace` for metadata servers. Each command repeats its request until the
+//! change is complete. If the leader changes in the meantime, the new leader continues where the previous one stopped.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -16,11 +16,11 @@ use crate::output;
 use crate::progress::Progress;
 use crate::target::Target;
 
-/// Between two looks whether the new server is there, and between two tries.
+/// The interval between retries, and between polls for the new server.
 const PAUSE: Duration = Duration::from_millis(500);
-/// A group without a leader is waited for so long.
+/// How long to wait for a group that has no leader.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// What takes long says this often how far it is.
+/// The interval between progress messages during a long operation.
 const NOTE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// `cairnctl node add`
@@ -28,13 +28,14 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) struct AddArguments {
     #[command(flatten)]
     target: Target,
-    /// The new metadata server. (A chunk server needs no command: it joins when it starts.)
+    /// The name and address of the new metadata server. Chunk servers do not need this command, because they register
+    /// when they start.
     #[arg(long, value_name = "NAME=ADDRESS:PORT", value_parser = parse_server)]
     metadata: (String, SocketAddr),
-    /// The number that an earlier call gave, to go on with it.
+    /// The node ID that an interrupted run of this command printed. Give it to resume that run.
     #[arg(long, requires = "incarnation", value_name = "N")]
     node_id: Option<u64>,
-    /// The incarnation that it gave.
+    /// The incarnation that the interrupted run printed.
     #[arg(long, requires = "node_id", value_name = "UUID")]
     incarnation: Option<Incarnation>,
 }
@@ -44,12 +45,12 @@ pub(crate) struct AddArguments {
 pub(crate) struct LeadArguments {
     #[command(flatten)]
     target: Target,
-    /// The metadata server that is to lead, as `status` names it.
+    /// The name of the metadata server that should become the leader, as shown by `cairnctl status`.
     #[arg(value_name = "NAME")]
     name: String,
 }
 
-/// Takes a new metadata server into the group, and says what to run there.
+/// Adds a new metadata server to the group, and prints the commands to run on that server.
 pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
     let (leader, status) = client.status(STATUS_WAIT).await?;
@@ -89,7 +90,7 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// Says what to run where a new member is to be.
+/// Prints the commands to run on the machine of a new member.
 pub(crate) fn say_how_to_start(new: &MetadataMember, cluster: ClusterId) {
     let MetadataMember { node, incarnation, name, address: _ } = new;
     output::line(format!("{name} is node {node}. On the new server, in the folder of its identity and configuration:"));
@@ -99,7 +100,7 @@ pub(crate) fn say_how_to_start(new: &MetadataMember, cluster: ClusterId) {
     output::line(format!("  systemctl enable --now cairn-meta@{name}     (or: cairn-meta --config {name}.toml)"));
 }
 
-/// Moves the leadership.
+/// Transfers the leadership to another metadata server.
 pub(crate) async fn lead(arguments: &LeadArguments) -> Result<(), ControlError> {
     let (client, name) = (arguments.target.client()?, &arguments.name);
     let (_, status) = client.status(STATUS_WAIT).await?;
@@ -111,12 +112,12 @@ pub(crate) async fn lead(arguments: &LeadArguments) -> Result<(), ControlError> 
     Ok(())
 }
 
-/// Takes a metadata server out of the group.
+/// Removes a metadata server from the group.
 pub(crate) async fn remove(client: &AdminClient, node: MetadataNodeId) -> Result<(), ControlError> {
     until_done(client, "remove the metadata server", &AdminRequest::RemoveMetadata { node }).await
 }
 
-/// Gives a new metadata server the vote of a lost one, when it has caught up.
+/// Replaces a lost metadata server as a voter, once the new server has caught up.
 pub(crate) async fn replace(
     client: &AdminClient,
     lost: MetadataNodeId,
@@ -125,14 +126,14 @@ pub(crate) async fn replace(
     until_done(client, "replace the metadata server", &AdminRequest::ReplaceMetadata { lost, new }).await
 }
 
-/// Asks whoever leads until it has done it, or says why it will not.
+/// Repeats a request to the current leader until the leader completes or rejects it.
 async fn until_done(client: &AdminClient, what: &'static str, message: &AdminRequest) -> Result<(), ControlError> {
     let (mut heard, mut noted) = (Instant::now(), Instant::now());
     loop {
         match client.ask_leader(what, message).await {
             Ok(AdminReply::Done) => return Ok(()),
             Ok(_) => return Err(ControlError::UnexpectedAnswer { what }),
-            // It is under way, and takes as long as it takes.
+            // The change is in progress, and there is no limit on how long it may take.
             Err(ControlError::Refused { error: ServiceError::Unavailable { reason }, .. }) => {
                 heard = Instant::now();
                 if heard - noted > NOTE_INTERVAL {
@@ -149,7 +150,7 @@ async fn until_done(client: &AdminClient, what: &'static str, message: &AdminReq
     }
 }
 
-/// The number of a metadata server.
+/// Returns the node ID of the metadata server with this name.
 pub(crate) fn member_of(status: &ClusterStatus, name: &str) -> Result<MetadataNodeId, ControlError> {
     let members = || status.metadata.iter().map(|seen| &seen.member);
     members().find(|member| member.name == name).map(|member| member.node).ok_or_else(|| ControlError::NoSuchServer {

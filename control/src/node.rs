@@ -1,4 +1,4 @@
-//! `cairnctl node …`: asks and changes the servers of a cluster through its leader.
+//! `cairnctl node …`: lists and changes the servers of a cluster through its leader.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ use crate::target::{Target, configured, own_administrator};
 pub(crate) struct ListArguments {
     #[command(flatten)]
     target: Target,
-    /// For programs.
+    /// Print the output as JSON.
     #[arg(long)]
     json: bool,
 }
@@ -34,22 +34,25 @@ pub(crate) struct ListArguments {
 pub(crate) enum NodeCommand {
     /// List the servers.
     List(ListArguments),
-    /// Say whether servers may be stopped, as for an update, and why not. Exit code 0: yes, 3: no.
+    /// Check whether servers can be stopped safely, for example for an upgrade. The exit code is 0 if they can.
+    /// Otherwise it is 3, and the reasons are printed.
     MayStop(MayStopArguments),
-    /// Have the data of chunk servers moved to others, while they go on serving it. Then they can be removed.
+    /// Move all data from the given chunk servers to other servers, so that they can be removed. They keep serving data
+    /// in the meantime.
     Drain(DrainArguments),
-    /// Let drained chunk servers have data again.
+    /// Allow drained chunk servers to store data again.
     Undrain(UndrainArguments),
-    /// Let a chunk server have less data than its capacity stands for.
+    /// Set the weight of a chunk server, so that it stores less data than its capacity would imply.
     Weight(WeightArguments),
-    /// Take a drained chunk server, or a metadata server, out of the cluster for good.
+    /// Permanently remove a metadata server or a drained chunk server from the cluster.
     Remove(RemoveArguments),
-    /// Take one more metadata server into the group. It says what to run on the new server, and waits for it.
+    /// Add a metadata server to the group. The command prints what to run on the new server, and then waits for that
+    /// server.
     Add(AddArguments),
-    /// Have another metadata server lead.
+    /// Transfer the leadership to another metadata server.
     Lead(LeadArguments),
-    /// Put a new metadata server in the place of a lost one. Call it first without --node-id: it
-    /// gives the number and says what to run on the new server, and how to call it again.
+    /// Replace a lost metadata server with a new one. Run the command without --node-id first. It then allocates a node
+    /// ID, and prints what to run on the new server and how to finish the replacement.
     Replace(ReplaceArguments),
 }
 
@@ -58,7 +61,7 @@ pub(crate) enum NodeCommand {
 pub(crate) struct RemoveArguments {
     #[command(flatten)]
     target: Target,
-    /// The server, as `status` names it.
+    /// The name of the server, as shown by `cairnctl status`.
     #[arg(value_name = "NAME")]
     name: String,
 }
@@ -66,20 +69,20 @@ pub(crate) struct RemoveArguments {
 /// `cairnctl node replace`
 #[derive(Args)]
 pub(crate) struct ReplaceArguments {
-    /// The administrator's configuration. Without this: the one in /etc/cairn. (For a local cluster: `cairnctl dev
-    /// replace`.)
+    /// The administrator's configuration file. For a local cluster, use `cairnctl dev replace` instead [default: the
+    /// only NAME-admin.toml in /etc/cairn]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Name of the lost server.
+    /// The name of the lost server.
     #[arg(long, value_name = "NAME")]
     lost: String,
-    /// The new server.
+    /// The name and address of the new server.
     #[arg(long, value_name = "NAME=ADDRESS:PORT", value_parser = parse_server)]
     new: (String, SocketAddr),
-    /// The number given by the first call.
+    /// The node ID that the first run of this command printed.
     #[arg(long, requires = "incarnation", value_name = "N")]
     node_id: Option<u64>,
-    /// The incarnation given by the first call.
+    /// The incarnation that the first run of this command printed.
     #[arg(long, requires = "node_id", value_name = "UUID")]
     incarnation: Option<Incarnation>,
 }

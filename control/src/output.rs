@@ -1,5 +1,5 @@
-//! Standard output of the commands. A reader that went away (`cairnctl status | head -1`) ends the
-//! output, not the command.
+//! Writes to standard output. If the reader closes the pipe, as in `cairnctl status | head -1`, the remaining output is
+//! discarded and the command continues.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -8,17 +8,17 @@ use cairn_common::cluster_report::json_text;
 use cairn_common::printable::PrintableLines;
 use serde::Serialize;
 
-/// Writes a line, or several. Other control characters are escaped.
+/// Writes one or more lines. Control characters other than line breaks are escaped.
 pub(crate) fn line(text: impl Display) {
     let _ = writeln!(std::io::stdout(), "{}", PrintableLines(text));
 }
 
-/// Writes something for programs, or for people.
+/// Writes a value as JSON or as text.
 pub(crate) fn show(value: &(impl Serialize + Display), json: bool) {
     line(if json { json_text(value) } else { value.to_string().trim_end().to_owned() });
 }
 
-/// Writes a list: for programs, or a line for each.
+/// Writes a list as JSON, or as text with one line per item.
 pub(crate) fn write_list<V: Serialize>(views: &[V], json: bool, text: impl Fn(&V) -> String) {
     match json {
         true => line(json_text(&views)),
@@ -26,7 +26,7 @@ pub(crate) fn write_list<V: Serialize>(views: &[V], json: bool, text: impl Fn(&V
     }
 }
 
-/// A folder of the cluster as the leader names it, for people.
+/// Formats a directory path from the leader for display. The empty path stands for the root.
 pub(crate) fn folder_text(path: &[u8]) -> String {
     String::from_utf8_lossy(if path.is_empty() { b"/" } else { path }).into_owned()
 }

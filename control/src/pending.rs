@@ -1,5 +1,6 @@
-//! The record of a command that writes several files. The command decides everything first, and stores the result in one
-//! atomic step. If it is interrupted after that, the same command finds the record and continues.
+//! Lets a command that writes several files resume after an interruption. The command first decides everything, and
+//! stores the result atomically in a record. If it is interrupted after that, the next run finds the record and
+//! continues from it.
 
 use std::path::{Path, PathBuf};
 
@@ -12,14 +13,14 @@ use crate::error::ControlError;
 /// A file that a command will write.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct NewFile {
-    /// A relative path starts at the directory of the record.
+    /// The path of the file. A relative path is resolved against the directory of the record.
     name: PathBuf,
     text: String,
     is_secret: bool,
 }
 
 impl NewFile {
-    /// Returns a file that everybody may read.
+    /// Returns a file that all users may read.
     pub(crate) fn public(name: impl Into<PathBuf>, text: impl Into<String>) -> Self {
         Self { name: name.into(), text: text.into(), is_secret: false }
     }
@@ -48,7 +49,7 @@ pub(crate) fn check_absent(mut paths: Vec<PathBuf>) -> Result<(), ControlError> 
 #[derive(Serialize, Deserialize)]
 struct Content<T> {
     options: String,
-    /// This is empty after the files were installed.
+    /// The files to write. The list is emptied once they have been installed.
     files: Vec<NewFile>,
     plan: T,
 }
@@ -111,13 +112,14 @@ impl<T: Serialize + DeserializeOwned> Pending<T> {
         Ok(())
     }
 
-    /// Removes the files from the record, so that a repetition does not undo what has happened to them since.
+    /// Removes the files from the record, so that a later run does not overwrite changes that were made to them in the
+    /// meantime.
     pub(crate) fn mark_installed(&mut self) -> Result<(), ControlError> {
         self.content.files.clear();
         self.store()
     }
 
-    /// Removes the record if the command has succeeded, and otherwise adds to the error how to continue.
+    /// Removes the record if the command succeeded. Otherwise it adds instructions for resuming to the error.
     pub(crate) fn finish(self, outcome: Result<(), ControlError>) -> Result<(), ControlError> {
         match outcome {
             Ok(()) => Ok(durable_file::remove(&self.record)?),

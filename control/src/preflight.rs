@@ -79,7 +79,7 @@ fn check_addresses(machine: &Machine, config: &NodeConfig) -> Result<(), Control
     if listen.ip().is_loopback() && !config.metadata.iter().any(|server| server.ip().is_loopback()) {
         return Err(refuse(format!("the cluster cannot reach the loopback address {listen}: give another --address")));
     }
-    // Programs that are not started now may be meant for an address that the machine gets later.
+    // Programs that are not started now may use an address that is assigned to the machine later.
     if !machine.uses_units() {
         return Ok(());
     }

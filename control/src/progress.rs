@@ -1,5 +1,5 @@
-//! What a long command is doing, on standard error: a line that changes on a terminal, plain lines in
-//! a pipe or a log.
+//! Shows the progress of a long command on standard error. A terminal gets one line that is updated in place, and a
+//! pipe or a log gets plain lines.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -7,21 +7,21 @@ use std::time::{Duration, Instant};
 use cairn_common::printable::Printable;
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// Cells of a bar.
+/// The width of a progress bar, in characters.
 const BAR_CELLS: usize = 30;
-/// Where there is no terminal, a line is written for each of so many percent.
+/// Without a terminal, a line is written each time the progress advances by this many percent.
 const LOGGED_PERCENT: u64 = 10;
 
-/// Steps of one command.
+/// The progress display of one command.
 pub(crate) struct Progress {
     bar: Option<ProgressBar>,
     step: Option<(String, Instant)>,
-    /// The last part of the step that was written to a log, in percent.
+    /// The last percentage of the current step that was written to a log.
     logged: Option<u64>,
 }
 
 impl Progress {
-    /// A display for this terminal, or for none.
+    /// Creates a display, which has a spinner if standard error is a terminal.
     pub(crate) fn new() -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new_spinner();
@@ -34,7 +34,7 @@ impl Progress {
         Self { bar, step: None, logged: None }
     }
 
-    /// Ends the step before, and begins one.
+    /// Ends the previous step and begins a new one.
     pub(crate) fn step(&mut self, what: impl Into<String>) {
         self.end();
         let what = Printable(&what.into()).to_string();
@@ -48,19 +48,19 @@ impl Progress {
         (self.step, self.logged) = (Some((what, Instant::now())), None);
     }
 
-    /// How far the step is.
+    /// Shows the progress of the current step as a percentage.
     pub(crate) fn percent(&self, percent: f64) {
         self.detail(&format!("{percent:.0} %"));
     }
 
-    /// The same in words, where it is not known how much there is.
+    /// Shows the progress of the current step as text, for steps whose total amount of work is unknown.
     pub(crate) fn detail(&self, text: &str) {
         if let (Some((what, _)), Some(bar)) = (&self.step, &self.bar) {
             bar.set_message(format!("{what}: {}", Printable(text)));
         }
     }
 
-    /// How far a long step is, with a bar, and how long the rest will take, if that is known.
+    /// Shows the progress of a long step as a bar, with the remaining time if it is known.
     pub(crate) fn part(&mut self, done: u64, all: u64, left: Option<Duration>) {
         let Some((what, _)) = &self.step else { return };
         let percent = (done.min(all) * 100).checked_div(all).unwrap_or(0);
@@ -81,7 +81,7 @@ impl Progress {
         }
     }
 
-    /// Something worth keeping that is not a step.
+    /// Prints a message that stays on the screen, without starting a new step.
     pub(crate) fn note(&self, text: &str) {
         let text = Printable(text).to_string();
         match &self.bar {
@@ -90,7 +90,7 @@ impl Progress {
         }
     }
 
-    /// Ends the last step and takes the display away.
+    /// Ends the last step and removes the display.
     pub(crate) fn finish(mut self) {
         self.end();
     }
@@ -102,7 +102,7 @@ impl Progress {
     }
 }
 
-/// A time in its largest unit.
+/// Formats a duration in seconds, minutes or hours, depending on its length.
 fn for_people(time: Duration) -> String {
     match time.as_secs() {
         seconds @ ..100 => format!("{} s", seconds.max(1)),

@@ -1,4 +1,5 @@
-//! `cairnctl repair`: starts the repair of the copies on chunk servers that are down, without waiting for their return.
+//! `cairnctl repair`: starts re-creating the replicas of chunk servers that are down, without waiting for the servers
+//! to return.
 
 use cairn_common::cluster_report::{counted, some_of};
 use cairn_common::protocol::admin::{AdminReply, AdminRequest};
@@ -14,12 +15,12 @@ use crate::target::Target;
 pub(crate) struct RepairArguments {
     #[command(flatten)]
     target: Target,
-    /// The chunk servers to stop waiting for, as `status` names them. The default is all that are down.
+    /// The chunk servers to stop waiting for, as shown by `cairnctl status` [default: all chunk servers that are down]
     #[arg(value_name = "NAME")]
     names: Vec<String>,
 }
 
-/// Starts repair, and says what follows.
+/// Starts the repair, and prints what will happen next.
 pub(crate) async fn run(arguments: &RepairArguments) -> Result<(), ControlError> {
     output::line(start(&arguments.target.client()?, arguments.names.clone()).await?);
     Ok(())

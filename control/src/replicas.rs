@@ -1,5 +1,5 @@
-//! `cairnctl replicas …`: how many copies the files of a folder have. Field names of the JSON are part of the interface:
-//! fields are added, never renamed.
+//! `cairnctl replicas …`: shows and sets the replication factor of directories. The JSON field names are a stable
+//! interface: fields may be added, but are never renamed.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -24,34 +24,35 @@ const LIST: &str = "list replicas";
 /// `cairnctl replicas …`
 #[derive(Subcommand)]
 pub(crate) enum ReplicasCommand {
-    /// Give the files in and below a folder so many copies. What is there already follows in the background.
+    /// Set the replication factor for the files in a directory and its subdirectories. Existing files are converted in
+    /// the background.
     Set {
         #[command(flatten)]
         folder: Folder,
-        /// How many; each is on a chunk server of its own.
+        /// The number of replicas. Each replica is stored on a different chunk server.
         #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_REPLICAS)))]
         replicas: u8,
     },
-    /// Let a folder have as many as the one above it again.
+    /// Make a directory inherit the replication factor of its parent again.
     Unset(Folder),
-    /// List the folders with a number of their own, and how far their data has followed.
+    /// List the directories that have their own replication factor, and show the progress of the conversion.
     List {
         #[command(flatten)]
         target: Target,
-        /// For programs.
+        /// Print the output as JSON.
         #[arg(long)]
         json: bool,
     },
 }
 
-/// The folder that is changed.
+/// The directory whose replication factor is changed.
 #[derive(Args)]
 pub(crate) struct Folder {
     #[command(flatten)]
     target: Target,
-    /// The folder, counted from the root of the file system.
+    /// The directory, given as a path from the root of the Cairn file system.
     path: PathBuf,
-    /// Return when all data has followed. Ctrl-C ends only the waiting.
+    /// Wait until all existing data has been converted. Ctrl-C stops the waiting but not the conversion.
     #[arg(long)]
     wait: bool,
 }
@@ -60,7 +61,7 @@ pub(crate) struct Folder {
 struct ReplicasView {
     default: u8,
     folders: Vec<FolderView>,
-    /// Files and folders that are still to be looked at, at least.
+    /// A lower bound on the number of files and directories that the conversion still has to examine.
     pending: u64,
     converted_bytes: u64,
     waits_for: Option<String>,
@@ -103,7 +104,7 @@ async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlErro
     let (message, begun) = (AdminRequest::SetReplicas { folder: path, replicas }, Instant::now());
     loop {
         match client.tell("change the replicas", &message).await {
-            // A new mount says after a second which program it runs.
+            // A client that has just connected takes a second to report its version.
             Err(ControlError::Refused { error: ServiceError::Unavailable { .. }, .. })
                 if begun.elapsed() < STATUS_WAIT =>
             {
@@ -122,7 +123,7 @@ async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlErro
         while view.pending > 0 {
             tokio::time::sleep(LOOK_INTERVAL).await;
             let before = std::mem::replace(&mut view, look(&client).await?);
-            // Each leader counts from zero.
+            // The counter restarts from zero when the leader changes.
             converted += view.converted_bytes.saturating_sub(before.converted_bytes);
             progress.detail(&format!("{} done, {} files and folders to go", bytes(converted), view.pending));
             if view.waits_for == before.waits_for && view.waits_for != said {

@@ -1,4 +1,4 @@
-//! Parses the address of a new server, and refuses one at which other machines could never reach it.
+//! Parses the address of a new server, and rejects addresses that other machines could never reach.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -19,7 +19,8 @@ pub(crate) fn parse(text: &str) -> Result<SocketAddr, String> {
     check(host, address.ip()).map(|()| address)
 }
 
-/// A loopback address is accepted only if it is asked for. Debian resolves the machine's own name to 127.0.1.1.
+/// Rejects unusable addresses. A loopback address is accepted only if it was given literally or as `localhost`, because
+/// Debian resolves the machine's own host name to 127.0.1.1.
 fn check(host: &str, address: IpAddr) -> Result<(), String> {
     if address.is_unspecified() || address.is_multicast() {
         return Err(format!("{address} is not the address of a machine: give one that `ip address` lists"));

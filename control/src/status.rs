@@ -11,7 +11,7 @@ use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
 
-/// Between two tries of a check that is not sure yet.
+/// The interval between retries while the result of a check is still inconclusive.
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// `cairnctl status`
@@ -19,11 +19,12 @@ const PAUSE: Duration = Duration::from_millis(300);
 pub(crate) struct StatusArguments {
     #[command(flatten)]
     target: Target,
-    /// For programs.
+    /// Print the output as JSON.
     #[arg(long)]
     json: bool,
-    /// Print only what is wrong, and say it with the exit code, too. 0: all is well; 3: something is missing, and all
-    /// works; 4: programs are affected, or data is at risk; 1: the cluster could not be asked.
+    /// Print only problems, and report the result in the exit code. The code is 0 if the cluster is healthy, 3 if it is
+    /// degraded but fully usable, 4 if applications are affected or data is at risk, and 1 if the cluster could not be
+    /// queried.
     #[arg(long)]
     check: bool,
 }
@@ -46,7 +47,7 @@ async fn report(client: &AdminClient, target: &Target) -> Result<Report, Control
     Ok(Report { target: target.to_string(), ..Report::of(&status, &details) })
 }
 
-/// What is wrong. A leader that has just begun is given time to hear from everybody.
+/// Assesses the health of the cluster. A newly elected leader is given time to receive reports from all servers.
 async fn check(client: &AdminClient, target: &Target) -> Result<Health, ControlError> {
     let begun = Instant::now();
     loop {
@@ -62,8 +63,8 @@ async fn check(client: &AdminClient, target: &Target) -> Result<Health, ControlE
     }
 }
 
-/// A cluster without a leader: that is a finding, if a metadata server says so. If none answers, this machine may be
-/// the one that is cut off.
+/// Returns the report for a cluster without a leader, provided that at least one metadata server responds. If none
+/// responds, it returns `error`, because this machine may be the one that is disconnected.
 async fn leaderless(client: &AdminClient, error: ControlError) -> Result<Report, ControlError> {
     let locals = client.locals(STATUS_WAIT).await;
     if locals.iter().all(|(_, local)| local.is_err()) {

@@ -5,7 +5,8 @@ use std::process::Command;
 
 use crate::error::{ControlError, FileContext};
 
-/// Gives a path to the owner of a directory, if that exists. Servers do not run as root.
+/// Changes the owner of `path` to the owner of `directory`, if that directory exists. This is needed because servers do
+/// not run as root.
 pub(crate) fn give_like(path: &Path, directory: &Path, is_recursive: bool) -> Result<(), ControlError> {
     if !directory.exists() {
         return Ok(());
@@ -20,7 +21,7 @@ pub(crate) fn run(name: &str, command: &mut Command) -> Result<(), ControlError>
     output_of(name, command).map(drop)
 }
 
-/// Runs a program in the same way, and returns its standard output.
+/// Runs a program like [`run`], and returns its standard output.
 pub(crate) fn output_of(name: &str, command: &mut Command) -> Result<String, ControlError> {
     let output = command.output().doing("run", command.get_program().to_owned())?;
     if output.status.success() {

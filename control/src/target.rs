@@ -1,4 +1,4 @@
-//! Which cluster a command is for.
+//! Selects the cluster on which a command operates.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -15,14 +15,15 @@ use crate::error::ControlError;
 use crate::machine::only_config;
 use crate::units::UNITS_READ;
 
-/// Which cluster is meant.
+/// The options that select a cluster.
 #[derive(Args)]
 #[group(multiple = false)]
 pub(crate) struct Target {
-    /// The administrator's configuration: metadata addresses and identity. Without this: the one in /etc/cairn.
+    /// The administrator's configuration file, which specifies the metadata servers and the certificate to use
+    /// [default: the only NAME-admin.toml in /etc/cairn]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The folder of a local cluster.
+    /// The directory of a local cluster that was created with `cairnctl dev up`.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }
@@ -47,18 +48,18 @@ impl Target {
         }
     }
 
-    /// A server was removed: a local cluster does not start it any more.
+    /// Stops a removed server and ensures that it is not started again, if the target is a local cluster.
     pub(crate) fn forget_server(&self, name: &str) -> Result<(), ControlError> {
         self.data.as_deref().map_or(Ok(()), |data| dev::forget_server(data, name))
     }
 }
 
-/// The configuration of this machine's administrator.
+/// Returns the path of the administrator's configuration file on this machine.
 pub(crate) fn own_administrator() -> Result<PathBuf, ControlError> {
     only_config(Path::new(UNITS_READ), Role::Admin, "--config FILE, or the folder of a local cluster with --data DIR")
 }
 
-/// The administrator of a configuration file.
+/// Returns an admin client that uses the given configuration file.
 pub(crate) fn configured(file: &Path) -> Result<AdminClient, ControlError> {
     let config = config::load(file)?;
     connect(&config.identity, config.metadata)

@@ -1,4 +1,4 @@
-//! Where `cairnctl join` gets its token: an argument, a file, the environment or standard input.
+//! Reads the token for `cairnctl join` from an argument, a file, the environment or standard input.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -18,10 +18,11 @@ const MAX_BYTES: u64 = 64 << 10;
 /// The options that give a token.
 #[derive(Args)]
 pub(crate) struct TokenSource {
-    /// What `cairnctl token create` has printed, or `-` for standard input. Without it, the token is read from
-    /// --token-file, the environment variable CAIRN_TOKEN or standard input, which keeps it out of the shell's history.
+    /// The token that `cairnctl token create` printed, or `-` for standard input. If you omit it, the token is read
+    /// from --token-file, the environment variable CAIRN_TOKEN or standard input, which keeps it out of the shell's
+    /// history.
     token: Option<OsString>,
-    /// A file that contains the token.
+    /// Read the token from this file.
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
 }
@@ -47,7 +48,7 @@ impl TokenSource {
     }
 }
 
-/// The parser skips what remains of UTF-16 and of other encodings.
+/// Parses a token. The parser skips the extra bytes that UTF-16 and other encodings leave in the text.
 fn parse(text: &[u8]) -> Result<JoinToken, TokenError> {
     String::from_utf8_lossy(text).parse()
 }

@@ -1,4 +1,4 @@
-//! `cairnctl token …`: one-line keys with which machines join the cluster.
+//! `cairnctl token …`: manages tokens, the one-line secrets with which machines join the cluster.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -19,45 +19,46 @@ use crate::output;
 use crate::target::Target;
 
 const CREATE: &str = "make a token";
-/// Machines that may join with a token of `cluster create`, and how long it can be used, in hours.
+/// The number of uses and the lifetime in hours of each token that `cluster create` prints.
 const FIRST: (u32, u32) = (100, 24);
-/// A new cluster has a leader within this.
+/// How long to wait for a new cluster to elect a leader.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// `cairnctl token …`
 #[derive(Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token. Whoever has it can join the cluster with `cairnctl join`, and do nothing else with it.
+    /// Create a token. Anyone who has the token can join the cluster with `cairnctl join`, but cannot use it for
+    /// anything else.
     Create(CreateArguments),
     /// List the tokens that can still be used.
     List {
         #[command(flatten)]
         target: Target,
-        /// For programs.
+        /// Print the output as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Have nobody join with a token any more.
+    /// Remove a token, so that no more machines can join with it.
     Remove {
         #[command(flatten)]
         target: Target,
-        /// The token's identifier, as `list` shows it, or the token itself.
+        /// The token's identifier, as shown by `cairnctl token list`, or the token itself.
         #[arg(value_parser = parse_identifier)]
         token: TokenId,
     },
 }
 
-/// What machines become that join with a token.
+/// The role of the machines that join with a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Programs {
-    /// A chunk server, and a metadata server as long as there are fewer than three.
+    /// A chunk server, and also a metadata server if the cluster has fewer than three.
     Server,
     /// A metadata server.
     Metadata,
     /// A chunk server.
     Chunk,
-    /// A mount.
+    /// A client, which mounts the file system.
     Mount,
     /// An administrator.
     Admin,
@@ -80,22 +81,22 @@ impl Programs {
 pub(crate) struct CreateArguments {
     #[command(flatten)]
     target: Target,
-    /// What machines become that join with it.
+    /// The role of the machines that join with the token.
     #[arg(long = "for", alias = "role", value_name = "WHAT")]
     programs: Programs,
-    /// How many machines may join with it.
+    /// The number of machines that may join with the token.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
-    /// How many hours it can be used.
+    /// The number of hours until the token expires.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     hours: u32,
-    /// The folder that mounts see as their root, counted from the root of the file system.
+    /// The directory that the clients see as their root, given as a path from the root of the Cairn file system.
     #[arg(long, value_name = "PATH", default_value = "/")]
     folder: PathBuf,
-    /// Mounts can change nothing.
+    /// Allow the clients only read access.
     #[arg(long)]
     read_only: bool,
-    /// Root of a mount's machine has no rights of root: what it makes is nobody's.
+    /// Give root on the clients' machines no special privileges. Files that root creates belong to the user `nobody`.
     #[arg(long)]
     squash_root: bool,
 }
@@ -103,12 +104,12 @@ pub(crate) struct CreateArguments {
 #[derive(Serialize)]
 struct TokenView {
     token: String,
-    /// "metadata", "chunk", "mount", "admin".
+    /// Each role is "metadata", "chunk", "mount" or "admin".
     roles: Vec<&'static str>,
     uses: u32,
-    /// Last second, since 1970.
+    /// The last second in which the token is valid, in seconds since 1970.
     until_s: i64,
-    /// For mounts. Null: it is gone.
+    /// The root directory for clients, or null if that directory was deleted.
     folder: Option<String>,
     read_only: bool,
 }
@@ -185,7 +186,7 @@ async fn create(client: &AdminClient, message: &AdminRequest) -> Result<String, 
     }
 }
 
-/// A token of a cluster that has just been made, as soon as it has a leader.
+/// Creates a token for a new cluster as soon as the cluster has a leader.
 pub(crate) async fn first(client: &AdminClient, programs: Programs) -> Result<String, ControlError> {
     let (begun, (uses, hours)) = (Instant::now(), FIRST);
     let (roles, folder, users) = (programs.roles(), b"/".to_vec(), (0, u32::MAX));

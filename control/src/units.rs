@@ -20,7 +20,7 @@ pub(crate) const UNITS_WRITE: &str = "/var/lib/cairn";
 const DISKS: &str = "disks.conf";
 /// The drop-in with the data directory of a server.
 const DATA: &str = "data.conf";
-/// This exists if systemd runs the machine.
+/// This directory exists if the machine was booted with systemd.
 const SYSTEMD: &str = "/run/systemd/system";
 const DROP_INS: &str = "/etc/systemd/system";
 /// The units hide these temporary directories from servers, in spite of `ReadWritePaths=`.
@@ -33,7 +33,7 @@ pub(crate) fn are_used_for(directory: &Path) -> bool {
     directory == Path::new(UNITS_READ) && Path::new(SYSTEMD).exists()
 }
 
-/// Returns the name of a role's program, which is also that of its template.
+/// Returns the name of the binary for a role, which is also the name of its unit template.
 pub(crate) fn executable(role: Role) -> Option<&'static str> {
     match role {
         Role::Metadata => Some("cairn-meta"),
@@ -72,7 +72,8 @@ pub(crate) fn check_usable(directory: &Path) -> Result<(), ControlError> {
     let (Some(above), Ok(home)) = (above, Path::new(UNITS_WRITE).metadata()) else { return Ok(()) };
     let mut command = Command::new("setpriv");
     command.args([format!("--reuid={}", home.uid()), format!("--regid={}", home.gid())]);
-    // A missing program or user is no evidence against the directory; `test` fails without a message.
+    // Only a silent failure comes from `test` itself. A missing program or user causes an error message, and says
+    // nothing about the directory.
     let tested = command.args(["--init-groups", "test", "-x"]).arg(above).output();
     if tested.is_ok_and(|output| !output.status.success() && output.stderr.is_empty()) {
         let reason = format!(
@@ -94,7 +95,7 @@ pub(crate) fn allow_data(unit: &str, data: &Path) -> Result<(), ControlError> {
     install_drop_in(unit, DATA, &writable_paths(&[data.to_owned()], "")?)
 }
 
-/// Lets the unit of a chunk server write to its disks. It also starts if some of them are missing.
+/// Lets the unit of a chunk server write to its disks. The unit still starts if some of the disks are missing.
 pub(crate) fn allow_disks(unit: &str, disks: &[PathBuf]) -> Result<(), ControlError> {
     let fstab = std::fs::read("/etc/fstab").unwrap_or_default();
     let text = start_after_mounts(disks, &String::from_utf8_lossy(&fstab)) + &writable_paths(disks, "-")?;
@@ -114,8 +115,9 @@ fn writable_paths(directories: &[PathBuf], prefix: &str) -> Result<String, Contr
     Ok(text)
 }
 
-/// Returns the section that starts a server after the attempts to mount its disks. Services do not otherwise wait for a
-/// file system with `nofail`. One with `_netdev` is left out, because servers start before remote file systems.
+/// Returns the section that starts a server only after systemd has tried to mount its disks. Services do not otherwise
+/// wait for a file system with `nofail`. File systems with `_netdev` are omitted, because the servers start before
+/// remote file systems are mounted.
 fn start_after_mounts(disks: &[PathBuf], fstab: &str) -> String {
     let mut text = "[Unit]\n".to_owned();
     for line in fstab.lines().filter(|line| !line.trim_start().starts_with('#')) {

@@ -1,5 +1,5 @@
-//! `dev down`: unmounts, then ends the processes. Bounded: what does not go in good order is taken
-//! away the hard way, and it is said. Data stays.
+//! `dev down`: unmounts a local cluster and stops its processes, but keeps its data. Every step has a timeout. After
+//! the timeout, the command detaches the mount or kills the process, and reports that it did so.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::error::ControlError;
 use crate::output;
 use crate::progress::Progress;
 
-/// Stops everything of the cluster in `data`.
+/// Unmounts and stops the cluster in `data`.
 pub(crate) fn down(data: &Path) -> Result<(), ControlError> {
     let layout = Layout::open(data)?;
     let _lock = layout.lock()?;

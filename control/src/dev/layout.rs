@@ -1,5 +1,5 @@
-//! Where a local cluster keeps what: `DIR/NAME` data, `DIR/run/NAME.pid`, `DIR/log/NAME.log`,
-//! `DIR/config/NAME.toml`, `DIR/pki`, `DIR/cluster.toml`. The only place that knows these names.
+//! The directory layout of a local cluster: `DIR/NAME` for a server's data, `DIR/run/NAME.pid`, `DIR/log/NAME.log`,
+//! `DIR/config/NAME.toml`, `DIR/pki` and `DIR/cluster.toml`. Other modules get these paths from here.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,29 +10,29 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::error::{ControlError, FileContext};
 
-/// A command waits this long for another one on the same cluster.
+/// How long a command waits for another command on the same cluster to finish.
 const LOCK_WAIT: Duration = Duration::from_secs(120);
 
-/// The folder of a local cluster.
+/// The directory of a local cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
     dir: PathBuf,
 }
 
-/// Held while a command changes the cluster; released when dropped or when the process ends.
+/// The lock that a command holds while it changes the cluster. It is released on drop or when the process exits.
 pub(crate) struct LayoutLock {
     _file: File,
 }
 
 impl Layout {
-    /// The folder of an existing cluster.
+    /// Opens the directory of an existing cluster.
     pub(crate) fn open(dir: &Path) -> Result<Self, ControlError> {
         let missing = || ControlError::NoCluster { path: dir.to_owned() };
         let layout = Self { dir: fs::canonicalize(dir).map_err(|_| missing())? };
         if layout.cluster_file().exists() { Ok(layout) } else { Err(missing()) }
     }
 
-    /// The folder of a cluster that may be new: makes the folder.
+    /// Opens the directory of a cluster, and creates it if necessary.
     pub(crate) fn create(dir: &Path) -> Result<Self, ControlError> {
         fs::create_dir_all(dir).doing("create", dir)?;
         let layout = Self { dir: fs::canonicalize(dir).doing("find", dir)? };
@@ -42,52 +42,52 @@ impl Layout {
         Ok(layout)
     }
 
-    /// The folder itself, absolute.
+    /// Returns the absolute path of the directory.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Settings of the cluster.
+    /// Returns the path of the cluster's settings file.
     pub(crate) fn cluster_file(&self) -> PathBuf {
         self.dir.join("cluster.toml")
     }
 
-    /// Certificate authority and identities.
+    /// Returns the directory that contains the CA, the certificates and the keys.
     pub(crate) fn pki(&self) -> PathBuf {
         self.dir.join("pki")
     }
 
-    /// A server's data.
+    /// Returns the data directory of a server.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
-    /// A process's number.
+    /// Returns the path of a process's PID file.
     pub(crate) fn pid_file(&self, name: &str) -> PathBuf {
         self.dir.join("run").join(format!("{name}.pid"))
     }
 
-    /// What a process wrote to its standard output and error.
+    /// Returns the path of the log that receives a process's standard output and standard error.
     pub(crate) fn log(&self, name: &str) -> PathBuf {
         self.dir.join("log").join(format!("{name}.log"))
     }
 
-    /// A process's configuration.
+    /// Returns the path of a process's configuration file.
     pub(crate) fn config(&self, name: &str) -> PathBuf {
         self.dir.join("config").join(format!("{name}.toml"))
     }
 
-    /// The first members of the metadata group.
+    /// Returns the path of the metadata group's initial member list.
     pub(crate) fn members(&self) -> PathBuf {
         self.dir.join("config").join("members.toml")
     }
 
-    /// An empty member list, for a metadata server that joins later.
+    /// Returns the path of an empty member list, which is used for a metadata server that joins later.
     pub(crate) fn no_members(&self) -> PathBuf {
         self.dir.join("config").join("no-members.toml")
     }
 
-    /// Keeps other commands away from the cluster.
+    /// Locks the cluster against other commands.
     pub(crate) fn lock(&self) -> Result<LayoutLock, ControlError> {
         let path = self.dir.join("run").join("lock");
         let file = File::options().create(true).truncate(false).write(true).open(&path).doing("open", &path)?;
@@ -107,7 +107,7 @@ impl Layout {
     }
 }
 
-/// Whether a folder is missing or holds nothing (but what a new ext4 brings along).
+/// Returns whether a directory is missing or empty. The `lost+found` of a new ext4 file system is ignored.
 pub(crate) fn is_empty(dir: &Path) -> Result<bool, ControlError> {
     match fs::read_dir(dir) {
         Ok(entries) => Ok(entries.flatten().all(|entry| entry.file_name() == "lost+found")),

@@ -1,5 +1,5 @@
-//! Local clusters: real processes on loopback, for people and tests. Nothing here knows how a server
-//! works; it starts programs, asks them as an administrator, and ends them.
+//! Local clusters for development and tests, which consist of real processes on a loopback address. This module knows
+//! nothing about the servers' internals. It starts the processes, queries them as an administrator, and stops them.
 
 mod down;
 mod layout;
@@ -28,61 +28,62 @@ use crate::error::ControlError;
 /// `cairnctl dev …`
 #[derive(Subcommand)]
 pub(crate) enum DevCommand {
-    /// Start a local cluster and mount it; on existing data, start what is not running.
+    /// Start a local cluster and mount it. If the cluster already exists, start only the processes that are not
+    /// running.
     Up {
         #[command(flatten)]
         data: DataFolder,
-        /// Mount point, made if it is missing. Mounts of earlier calls are mounted again.
+        /// The mount point, which is created if necessary. Mount points from earlier runs are also mounted again.
         #[arg(long, value_name = "DIR")]
         mount: Option<PathBuf>,
-        /// Metadata servers of a new cluster: 1, 3 or 5 [default: 3]
+        /// The number of metadata servers in a new cluster: 1, 3 or 5 [default: 3]
         #[arg(long, value_name = "N")]
         meta: Option<u64>,
-        /// Chunk servers of a new cluster [default: 3]
+        /// The number of chunk servers in a new cluster [default: 3]
         #[arg(long, value_name = "N")]
         chunk: Option<u64>,
-        /// Replicas of every block of a new cluster [default: 3, or the chunk servers if fewer]
+        /// The replication factor of a new cluster [default: 3, or the number of chunk servers if that is lower]
         #[arg(long, value_name = "R")]
         replicas: Option<u64>,
-        /// Address of this machine where servers of a new cluster listen, for mounts elsewhere [default: one that only
-        /// this machine reaches]
+        /// The address on which the servers of a new cluster listen. Set it to let clients on other machines connect
+        /// [default: a loopback address]
         #[arg(long, value_name = "IP")]
         address: Option<IpAddr>,
     },
-    /// Mount a running cluster at one more place.
+    /// Mount a running local cluster at an additional mount point.
     Mount {
         #[command(flatten)]
         data: DataFolder,
-        /// Mount point, made if it is missing.
+        /// The mount point, which is created if necessary.
         #[arg(long, value_name = "DIR")]
         mount: PathBuf,
     },
-    /// Show leader, servers, mounts and sessions.
+    /// Show the leader, servers, mounts and sessions of a local cluster.
     Status {
         #[command(flatten)]
         data: DataFolder,
-        /// For programs.
+        /// Print the output as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Unmount and stop everything; the data stays.
+    /// Unmount a local cluster and stop all its processes. The data is kept.
     Down {
         #[command(flatten)]
         data: DataFolder,
     },
-    /// Bring a metadata server back whose folder was lost, under a new number.
+    /// Replace a metadata server whose data directory was lost. The new server gets a new node ID.
     Replace {
         #[command(flatten)]
         data: DataFolder,
-        /// The server: meta1, meta2, …
+        /// The name of the server, such as meta1.
         name: String,
     },
 }
 
-/// The folder of a local cluster.
+/// The directory of a local cluster.
 #[derive(Args)]
 pub(crate) struct DataFolder {
-    /// Folder of the cluster: data, logs, identities and settings.
+    /// The directory that contains the local cluster's data, logs, certificates and settings.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
 }
@@ -101,14 +102,15 @@ pub(crate) async fn run(command: DevCommand) -> Result<(), ControlError> {
     }
 }
 
-/// The administrator of the local cluster in `data`.
+/// Returns an admin client for the local cluster in `data`.
 pub(crate) fn administrator(data: &std::path::Path) -> Result<AdminClient, ControlError> {
     let layout = Layout::open(data)?;
     let settings = Settings::load(&layout)?;
     admin_client(&layout, &settings)
 }
 
-/// Stops a server that was removed from the local cluster in `data`, and starts it no more. Its folder stays.
+/// Stops a server that was removed from the local cluster in `data`, and ensures that it is not started again. Its data
+/// directory is kept.
 pub(crate) fn forget_server(data: &std::path::Path, name: &str) -> Result<(), ControlError> {
     let layout = Layout::open(data)?;
     let _lock = layout.lock()?;

@@ -1,6 +1,5 @@
-//! Mount points: whether something of FUSE is mounted there, clearing away what a killed mount left
-//! behind, and unmounting within a bound. Nothing here looks into a mount without a time limit,
-//! because a mount whose servers are dead answers late.
+//! Manages mount points: detects FUSE mounts, cleans up after a killed client, and unmounts within a time limit. Every
+//! probe of a mount has a timeout, because a client whose servers are down is slow to respond.
 
 use std::ffi::OsString;
 use std::fs;
@@ -17,26 +16,27 @@ use rustix::mount::{UnmountFlags, unmount};
 
 use crate::error::{ControlError, FileContext};
 
-/// Unmounting tries this long before it goes over to a lazy unmount.
+/// How long to wait for a normal unmount before falling back to a lazy unmount.
 const UNMOUNT_WAIT: Duration = Duration::from_secs(10);
-/// A busy mount gets this long for its last users to go.
+/// How long to wait for the last processes to stop using a busy mount.
 const BUSY_WAIT: Duration = Duration::from_secs(3);
-/// A live mount answers within this time.
+/// The time within which a working mount must respond.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
 
-/// How an unmount ended.
+/// The outcome of an unmount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unmounted {
     /// Nothing was mounted.
     Nothing,
-    /// In good order.
+    /// The file system was unmounted normally.
     Cleanly,
-    /// Detached while programs still use it, or while its daemon does not answer; who and why.
+    /// The mount was detached because it was still in use or its client did not respond. The text gives the reason and
+    /// the processes that used the mount.
     Lazily(String),
 }
 
-/// The absolute path of a mount point, also when the directory is missing or its mount is dead:
-/// only the parent is looked up.
+/// Returns the absolute path of a mount point. Only the parent is resolved, so this also works if the directory is
+/// missing or its client has died.
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
     let path = std::path::absolute(path).doing("find", path)?;
     let refused = |reason: &str| ControlError::MountPoint { path: path.clone(), reason: reason.to_owned() };
@@ -44,22 +44,22 @@ pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
         return Err(refused("it is the root directory; name another one"));
     };
     fs::create_dir_all(parent).doing("create", parent)?;
-    // readlink does not go to the daemon of a mount, unlike stat.
+    // Unlike stat, readlink sends no request to the client that serves the mount.
     if fs::read_link(&path).is_ok() {
         return fs::canonicalize(&path).doing("find", path);
     }
     Ok(fs::canonicalize(parent).doing("find", parent)?.join(name))
 }
 
-/// Makes an empty directory to mount on, after clearing a dead mount away. Refuses a directory with
-/// something in it or under another mount.
+/// Creates an empty directory to mount on, after detaching any mount whose client has died. Rejects a directory that is
+/// not empty or that has another FUSE file system mounted on it.
 pub(crate) fn prepare(path: &Path) -> Result<(), ControlError> {
     while is_mounted(path) {
         if probe(path) != Probe::Dead {
             let reason = "another FUSE file system is mounted there; unmount it, or name another directory";
             return Err(ControlError::MountPoint { path: path.to_owned(), reason: reason.to_owned() });
         }
-        // A thread of its daemon may hang in the kernel, and programs with it, until the connection is cut.
+        // Abort the FUSE connection. Until then, a thread of the client may hang in the kernel and block applications.
         detach(path, UnmountFlags::DETACH | UnmountFlags::FORCE).doing("unmount the dead mount on", path)?;
     }
     fs::create_dir_all(path).doing("create", path)?;
@@ -71,7 +71,7 @@ pub(crate) fn prepare(path: &Path) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// Whether a FUSE file system is mounted on exactly this path. Does not touch the mount.
+/// Returns whether a FUSE file system is mounted on exactly this path, without accessing the mount.
 pub(crate) fn is_mounted(path: &Path) -> bool {
     fs::read("/proc/self/mountinfo").is_ok_and(|table| table_has(&table, path))
 }
@@ -86,7 +86,7 @@ fn table_has(table: &[u8], path: &Path) -> bool {
     })
 }
 
-/// mountinfo writes space, tab, newline and backslash as three octal digits.
+/// Decodes a field of mountinfo, which escapes space, tab, newline and backslash as three octal digits.
 fn unescape(field: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(field.len());
     let mut rest = field;
@@ -107,19 +107,20 @@ fn unescape(field: &[u8]) -> PathBuf {
     PathBuf::from(OsString::from_vec(bytes))
 }
 
-/// What a mount says to a stat.
+/// The result of calling stat on a mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
-    /// It answers.
+    /// The client responded.
     Alive,
-    /// Its daemon is gone (ENOTCONN).
+    /// The client has exited (ENOTCONN).
     Dead,
-    /// No answer in time, or an error.
+    /// The call timed out or failed with another error.
     Silent,
 }
 
-/// Asks the daemon of a mount for the attributes of its root, for at most [`PROBE_WAIT`]: a plain stat
-/// could be answered by the kernel after the daemon's death. A stat that hangs is left to its thread.
+/// Requests the attributes of a mount's root from its client, and waits at most [`PROBE_WAIT`]. A plain stat would not
+/// be enough, because the kernel can serve it from its cache after the client has died. If the call hangs, its thread
+/// is abandoned.
 pub(crate) fn probe(path: &Path) -> Probe {
     let (sender, receiver) = mpsc::channel();
     let path = path.to_owned();
@@ -132,7 +133,7 @@ pub(crate) fn probe(path: &Path) -> Probe {
     }
 }
 
-/// Unmounts, within [`UNMOUNT_WAIT`] in all: in good order if possible, else lazily.
+/// Unmounts a file system normally if possible, and lazily otherwise. Each attempt waits at most [`UNMOUNT_WAIT`].
 pub(crate) fn unmount_bounded(path: &Path) -> Result<Unmounted, ControlError> {
     if !is_mounted(path) {
         return Ok(Unmounted::Nothing);
@@ -151,7 +152,7 @@ pub(crate) fn unmount_bounded(path: &Path) -> Result<Unmounted, ControlError> {
     Ok(Unmounted::Lazily(why))
 }
 
-/// One unmount on a thread of its own; None if it does not return in time.
+/// Makes one unmount attempt on a separate thread. Returns `None` if the attempt times out.
 fn try_unmount(path: &Path, wait: Duration) -> Option<Result<(), String>> {
     let (sender, receiver) = mpsc::channel();
     let path = path.to_owned();
@@ -161,7 +162,7 @@ fn try_unmount(path: &Path, wait: Duration) -> Option<Result<(), String>> {
     receiver.recv_timeout(wait).ok()
 }
 
-/// Takes a mount out of the tree at once, whoever uses it.
+/// Detaches a mount immediately, even if it is in use.
 fn detach(path: &Path, flags: UnmountFlags) -> io::Result<()> {
     match unmount_once(path, flags) {
         Err(_) if !is_mounted(path) => Ok(()),
@@ -169,7 +170,7 @@ fn detach(path: &Path, flags: UnmountFlags) -> io::Result<()> {
     }
 }
 
-/// umount(2), or fusermount3 for users who may not.
+/// Calls umount(2), or runs fusermount3 if the user lacks the permission for that.
 fn unmount_once(path: &Path, flags: UnmountFlags) -> io::Result<()> {
     match unmount(path, flags) {
         Err(rustix::io::Errno::PERM) => {}
@@ -185,7 +186,7 @@ fn unmount_once(path: &Path, flags: UnmountFlags) -> io::Result<()> {
     if output.status.success() { Ok(()) } else { Err(io::Error::other(said)) }
 }
 
-/// Who works in the mount, as far as /proc shows it, for an error message.
+/// Lists the processes that use the mount according to /proc, for an error message.
 fn users(path: &Path) -> String {
     let inside = |link: &Path| fs::read_link(link).is_ok_and(|target| target.starts_with(path));
     let mut found = Vec::new();

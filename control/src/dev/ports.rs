@@ -1,7 +1,7 @@
-//! Addresses on loopback for a new cluster. Each cluster has an address of its own in 127.0.0.0/8 (Linux
-//! has all of them): a cluster that is down must find its ports free when it comes up again, and on
-//! one shared address another cluster may have taken one meanwhile. Ports are chosen at random below
-//! the range that the kernel hands out, because a program may listen on all addresses.
+//! Chooses loopback addresses for a new cluster. Each cluster gets its own IP address in 127.0.0.0/8, all of which is
+//! local on Linux. A stopped cluster needs its ports to be free when it restarts, and on a shared address another
+//! cluster could have taken one in the meantime. Ports are chosen at random below the kernel's ephemeral range, because
+//! another program may listen on all addresses.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
@@ -10,15 +10,15 @@ use crate::error::ControlError;
 const LOW: u16 = 10_000;
 const HIGH: u16 = 32_000;
 
-/// A loopback address that hardly any other cluster has: one of 4 million.
+/// Returns one of 4 million loopback addresses at random, so that two clusters are unlikely to get the same one.
 pub(crate) fn random_host() -> IpAddr {
     let [a, b, c, ..] = random().to_le_bytes();
-    // 127.64/10 keeps clear of 127.0.0.1 and of what resolvers listen on; the last byte is a host's.
+    // 127.64/10 avoids 127.0.0.1 and the addresses of local DNS resolvers. The last byte is never 0 or 255.
     IpAddr::V4(Ipv4Addr::new(127, 64 | (a & 63), b, c.clamp(1, 254)))
 }
 
-/// That many different addresses on `host` where neither UDP nor TCP is in use now, and which are not
-/// among the `promised`: what those are for may not have started yet.
+/// Returns `wanted` distinct addresses on `host` that are currently free for both UDP and TCP. It skips the addresses
+/// in `promised`, which are assigned to processes that may not have started yet.
 pub(crate) fn free_addresses(
     host: IpAddr,
     wanted: usize,
@@ -39,7 +39,7 @@ pub(crate) fn free_addresses(
     if found.len() == wanted { Ok(found) } else { Err(ControlError::NoPorts { host, wanted, low: LOW, high: HIGH }) }
 }
 
-/// A version 4 UUID is random but for six fixed bits; the low bytes are random.
+/// Returns a random number. A version 4 UUID is random except for six fixed bits, which are not in the low bytes.
 fn random() -> u128 {
     uuid::Uuid::new_v4().as_u128()
 }
@@ -54,7 +54,7 @@ mod tests {
         let all: Vec<_> = (LOW..HIGH).map(|port| SocketAddr::from((host, port))).collect();
         let (free, promised) = all.split_first().unwrap();
         assert!(free_addresses(host, 1, &all).is_err());
-        // One port of 22,000: found now and then, and never another.
+        // Only one of the 22,000 ports is free. The search may miss it, but must never return another port.
         let found = (0..200).find_map(|_| free_addresses(host, 1, promised).ok());
         assert!(found.is_none_or(|found| found == [*free]));
     }

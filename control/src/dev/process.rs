@@ -1,6 +1,6 @@
-//! The processes of a local cluster: started detached in a session of their own, known by their pid
-//! file, and never mistaken for a stranger that got the same number: a pid counts only while the
-//! process's command line names this cluster's configuration file.
+//! Starts and stops the processes of a local cluster. Each process runs detached in its own session and is tracked by a
+//! PID file. Because PIDs are reused, a PID counts only while the command line of its process contains this cluster's
+//! configuration file.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,40 +15,41 @@ use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit,
 use super::layout::Layout;
 use crate::error::{ControlError, Failure, FileContext};
 
-/// A process that was asked to stop has this long before it is killed.
+/// How long a process may take to exit after SIGTERM before it is killed.
 pub(crate) const STOP_WAIT: Duration = Duration::from_secs(15);
-/// A killed process is gone after this long, or the kernel holds it.
+/// How long a process may take to exit after SIGKILL before it is considered stuck in the kernel.
 const KILL_WAIT: Duration = Duration::from_secs(5);
-/// A program is loaded after this long, also on a busy machine.
+/// How long to wait for a program to be loaded, which can be slow on a busy machine.
 const EXEC_WAIT: Duration = Duration::from_secs(30);
-/// Lines of a log that an error message shows.
+/// The number of log lines that an error message shows.
 const LAST_LINES: usize = 12;
-/// How much of a log is read for them, in bytes.
+/// The number of bytes that are read from the end of a log to find those lines.
 const LAST_BYTES: u64 = 16 << 10;
 
-/// A program of Cairn, found beside this one.
+/// Returns the path of a Cairn binary in the same directory as this one.
 pub(crate) fn program(name: &str) -> Result<PathBuf, ControlError> {
     let own = std::env::current_exe().doing("find", "/proc/self/exe")?;
     let path = own.with_file_name(name);
     if path.is_file() { Ok(path) } else { Err(ControlError::NoProgram { path }) }
 }
 
-/// Raises the limit of open files to what is allowed; processes started later inherit it.
+/// Raises the soft limit on open files to the hard limit. Processes that are started later inherit it.
 pub(crate) fn raise_file_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    // A lower limit than wished is no reason not to start.
+    // The cluster can still start with a lower limit, so a failure is ignored.
     let _ = setrlimit(Resource::Nofile, limit);
 }
 
-/// Starts a process that outlives this one, with output to its log. Returns its pid.
+/// Starts a process that outlives this one, with its output redirected to its log. Returns its PID.
 pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&Path]) -> Result<u32, ControlError> {
     let log_path = layout.log(name);
     let log = File::options().create(true).append(true).open(&log_path).doing("open", &log_path)?;
     let second = log.try_clone().doing("open", &log_path)?;
     let mut command = Command::new(program);
     command.arg("--config").arg(layout.config(name)).args(arguments);
-    // Backtraces of errors (not of panics) would push the error itself out of the shown end of the log.
+    // Disable backtraces for errors, which would push the error itself out of the log lines that are shown. Backtraces
+    // for panics are not affected.
     command.env("RUST_LIB_BACKTRACE", "0");
     command.current_dir("/").stdin(Stdio::null()).stdout(log).stderr(second);
     // SAFETY: setsid is async-signal-safe and touches no memory of this process.
@@ -62,7 +63,8 @@ pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&P
     })?;
     let pid_file = layout.pid_file(name);
     durable_file::write(&pid_file, format!("{}\n", child.id()).as_bytes())?;
-    // `spawn` returns in the middle of exec(2). Until its end the process has no command line, like one that has ended.
+    // `spawn` returns before exec(2) has finished. Until then, the process has no command line and would appear to have
+    // exited.
     let begun = Instant::now();
     while !is_ours(layout, name, child.id()) && matches!(child.try_wait(), Ok(None)) && begun.elapsed() < EXEC_WAIT {
         std::thread::sleep(Duration::from_millis(1));
@@ -70,26 +72,27 @@ pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&P
     Ok(child.id())
 }
 
-/// The pid of a running process, or None. A pid file that says otherwise is stale.
+/// Returns the PID of the named process, or `None` if it is not running. A stale PID file is ignored.
 pub(crate) fn running(layout: &Layout, name: &str) -> Option<u32> {
     let pid: u32 = fs::read_to_string(layout.pid_file(name)).ok()?.trim().parse().ok()?;
     is_ours(layout, name, pid).then_some(pid)
 }
 
-/// Whether that pid is this process of this cluster. A zombie has no command line, so it is not.
+/// Returns whether a PID belongs to the named process of this cluster. A zombie has no command line, so it does not
+/// count.
 fn is_ours(layout: &Layout, name: &str, pid: u32) -> bool {
     let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else { return false };
     let config = layout.config(name);
     line.split(|byte| *byte == 0).any(|argument| argument == config.as_os_str().as_encoded_bytes())
 }
 
-/// Asks running processes to stop, waits, and kills what is left. Returns the names that had to be
-/// killed. Their pid files are removed.
+/// Sends SIGTERM to the running processes, waits, and kills those that remain. Removes the PID files, and returns the
+/// names of the processes that had to be killed.
 pub(crate) fn stop(layout: &Layout, names: &[String], wait: Duration) -> Result<Vec<String>, ControlError> {
     let targets: Vec<(&String, u32)> = names.iter().filter_map(|name| Some((name, running(layout, name)?))).collect();
     for (_, pid) in &targets {
         signal(*pid, Signal::TERM);
-        // A stopped process sees the signal only when it goes on.
+        // A suspended process handles the signal only after it resumes.
         signal(*pid, Signal::CONT);
     }
     let left = wait_gone(layout, &targets, wait);
@@ -105,7 +108,7 @@ pub(crate) fn stop(layout: &Layout, names: &[String], wait: Duration) -> Result<
     Ok(left.into_iter().map(|(name, _)| name.clone()).collect())
 }
 
-/// Waits until the processes are gone; returns those that are not.
+/// Waits for the processes to exit, and returns those that are still running.
 fn wait_gone<'a>(layout: &Layout, targets: &[(&'a String, u32)], wait: Duration) -> Vec<(&'a String, u32)> {
     let start = Instant::now();
     loop {
@@ -117,19 +120,20 @@ fn wait_gone<'a>(layout: &Layout, targets: &[(&'a String, u32)], wait: Duration)
     }
 }
 
-/// A process looks ended when its first thread has. Its ports and locks are taken until the last one has.
+/// Returns whether a process still has threads besides its main thread. A process appears to have exited when its main
+/// thread has, but it holds its ports and locks until its last thread exits.
 fn has_threads(pid: u32) -> bool {
     fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1)
 }
 
 fn signal(pid: u32, signal: Signal) {
-    // It may have ended by itself meanwhile.
+    // The process may already have exited, so errors are ignored.
     if let Some(pid) = Pid::from_raw(pid as i32) {
         let _ = kill_process(pid, signal);
     }
 }
 
-/// A failure of that process with the end of its log.
+/// Returns a failure report for a process that includes the end of its log.
 pub(crate) fn failure(layout: &Layout, name: &str, reason: String) -> Failure {
     let log = layout.log(name);
     let last_lines = last_lines(&log).unwrap_or_default();
@@ -158,7 +162,7 @@ mod tests {
         (dir, layout)
     }
 
-    /// A shell takes the place of a server: `sh -c 'script' --config FILE` keeps the arguments.
+    /// Starts a shell in place of a server. `sh -c 'script' --config FILE` keeps the arguments on its command line.
     fn start_script(layout: &Layout, name: &str, script: &str) -> std::process::Child {
         let child = Command::new("sh")
             .args(["-c", script, "--config"])

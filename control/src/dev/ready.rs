@@ -1,5 +1,5 @@
-//! Waiting until a local cluster works. Every wait ends: by success, by a process that ended, or by
-//! the clock, and then it says which process and why.
+//! Waits until a local cluster is ready. A wait fails if a required process exits or a timeout expires, and the error
+//! then names the process and the reason.
 
 use std::time::{Duration, Instant};
 
@@ -12,17 +12,17 @@ use super::settings::{MountEntry, Settings};
 use crate::admin_client::AdminClient;
 use crate::error::{ControlError, Failure};
 
-/// A cluster has this long to elect, register and make its table.
+/// The time that a cluster has to elect a leader, register its chunk servers and create its partition table.
 const CLUSTER_WAIT: Duration = Duration::from_secs(60);
-/// A mount has this long to answer.
+/// The time that a new mount has to start responding.
 const MOUNT_WAIT: Duration = Duration::from_secs(30);
-/// One request for the state.
+/// The timeout of one status request.
 const STATUS_WAIT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Waits until there is a leader, a table, and every server that runs is seen by the leader.
-/// `lost` are servers that were not started, with the reason. Returns the failures of single
-/// servers that do not keep the cluster from working; errors if it does not work.
+/// Waits until the cluster has a leader and a partition table, and the leader sees every running server. `lost` lists
+/// the servers that were not started, with the reasons. Returns the failures of individual servers if the cluster works
+/// despite them, and an error otherwise.
 pub(crate) async fn cluster(
     layout: &Layout,
     settings: &Settings,
@@ -56,7 +56,7 @@ pub(crate) async fn cluster(
     }
 }
 
-/// Servers that are not running, each with the end of its log.
+/// Returns the servers that are not running, each with the end of its log.
 fn ended(layout: &Layout, settings: &Settings, lost: &[Failure]) -> Vec<Failure> {
     let metadata = settings.metadata.iter().map(|server| &server.name);
     metadata
@@ -71,7 +71,7 @@ fn ended(layout: &Layout, settings: &Settings, lost: &[Failure]) -> Vec<Failure>
         .collect()
 }
 
-/// What the leader does not see yet.
+/// Returns what the cluster is still waiting for: servers that the leader does not see yet, or the partition table.
 fn missing(settings: &Settings, status: &ClusterStatus, dead: &dyn Fn(&str) -> bool) -> Vec<(String, String)> {
     let mut missing = Vec::new();
     for server in settings.metadata.iter().filter(|server| !dead(&server.name)) {
@@ -91,7 +91,7 @@ fn missing(settings: &Settings, status: &ClusterStatus, dead: &dyn Fn(&str) -> b
     missing
 }
 
-/// Waits until a mount answers.
+/// Waits until a mount responds.
 pub(crate) async fn mount(layout: &Layout, mount: &MountEntry) -> Result<(), Failure> {
     let start = Instant::now();
     loop {

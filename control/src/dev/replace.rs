@@ -1,5 +1,5 @@
-//! `dev replace`: a metadata server whose folder is lost comes back under a new number. It wipes
-//! nothing: the folder must be empty already.
+//! `dev replace`: replaces a metadata server whose data directory was lost, using a new node ID. The command deletes
+//! nothing, so the directory must already be empty.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::progress::Progress;
 
 const STATUS_WAIT: Duration = Duration::from_secs(5);
 
-/// Puts a new, empty metadata server in the place of the lost one of that name.
+/// Replaces the lost metadata server of this name with a new, empty one.
 pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError> {
     let layout = Layout::open(data)?;
     let _lock = layout.lock()?;
@@ -46,7 +46,7 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
         progress.step(format!("formatting {name} as node {node}"));
         let entry = &mut settings.metadata[index];
         (entry.node, entry.incarnation) = (node.0, Incarnation::random());
-        // Saved first: an interrupted command is taken up again with this number.
+        // Save the node ID first, so that an interrupted command resumes with the same ID.
         settings.save(&layout)?;
         Members { member: Vec::new() }.write(&layout.no_members())?;
         let cluster = settings.cluster.to_string();

@@ -1,5 +1,5 @@
-//! What the processes of a local cluster need before they start: identities, configuration files,
-//! formatted metadata folders. Everything here can be done again and changes nothing then.
+//! Prepares what the processes of a local cluster need before they start: identities, configuration files and formatted
+//! metadata directories. Every step is idempotent.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -21,19 +21,19 @@ use crate::members::{Member, Members};
 /// Name of the administrator's identity in a local cluster.
 pub(crate) const ADMIN: &str = "admin";
 
-/// The file that says that a metadata folder is formatted.
+/// The file whose presence shows that a metadata server's data directory is formatted.
 const FORMATTED_FILE: &str = "identity.toml";
 
 /// Whether a metadata server can be started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Folder {
-    /// Formatted.
+    /// The data directory is formatted.
     Ready,
-    /// It was formatted once and is empty now: the server is lost and must be replaced.
+    /// The data directory was formatted but is now empty, so the server is lost and must be replaced.
     Wiped,
 }
 
-/// Makes identities and configuration files of all processes.
+/// Creates the identities and configuration files of all processes.
 pub(crate) fn prepare(layout: &Layout, settings: &Settings) -> Result<(), ControlError> {
     let authority = authority(layout, settings)?;
     let issue = |role, name: &str| issue_once(layout, &authority, role, name);
@@ -62,7 +62,7 @@ pub(crate) fn prepare(layout: &Layout, settings: &Settings) -> Result<(), Contro
     Ok(())
 }
 
-/// Identity files of a process.
+/// Returns the paths of a process's identity files.
 pub(crate) fn identity(layout: &Layout, name: &str) -> IdentityFiles {
     let pki = layout.pki();
     IdentityFiles {
@@ -72,7 +72,7 @@ pub(crate) fn identity(layout: &Layout, name: &str) -> IdentityFiles {
     }
 }
 
-/// The authority of the cluster, made when it is missing.
+/// Loads the cluster's CA, or creates it if it does not exist.
 fn authority(layout: &Layout, settings: &Settings) -> Result<ClusterAuthority, ControlError> {
     let pki = layout.pki();
     let (certificate, key) = (pki.join("ca.pem"), pki.join("ca.key"));
@@ -113,7 +113,7 @@ fn server_config(
     }
 }
 
-/// Formats the metadata folders that were never formatted. Says of each server whether it can start.
+/// Formats the metadata directories that have never been formatted. Returns for each server whether it can start.
 pub(crate) fn format_new(layout: &Layout, settings: &mut Settings) -> Result<Vec<Folder>, ControlError> {
     if settings.metadata.iter().any(|server| !server.formatted) {
         let member = settings.metadata.iter().map(|m| Member::new(m.node, m.incarnation, &m.name, m.address));

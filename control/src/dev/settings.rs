@@ -1,5 +1,5 @@
-//! `cluster.toml`: what a local cluster was made with and where its parts listen. Written through a
-//! temporary file and rename, so that an interrupted command leaves the old or the new one whole.
+//! `cluster.toml`, which records the settings of a local cluster and the addresses of its processes. The file is
+//! replaced atomically, so an interrupted command leaves either the old or the new version intact.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -12,36 +12,36 @@ use super::layout::Layout;
 use super::ports::{free_addresses, random_host};
 use crate::error::{ControlError, FileContext};
 
-/// Most servers of one kind in a local cluster.
+/// The maximum number of chunk servers in a local cluster.
 const MAX_CHUNK_SERVERS: u64 = 64;
 
-/// Sizes given on the command line; what is None keeps its value or its default.
+/// The sizes given on the command line. `None` selects the existing value or, for a new cluster, the default.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sizes {
-    /// Metadata servers.
+    /// The number of metadata servers.
     pub(crate) meta: Option<u64>,
-    /// Chunk servers.
+    /// The number of chunk servers.
     pub(crate) chunk: Option<u64>,
-    /// Replicas.
+    /// The replication factor.
     pub(crate) replicas: Option<u64>,
 }
 
-/// What a new cluster is made with.
+/// The settings requested for a new cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Wishes {
-    /// Its sizes.
+    /// The numbers of servers and replicas.
     pub(crate) sizes: Sizes,
-    /// Where its servers listen; None: where only this machine reaches them.
+    /// The address on which the servers listen. `None` selects a loopback address.
     pub(crate) address: Option<IpAddr>,
 }
 
 /// The settings of a local cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Settings {
-    /// The cluster.
+    /// The cluster ID.
     #[serde(with = "text")]
     pub(crate) cluster: ClusterId,
-    /// Replicas of the default pool.
+    /// The replication factor of the default pool.
     pub(crate) replicas: u8,
     /// The metadata servers.
     pub(crate) metadata: Vec<MetadataEntry>,
@@ -55,18 +55,18 @@ pub(crate) struct Settings {
 /// A metadata server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MetadataEntry {
-    /// meta1, meta2, …
+    /// The server's name, such as meta1.
     pub(crate) name: String,
-    /// Its number in the group; another one after a replacement.
+    /// The server's node ID in the group. It changes when the server is replaced.
     pub(crate) node: u64,
-    /// This life of its folder.
+    /// The incarnation of the server's data directory.
     #[serde(with = "text")]
     pub(crate) incarnation: Incarnation,
-    /// Where it listens.
+    /// The address on which the server listens.
     pub(crate) address: SocketAddr,
-    /// Where its metrics are.
+    /// The address of the server's metrics endpoint.
     pub(crate) metrics: SocketAddr,
-    /// The folder was formatted with this number: it is never formatted with it again.
+    /// Whether the data directory has been formatted with this node ID. It is never formatted with the same ID again.
     #[serde(default)]
     pub(crate) formatted: bool,
 }
@@ -74,27 +74,27 @@ pub(crate) struct MetadataEntry {
 /// A chunk server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ServerEntry {
-    /// chunk1, chunk2, …
+    /// The server's name, such as chunk1.
     pub(crate) name: String,
-    /// Where it listens.
+    /// The address on which the server listens.
     pub(crate) address: SocketAddr,
-    /// Where its metrics are.
+    /// The address of the server's metrics endpoint.
     pub(crate) metrics: SocketAddr,
 }
 
 /// A mount.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MountEntry {
-    /// mount1, mount2, …
+    /// The client's name, such as mount1.
     pub(crate) name: String,
-    /// The mount point, absolute.
+    /// The absolute path of the mount point.
     pub(crate) path: PathBuf,
-    /// Where its metrics are.
+    /// The address of the client's metrics endpoint.
     pub(crate) metrics: SocketAddr,
 }
 
 impl Settings {
-    /// Settings of a new cluster, with addresses that are free now. Nothing is written yet.
+    /// Returns the settings for a new cluster, with addresses that are currently free. It writes nothing.
     pub(crate) fn new(wishes: Wishes) -> Result<Self, ControlError> {
         let sizes = wishes.sizes;
         let meta = sizes.meta.unwrap_or(3);
@@ -169,7 +169,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Remembers a mount; one of the same path keeps its name. Returns the name.
+    /// Records a mount point, and returns the name of its client. A mount point that is already recorded keeps its
+    /// name.
     pub(crate) fn remember_mount(&mut self, path: &Path) -> Result<String, ControlError> {
         if let Some(known) = self.mount.iter().find(|mount| mount.path == path) {
             return Ok(known.name.clone());
@@ -181,20 +182,20 @@ impl Settings {
         Ok(name)
     }
 
-    /// Every address that belongs to something of the cluster, whether it runs or not.
+    /// Returns the addresses of all processes of the cluster, whether or not they are running.
     fn addresses(&self) -> Vec<SocketAddr> {
         let metadata = self.metadata.iter().flat_map(|server| [server.address, server.metrics]);
         let chunk = self.chunk.iter().flat_map(|server| [server.address, server.metrics]);
         metadata.chain(chunk).chain(self.mount.iter().map(|mount| mount.metrics)).collect()
     }
 
-    /// Where the metadata servers listen.
+    /// Returns the addresses of the metadata servers.
     pub(crate) fn metadata_addresses(&self) -> Vec<SocketAddr> {
         self.metadata.iter().map(|server| server.address).collect()
     }
 }
 
-/// UUIDs as text.
+/// Serializes UUIDs as text.
 mod text {
     use std::fmt::Display;
     use std::str::FromStr;

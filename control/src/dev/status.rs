@@ -1,5 +1,5 @@
-//! `dev status`: what the leader says, corrected by which processes run. Takes at most about two
-//! seconds, whatever is dead.
+//! `dev status`: shows the leader's report, corrected according to which processes are actually running. Requests time
+//! out after about two seconds, so unresponsive servers do not block the command.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use crate::output;
 use cairn_common::cluster_report::{Assessed, MountReport, NodeReport, Report};
 use cairn_common::printable::ShellPath;
 
-/// A server that does not answer within this time is not waited for.
+/// The timeout of a request to a server.
 const ANSWER_WAIT: Duration = Duration::from_millis(1800);
 
 /// Prints the state of the cluster in `data`.
@@ -27,7 +27,7 @@ pub(crate) async fn status(data: &Path, json: bool) -> Result<(), ControlError> 
     Ok(())
 }
 
-/// The state of a local cluster.
+/// Returns the state of a local cluster.
 pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Report, ControlError> {
     let (mut report, answering) = request_report(layout, settings).await?;
     let seen = std::mem::take(&mut report.nodes);
@@ -52,7 +52,7 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
         };
         report.nodes.push(entry);
     }
-    // Servers that the group knows from a former life of a folder: they do not come back.
+    // The remaining servers are earlier incarnations that the group still knows. They will not return.
     for (_, old) in seen.into_iter().enumerate().filter(|(index, _)| !used.contains(index)) {
         let name = format!("{} (node {})", old.name, old.node.unwrap_or_default());
         report.nodes.push(NodeReport { name, state: "lost", ..old });
@@ -62,7 +62,7 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
     Ok(report)
 }
 
-/// The leader's report, and the metadata servers that answered at all.
+/// Returns the leader's report, and the addresses of the metadata servers that responded.
 async fn request_report(layout: &Layout, settings: &Settings) -> Result<(Report, HashSet<SocketAddr>), ControlError> {
     let empty =
         Report { cluster: Some(settings.cluster.to_string()), replicas: Some(settings.replicas), ..Report::default() };
@@ -82,7 +82,7 @@ async fn request_report(layout: &Layout, settings: &Settings) -> Result<(Report,
     })
 }
 
-/// The newest life of a server as the leader sees it.
+/// Returns the index of a server's newest incarnation in the leader's report.
 fn best_match(seen: &[NodeReport], name: &str, role: &str) -> Option<usize> {
     let fits = |index: &usize| seen[*index].role == role && seen[*index].name == name;
     (0..seen.len()).filter(fits).max_by_key(|index| seen[*index].node)

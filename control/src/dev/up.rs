@@ -1,5 +1,5 @@
-//! `dev up` and `dev mount`: makes a local cluster or goes on with one, and mounts it. Everything is
-//! done again without harm: what runs is left alone, what is missing is started.
+//! `dev up` and `dev mount`: creates or restarts a local cluster, and mounts it. Both commands are idempotent. They
+//! leave running processes alone and start the missing ones.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -18,10 +18,10 @@ use crate::error::{ControlError, Failure};
 use crate::output;
 use crate::progress::Progress;
 
-/// Longest wait for the address of a server that has just been killed.
+/// How long to wait for a killed server to release its address.
 const PORT_WAIT: Duration = Duration::from_secs(10);
 
-/// Starts what is not running of the cluster in `data`, which is made if it is new.
+/// Starts the processes of the cluster in `data` that are not running. Creates the cluster if it does not exist.
 pub(crate) async fn up(data: &Path, mount: Option<&Path>, wishes: Wishes) -> Result<(), ControlError> {
     let mut progress = Progress::new();
     let existing = data.join("cluster.toml").exists();
@@ -30,7 +30,7 @@ pub(crate) async fn up(data: &Path, mount: Option<&Path>, wishes: Wishes) -> Res
     let layout = Layout::create(data)?;
     let _lock = layout.lock()?;
     let mut settings = match fresh {
-        // Another command may have made it while we waited for the lock.
+        // Another command may have created the cluster while this one waited for the lock.
         Some(_) if layout.cluster_file().exists() => Settings::load(&layout)?,
         Some(fresh) => {
             refuse_strangers(&layout)?;
@@ -67,7 +67,7 @@ pub(crate) async fn up(data: &Path, mount: Option<&Path>, wishes: Wishes) -> Res
     if failures.is_empty() { Ok(()) } else { Err(ControlError::NotReady(failures)) }
 }
 
-/// One more mount of a running cluster.
+/// Mounts a running cluster at an additional mount point.
 pub(crate) async fn mount(data: &Path, path: &Path) -> Result<(), ControlError> {
     let layout = Layout::open(data)?;
     let _lock = layout.lock()?;
@@ -89,8 +89,8 @@ pub(crate) async fn mount(data: &Path, path: &Path) -> Result<(), ControlError> 
     Ok(())
 }
 
-/// A folder with other things in it is not ours to use; folders of servers may be there already (disks
-/// are mounted on them).
+/// Rejects a directory that contains unrelated files. Empty data directories for servers are allowed, because disks may
+/// be mounted on them.
 fn refuse_strangers(layout: &Layout) -> Result<(), ControlError> {
     for entry in std::fs::read_dir(layout.dir()).into_iter().flatten().flatten() {
         let name = entry.file_name();
@@ -104,7 +104,7 @@ fn refuse_strangers(layout: &Layout) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// Starts the servers that do not run. Returns those that cannot be started, with the reason.
+/// Starts the servers that are not running. Returns those that cannot be started, with the reasons.
 fn start_servers(layout: &Layout, settings: &mut Settings) -> Result<Vec<Failure>, ControlError> {
     let (meta, chunk) = (program("cairn-meta")?, program("cairn-chunk")?);
     let folders = servers::format_new(layout, settings)?;
@@ -132,7 +132,7 @@ fn start_servers(layout: &Layout, settings: &mut Settings) -> Result<Vec<Failure
     Ok(lost)
 }
 
-/// Starts one server, after a look whether its address is free.
+/// Starts one server after checking that its address is free.
 pub(crate) fn start_server(
     layout: &Layout,
     name: &str,
@@ -144,8 +144,8 @@ pub(crate) fn start_server(
     Ok(())
 }
 
-/// A server that was killed keeps its address for as long as one of its threads waits for the disk,
-/// although its process counts as gone.
+/// Waits until an address is free. A killed server holds its address while any of its threads is blocked on disk I/O,
+/// even though the process appears to have exited.
 fn wait_until_free(address: std::net::SocketAddr) -> std::io::Result<()> {
     let begun = Instant::now();
     loop {
@@ -170,7 +170,7 @@ async fn mount_one(layout: &Layout, entry: &MountEntry) -> Result<(), Failure> {
         if is_mounted(&entry.path) {
             return ready::mount(layout, entry).await;
         }
-        // Unmounted by hand: the daemon is on its way out, or has to go.
+        // The file system was unmounted manually, so the client is already exiting or must be stopped.
         process::stop(layout, std::slice::from_ref(&entry.name), process::STOP_WAIT).map_err(failed)?;
     }
     mount_point::prepare(&entry.path).map_err(failed)?;
@@ -179,7 +179,7 @@ async fn mount_one(layout: &Layout, entry: &MountEntry) -> Result<(), Failure> {
     ready::mount(layout, entry).await
 }
 
-/// What to do with it now.
+/// Returns a summary of the mounts and of the commands that the user can run next.
 fn summary(layout: &Layout, settings: &Settings) -> String {
     let own = std::env::current_exe().unwrap_or_else(|_| "cairnctl".into());
     let (own, data) = (ShellPath(&own), ShellPath(layout.dir()));

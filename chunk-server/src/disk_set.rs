@@ -1,6 +1,6 @@
-//! All disks of this server, and the numbers that the cluster gave them. A disk that failed keeps its
-//! place and its number, so that the cluster hears of it. So does one that is still being opened: it is there
-//! for nobody until then. One that has failed can be opened again ([`crate::reopening`]).
+//! All disks of this server, and the IDs that the cluster has assigned to them. A failed disk keeps its slot and its
+//! ID, so that the failure is reported to the cluster, and it can be reopened later ([`crate::reopening`]). A disk that
+//! is still being opened also has a slot and an ID, but serves no requests yet.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -26,13 +26,14 @@ pub struct DiskSlot {
     pub uuid: DiskUuid,
     capacity_bytes: u64,
     state: RwLock<SlotState>,
-    /// If it fails it is opened again at once: a failure of a moment is none.
+    /// Whether the disk would be reopened promptly after a failure. Such a brief failure is not reported to the leader.
     returns: AtomicBool,
 }
 
-/// The folder stays locked in all states; None in tests, and if there is none.
+/// The state of a disk. Its directory stays locked in all states. `folder` is `None` in tests, and if the directory is
+/// unavailable.
 enum SlotState {
-    /// Since then.
+    /// The disk has been opening since this time.
     Opening(Instant),
     Open {
         store: Arc<DiskStore>,
@@ -47,14 +48,14 @@ enum SlotState {
 /// The disks of a server.
 pub struct DiskSet {
     slots: Vec<DiskSlot>,
-    /// Slot of each number; empty before the first registration.
+    /// Maps each disk ID to its slot. The map is empty before the first registration.
     numbers: RwLock<HashMap<DiskId, usize>>,
-    /// Notified when a disk is open.
+    /// Notified each time an attempt to open a disk finishes.
     opened: watch::Sender<()>,
 }
 
 impl DiskSet {
-    /// Opens the disks that are there. Blocks on IO.
+    /// Opens the disks that are present. Blocks on I/O.
     pub fn open(disks: Vec<KnownDisk>, options: StoreOptions) -> Self {
         let (set, found) = Self::unopened(disks, options);
         set.open_all(found, options, &Progress::default());
@@ -65,15 +66,16 @@ impl DiskSet {
         Self { slots, numbers: RwLock::default(), opened: watch::Sender::new(()) }
     }
 
-    /// The disks before they are opened, and what [`DiskSet::open_all`] needs for that. Blocks on statfs.
+    /// Returns the set with all disks still unopened, and the states to pass to [`DiskSet::open_all`]. Blocks on
+    /// statfs.
     pub fn unopened(disks: Vec<KnownDisk>, options: StoreOptions) -> (Self, Vec<DiskState>) {
         let (slots, found) = disks.into_iter().map(|disk| DiskSlot::unopened(disk, options)).unzip();
         (Self::of_slots(slots), found)
     }
 
-    /// Opens all disks at once, and returns when the last one is open; each serves as soon as it can. A disk that
-    /// cannot be opened is failed; the server goes on with the others. Writes to `progress` how far it is.
-    /// Blocks on IO.
+    /// Opens all disks in parallel, and returns when the last one has finished. Each disk serves requests as soon as it
+    /// is open. A disk that cannot be opened is marked as failed, and the server continues with the others. Reports its
+    /// progress to `progress`, and blocks on I/O.
     pub fn open_all(&self, found: Vec<DiskState>, options: StoreOptions, progress: &Progress) {
         std::thread::scope(|scope| {
             for (slot, state) in self.slots.iter().zip(found) {
@@ -85,7 +87,7 @@ impl DiskSet {
         });
     }
 
-    /// Of stores that are open already.
+    /// Creates a set from stores that are already open.
     pub fn of_stores(stores: Vec<Arc<DiskStore>>) -> Self {
         let slot = |store: Arc<DiskStore>| DiskSlot {
             uuid: store.uuid(),
@@ -96,42 +98,42 @@ impl DiskSet {
         Self::of_slots(stores.into_iter().map(slot).collect())
     }
 
-    /// Opens a disk again that has failed, as a start of the server would: what counts is what is on the disk. Blocks
-    /// on IO, and until nobody uses the disk any more.
+    /// Reopens a failed disk in the same way as at server start, trusting only the data on the disk. Blocks on I/O, and
+    /// waits until all other references to the old store are dropped.
     pub fn reopen(&self, slot: usize, options: StoreOptions) {
         self.slots[slot].reopen(options);
         self.opened.send_replace(());
     }
 
-    /// Changes whenever a disk is open, or open again.
+    /// Returns a receiver that is notified whenever a disk has been opened or reopened.
     pub fn subscribe_opened(&self) -> watch::Receiver<()> {
         self.opened.subscribe()
     }
 
-    /// With further disks, behind the others.
+    /// Opens additional disks and appends them to the set.
     pub fn and(mut self, disks: Vec<KnownDisk>, options: StoreOptions) -> Self {
         self.slots.extend(Self::open(disks, options).slots);
         self
     }
 
-    /// The disks in the order of the registration.
+    /// Returns the disks in registration order.
     pub fn slots(&self) -> &[DiskSlot] {
         &self.slots
     }
 
-    /// Takes the numbers that the cluster gave, in the order of [`DiskSet::slots`].
+    /// Stores the disk IDs that the cluster has assigned, which are in the order of [`DiskSet::slots`].
     pub fn number(&self, disks: &[DiskId]) {
         *self.numbers.write() = disks.iter().copied().zip(0..self.slots.len()).collect();
     }
 
-    /// The disks with their numbers, in the order of the registration; empty before the first.
+    /// Returns the disks with their IDs, in registration order. The list is empty before the first registration.
     pub fn numbered(&self) -> Vec<(DiskId, &DiskSlot)> {
         let mut numbers: Vec<(DiskId, usize)> = self.numbers.read().iter().map(|(id, slot)| (*id, *slot)).collect();
         numbers.sort_unstable_by_key(|(_, slot)| *slot);
         numbers.into_iter().map(|(id, slot)| (id, &self.slots[slot])).collect()
     }
 
-    /// Makes the indexes durable, so that the next start reads little. Puts must have ended.
+    /// Flushes the indexes, so that the next start has little to scan. All puts must have finished.
     pub fn close(&self) {
         for store in self.slots.iter().filter_map(DiskSlot::store).filter(|store| store.failure().is_none()) {
             if let Err(error) = store.flush_index() {
@@ -140,7 +142,7 @@ impl DiskSet {
         }
     }
 
-    /// The store of a disk, if this server has it and it is open.
+    /// Returns the store of a disk, if the disk belongs to this server and is open.
     pub fn store(&self, disk: DiskId) -> Option<Arc<DiskStore>> {
         let slot = *self.numbers.read().get(&disk)?;
         self.slots[slot].store()
@@ -159,7 +161,7 @@ impl DiskSlot {
         if let DiskState::Present(folder) = &state
             && let Ok(space) = FileDisk::new(&folder.segments()).space()
         {
-            // What it says when it is open: the cluster shares the partitions out by it.
+            // Report the same capacity as the open disk will, because the cluster distributes partitions by capacity.
             capacity_bytes = options.capacity(space.total_bytes);
         }
         let opening = SlotState::Opening(Instant::now()).into();
@@ -192,14 +194,14 @@ impl DiskSlot {
                 folder
             }
             SlotState::Failed { folder: Some(folder), .. } => folder,
-            // It is no disk that this process has opened.
+            // This process holds no locked directory for the disk, so it cannot reopen it.
             other => return *self.state.write() = other,
         };
         tracing::info!(disk = %self.uuid, "a disk that has failed is opened again");
         self.open(DiskState::Present(folder), options, &Progress::default());
     }
 
-    /// Whether it has failed and can be opened again.
+    /// Returns whether the disk has failed and can be reopened.
     pub fn can_return(&self) -> bool {
         match &*self.state.read() {
             SlotState::Opening(_) => false,
@@ -208,12 +210,13 @@ impl DiskSlot {
         }
     }
 
-    /// Whether it would be opened again at once if it failed now.
+    /// Sets whether the disk would be reopened promptly if it failed now.
     pub fn set_returns(&self, returns: bool) {
         self.returns.store(returns, Ordering::Relaxed);
     }
 
-    /// Whether it is away for no longer than `patience`: being opened, or about to be opened again.
+    /// Returns whether the disk is only briefly unavailable, because it has been opening for less than `patience` or is
+    /// about to be reopened.
     pub fn is_back_soon(&self, patience: Duration) -> bool {
         match &*self.state.read() {
             SlotState::Opening(since) => since.elapsed() < patience,
@@ -222,12 +225,12 @@ impl DiskSlot {
         }
     }
 
-    /// Whether it is being opened.
+    /// Returns whether the disk is being opened.
     pub fn is_opening(&self) -> bool {
         matches!(&*self.state.read(), SlotState::Opening(_))
     }
 
-    /// The store, if the disk is open.
+    /// Returns the store, if the disk is open.
     pub fn store(&self) -> Option<Arc<DiskStore>> {
         match &*self.state.read() {
             SlotState::Open { store, .. } => Some(store.clone()),
@@ -235,7 +238,7 @@ impl DiskSlot {
         }
     }
 
-    /// Its state. Blocks on a statfs.
+    /// Returns the state of the disk. Blocks on statfs.
     pub fn report(&self) -> StoreReport {
         if let Some(store) = self.store() {
             return store.report();
@@ -257,7 +260,7 @@ impl DiskSlot {
     }
 }
 
-/// Waits until the last user of a store is gone, and ends it: its index can then be opened again.
+/// Waits until all other references to a store are dropped, and then closes it so that its index can be reopened.
 fn until_unused(mut store: Arc<DiskStore>) {
     const LOOK_AGAIN: Duration = Duration::from_millis(10);
     while let Err(shared) = Arc::try_unwrap(store).map(drop) {

@@ -1,10 +1,16 @@
-//! The chunk server: keeps blocks by their BLAKE3 hash on one or more disks. It knows no name, no inode and no
-//! user. It deletes only replicas that the metadata leader names, and copies that other disks have taken over.
+//! The chunk server, which stores blocks by their BLAKE3 hash on one or more disks. It knows nothing about file names,
+//! inodes or users. It deletes a replica only if the metadata leader orders it, or if the replica has moved to other
+//! disks.
 //!
-//! Rooms: [`service`] answers requests, [`block_store`] keeps blocks, [`report`] sends heartbeats to the
-//! metadata leader, [`re_replication`] pulls what is missed, [`identity`] knows the data folder; [`disk_set`] is all
-//! disks, [`opening`] opens them, [`reopening`] does it again after a failure, [`server`] puts the parts together. [`block_gc`] has the rules by
-//! which replicas are deleted, and [`collector`] what a running server needs for them.
+//! The main modules are:
+//!
+//! - [`service`] handles requests, and [`block_store`] stores the blocks.
+//! - [`report`] sends heartbeats to the metadata leader.
+//! - [`re_replication`] fetches missing replicas from other servers.
+//! - [`identity`] manages the data directory.
+//! - [`disk_set`] holds all disks, [`opening`] opens them, and [`reopening`] reopens them after a failure.
+//! - [`block_gc`] has the rules for deleting replicas, and [`collector`] has their state and background task.
+//! - [`server`] assembles these parts.
 
 pub mod arguments;
 pub mod block_gc;

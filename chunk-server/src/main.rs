@@ -1,5 +1,5 @@
-//! `cairn-chunk`: reads the configuration, opens the disks, serves until SIGTERM. All else is in the
-//! library.
+//! The entry point of `cairn-chunk`. It reads the configuration, opens the disks, and serves until it receives SIGTERM
+//! or SIGINT. Everything else is in the library.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -28,7 +28,8 @@ use cairn_common::workers;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
-// Blocks of up to 4 MiB come and go: the C library gives each back to the kernel, and faults in its pages again.
+// The server constantly allocates and frees buffers of up to 4 MiB. The C library's allocator would return each one to
+// the kernel, and then fault its pages in again.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -43,7 +44,7 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns whether every start fails until an administrator corrects something.
+/// Returns whether the error will recur at every start until an administrator corrects its cause.
 fn is_final(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         exit_status::is_configuration_error(cause)
@@ -75,7 +76,7 @@ fn start() -> anyhow::Result<()> {
 }
 
 async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
-    // Before anything slow, so that no signal is lost.
+    // Install the signal handlers before any slow step, so that no signal is lost.
     let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?;
     let stop = async {
@@ -104,7 +105,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
             config.name
         ))
     );
-    // It may come up later than this program.
+    // An address may be assigned to the machine only after this process has started.
     for address in [config.listen().ok(), config.metrics].into_iter().flatten() {
         tokio::select! {
             there = listen_address::wait_for(address) => there?,
@@ -151,13 +152,14 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     server.stop().await;
     transport.close();
     opening.stop().await.context("cannot end the opening of disks")?;
-    // Tasks of repair may still hold disks; the last one to go makes its index durable.
+    // Repair tasks may still hold references to stores. A store also flushes its index when its last reference is
+    // dropped.
     tokio::task::spawn_blocking(move || disks.close()).await.context("cannot close the disks")?;
     tracing::info!("stopped");
     Ok(())
 }
 
-/// Has `/healthz` and the service manager watch over the disks, including those that are opened late or again.
+/// Keeps the liveness probes of `/healthz` and the service manager up to date as disks are opened or reopened.
 async fn watch(disks: Arc<DiskSet>, health: Health) {
     let mut opened = disks.subscribe_opened();
     loop {
@@ -175,9 +177,9 @@ async fn watch(disks: Arc<DiskSet>, health: Health) {
     }
 }
 
-/// Asks the writer of a disk whether it goes on: it answers an empty put, too.
+/// Returns a probe that checks that a disk's writer is responsive, by submitting an empty put.
 fn probe(store: &Arc<DiskStore>) -> Probe {
-    // A disk that has failed is opened again when nobody has it any more.
+    // Use a weak reference, because a failed disk can be reopened only after all references to its store are dropped.
     let (disk_wait, store) = (store.disk_wait(), Arc::downgrade(store));
     let ask = move || {
         let store = store.upgrade();

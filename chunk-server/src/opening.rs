@@ -1,6 +1,6 @@
-//! Opens the disks of a starting server. A disk whose index must be built anew is read wholly, which takes hours:
-//! the others serve meanwhile. As long as none can, the service manager hears that the start goes on; a start
-//! that hangs still ends.
+//! Opens the disks when a server starts. A disk whose index must be rebuilt is read completely, which can take hours,
+//! so the other disks serve requests in the meantime. While no disk is open, the server extends the service manager's
+//! start timeout as long as it makes progress. A start that hangs therefore still times out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +13,17 @@ use crate::block_store::{Progress, StoreOptions};
 use crate::disk_set::{DiskSet, DiskSlot};
 use crate::identity::KnownDisk;
 
-/// Disks that are open wait so long for the others: a usual start has all of them from the beginning.
+/// How long the server waits for all disks before it serves with only some of them. In a normal start, all disks open
+/// within this time.
 const GRACE: Duration = Duration::from_secs(10);
-/// What there is is looked at this often.
+/// The interval at which the server checks whether enough disks are open.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// The service manager hears of progress this often.
+/// The interval at which progress is reported to the service manager.
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
-/// Longest time without progress from then on.
+/// How long the service manager waits for further progress after each report.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// Disks of which some may still be on their way.
+/// A set of disks, some of which may still be opening.
 pub struct Opening {
     disks: Arc<DiskSet>,
     progress: Arc<Progress>,
@@ -31,7 +32,7 @@ pub struct Opening {
 }
 
 impl Opening {
-    /// Begins to open the disks. Must be called inside a tokio runtime.
+    /// Starts opening the disks. It must be called inside a tokio runtime.
     pub async fn begin(known: Vec<KnownDisk>, options: StoreOptions) -> Result<Self, JoinError> {
         let (disks, found) = blocking::run(move || DiskSet::unopened(known, options)).await?;
         let (disks, progress) = (Arc::new(disks), Arc::new(Progress::default()));
@@ -40,8 +41,8 @@ impl Opening {
         Ok(Self { disks, progress, task, is_over: false })
     }
 
-    /// Waits until the server can serve. None if `stop` came first: what was read until then is kept for the next
-    /// start.
+    /// Waits until enough disks are open to serve requests. Returns `None` if `stop` completes first, in which case the
+    /// recovery progress is kept for the next start.
     pub async fn serving(&mut self, stop: impl Future<Output = ()>) -> Result<Option<Arc<DiskSet>>, JoinError> {
         let (begun, mut notice) = (Instant::now(), Notice::default());
         let (mut look, mut notify) = (tokio::time::interval(LOOK_INTERVAL), tokio::time::interval(NOTIFY_INTERVAL));
@@ -72,7 +73,7 @@ impl Opening {
         }
     }
 
-    /// Returns when the last disk is open, or has failed.
+    /// Waits until every disk has been opened or has failed.
     pub async fn ended(&mut self) -> Result<(), JoinError> {
         if !self.is_over {
             let ended = (&mut self.task).await;
@@ -82,26 +83,26 @@ impl Opening {
         Ok(())
     }
 
-    /// Ends early: disks that are not open keep what was read for the next start.
+    /// Stops opening the disks. Disks that are still in recovery keep their progress for the next start.
     pub async fn stop(mut self) -> Result<(), JoinError> {
         self.progress.stop();
         self.ended().await
     }
 }
 
-/// Whether the server can begin although disks are missing.
+/// Returns whether the server can start serving although some disks are not open yet.
 fn suffice(disks: &[DiskSlot], waited: Duration) -> bool {
     waited >= GRACE && disks.iter().any(|disk| disk.store().is_some())
 }
 
-/// What the service manager knows.
+/// The progress that was last reported to the service manager.
 #[derive(Default)]
 struct Notice {
     reported_bytes: u64,
 }
 
 impl Notice {
-    /// The next status for it; None if nothing was read since the last one.
+    /// Returns the next status message, or `None` if nothing has been read since the last one.
     fn next(&mut self, progress: &Progress) -> Option<String> {
         let (done, total) = (progress.done_bytes(), progress.total_bytes());
         if std::mem::replace(&mut self.reported_bytes, done) == done {

@@ -1,5 +1,6 @@
-//! Opens disks again that have failed: no descriptors or memory for a moment, a thin volume that was extended, a cable. A
-//! disk that goes on failing rests longer each time, and the cluster hears of it.
+//! Reopens failed disks, because many failures are temporary. Examples are a brief lack of file descriptors or memory,
+//! a full thin-provisioned volume, and a loose cable. If a disk keeps failing, the delay before each attempt grows, and
+//! the failure is reported to the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,25 +11,25 @@ use tokio::time::Instant;
 use crate::block_store::StoreOptions;
 use crate::disk_set::DiskSet;
 
-/// Disks are looked at this often.
+/// The interval at which the disks are checked.
 const TICK: Duration = Duration::from_millis(250);
-/// Pauses before a disk is opened again, one after another; the last one stays.
+/// The delays before successive attempts to reopen a disk. The last delay is used for all further attempts.
 const PAUSES: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(10), Duration::from_secs(60), Duration::from_secs(600)];
-/// A disk that has worked for so long is well.
+/// A disk that has worked for this long counts as healthy again, and its delay is reset.
 const WELL_AFTER: Duration = Duration::from_secs(600);
 
-/// How often a disk was opened again.
+/// The history of attempts to reopen one disk.
 #[derive(Debug, Default)]
 struct Tries {
     count: usize,
-    /// When it was found to have failed.
+    /// The time at which the current failure was detected.
     failed_at: Option<Instant>,
     opened_at: Option<Instant>,
 }
 
 impl Tries {
-    /// Whether to open it now.
+    /// Returns whether the disk should be reopened now.
     fn is_due(&mut self, has_failed: bool, now: Instant) -> bool {
         if !has_failed {
             if self.opened_at.is_some_and(|at| now >= at + WELL_AFTER) {
@@ -45,14 +46,15 @@ impl Tries {
     }
 }
 
-/// Looks after the disks for ever; ends when it is dropped.
+/// Reopens failed disks until the future is dropped.
 pub async fn run(disks: Arc<DiskSet>, options: StoreOptions) {
     let mut tries: Vec<Tries> = disks.slots().iter().map(|_| Tries::default()).collect();
     loop {
         for (number, (slot, tries)) in disks.slots().iter().zip(&mut tries).enumerate() {
             if tries.is_due(slot.can_return(), Instant::now()) {
                 let disks = disks.clone();
-                // It takes its time, and meanwhile the disk cannot return.
+                // Reopening can be slow, so it runs in the background. `can_return` is false meanwhile, which prevents
+                // a second attempt.
                 drop(blocking::run(move || disks.reopen(number, options)));
             }
             slot.set_returns(tries.count == 0);

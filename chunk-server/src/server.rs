@@ -1,4 +1,4 @@
-//! A running chunk server, put together from its parts.
+//! Assembles and runs a chunk server.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,31 +21,31 @@ use crate::report::leader::LeaderError;
 use crate::report::{Introduction, MetadataLeader, Reporter, TableKeeper};
 use crate::service::ChunkService;
 
-/// Requests under way get this long when the server stops.
+/// How long requests in progress may take to finish when the server stops.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// What a server is started with.
+/// The settings with which a server starts.
 pub struct ServerSettings {
-    /// Address to listen on; others reach the server there, too.
+    /// The address to listen on. Clients and other servers must be able to reach it.
     pub listen: SocketAddr,
     /// The metadata servers.
     pub metadata: KnownServers,
-    /// What fails together with this server.
+    /// The server's failure domain.
     pub failure_domain: String,
-    /// The incarnation of the data folder.
+    /// The incarnation of the data directory.
     pub incarnation: Incarnation,
 }
 
 /// A server cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The network end cannot be made.
+    /// The QUIC endpoint cannot be created.
     #[error(transparent)]
     Quic(#[from] QuicError),
-    /// No metadata servers.
+    /// No metadata servers are configured.
     #[error(transparent)]
     Leader(#[from] LeaderError),
-    /// Others could not reach the server.
+    /// Other machines could not reach the server at its listen address.
     #[error("`listen` is {0}, where no other server can reach this one: write the address of this machine")]
     Unreachable(SocketAddr),
 }
@@ -57,12 +57,12 @@ pub struct ChunkServer {
     moved_copies: JoinHandle<()>,
     registered: watch::Receiver<bool>,
     disks: Arc<DiskSet>,
-    /// None: mounts of this machine read and write over the network, too.
+    /// The local sockets for clients on this machine. If this is `None`, those clients use the network as well.
     local_mounts: Option<(LocalServer, LocalServer)>,
 }
 
 impl ChunkServer {
-    /// Starts serving and reporting; must be called inside a tokio runtime.
+    /// Starts serving requests and sending heartbeats. It must be called inside a tokio runtime.
     pub fn start(
         identity: &Identity,
         transport: Arc<dyn Transport>,
@@ -112,12 +112,12 @@ impl ChunkServer {
         })
     }
 
-    /// Where it listens, with the real port.
+    /// Returns the address on which the server listens, with the port that was actually bound.
     pub fn local_address(&self) -> SocketAddr {
         self.quic.local_address()
     }
 
-    /// Is true while the metadata leader knows the server and answers its reports.
+    /// Returns a flag that is true while the metadata leader knows the server and responds to its heartbeats.
     pub fn registered(&self) -> watch::Receiver<bool> {
         self.registered.clone()
     }
@@ -138,7 +138,7 @@ impl ChunkServer {
         }
     }
 
-    /// Takes no more requests and answers those under way.
+    /// Stops accepting requests, and lets the requests in progress finish.
     pub async fn stop(self) {
         drop(self.local_mounts);
         self.reporter.abort();

@@ -1,20 +1,21 @@
-//! One replica of a block, and what each request makes of it.
+//! The state of one replica of a block, and the effect of each request on it.
 
 use cairn_common::ids::Generation;
 
-/// What a disk has of a block.
+/// The state of a block's replica on one disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Replica {
-    /// The highest generation of its puts; deletes that name an older one do not touch it.
+    /// The highest generation with which the block was put. A delete for an older generation does not affect the
+    /// replica.
     pub generation: Generation,
-    /// Its bytes are wrong: it counts as missing and gives nothing, but keeps its generation.
+    /// Whether the data is corrupt. Such a replica counts as missing, but keeps its generation.
     pub is_quarantined: bool,
 }
 
-/// What the disk has to do.
+/// The action that a request requires of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing; the request is fulfilled.
+    /// Do nothing, because the request is already satisfied.
     Nothing,
     /// Store the bytes with this generation.
     Write(Generation),
@@ -25,8 +26,8 @@ pub enum Step {
 }
 
 impl Replica {
-    /// A mount puts the block. Whatever is here is as good as new from now on, so it gets the put's
-    /// generation, if that is newer.
+    /// Returns the step for a client's put. An existing replica counts as newly written, so it takes the put's
+    /// generation if that is newer.
     pub fn put(here: Option<Self>, put: Generation) -> Step {
         match here {
             None => Step::Write(put),
@@ -36,14 +37,14 @@ impl Replica {
         }
     }
 
-    /// A repair copy of a replica of the generation `source`. It is as old as its source: otherwise
-    /// repair would bring condemned blocks back. But it takes over the source's generation even when
-    /// good bytes are here, or a delete that is late would find the old one.
+    /// Returns the step for a repair copy from a replica of generation `source`. The copy gets the generation of its
+    /// source, because repair would otherwise revive condemned blocks. An intact local replica is also raised to that
+    /// generation, because a delayed delete could otherwise still remove it.
     pub fn copy(here: Option<Self>, source: Generation) -> Step {
         Self::put(here, source)
     }
 
-    /// The leader deletes replicas that are older than `condemned`.
+    /// Returns the step for a delete from the leader, which removes replicas that are older than `condemned`.
     pub fn delete(here: Option<Self>, condemned: Generation) -> Step {
         match here {
             Some(here) if here.generation < condemned => Step::Delete,
@@ -51,19 +52,19 @@ impl Replica {
         }
     }
 
-    /// Whether a mount may count the replica without sending bytes, and as how old. The commit names
-    /// that generation, so a replica that is about to be deleted helps nobody.
+    /// Returns the replica's generation if a client may count the replica without sending the data. The client's commit
+    /// includes that generation, so it cannot rely on a replica that is about to be deleted.
     pub fn has(here: Option<Self>) -> Option<Generation> {
         here.filter(|here| !here.is_quarantined).map(|here| here.generation)
     }
 
-    /// Whether a repair is done: the bytes are good, and no delete that was sent before the commit
-    /// that asked for the repair touches them. `wanted` is the generation of that commit's puts.
+    /// Returns whether a repair is complete. That requires intact data, and a generation that protects the replica from
+    /// any delete sent before the commit that requested the repair. `wanted` is the generation of that commit's puts.
     pub fn is_repaired(here: Option<Self>, wanted: Generation) -> bool {
         Self::has(here).is_some_and(|generation| generation >= wanted)
     }
 
-    /// What is here when the step is done.
+    /// Returns the state of the replica after a step.
     pub fn after(here: Option<Self>, step: Step) -> Option<Self> {
         match step {
             Step::Nothing => here,

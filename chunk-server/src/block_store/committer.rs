@@ -1,12 +1,13 @@
-//! Group commit: writes the records of many puts and makes them durable with one fdatasync. The only
-//! code that writes to segments after recovery; it runs on one thread a disk.
+//! Group commit: writes the records of many puts and makes them durable with one fdatasync. This is the only code that
+//! appends records to segments, and it runs on one thread per disk.
 //!
-//! Durability: the order is records, fdatasync, (for a new segment) fsync of the folder, index,
-//! answer. Nothing is answered `Durable` before all of it. After a failed sync the disk is failed.
+//! Durability: the committer writes the records, calls fdatasync, syncs the directory if the segment is new, updates
+//! the index, and only then responds. No put returns `Durable` before all of these steps. A failed sync marks the disk
+//! as failed.
 //!
-//! Small batches are written over zeros that an earlier one has left behind itself. A sync of bytes that
-//! make a file longer, or that fill reserved space, has the file system commit its own records, too: the
-//! inode at least, and on most a journal with flushes of its own.
+//! A small batch appends zeros after its records, and later small batches overwrite those zeros. This makes their syncs
+//! cheaper. Syncing data that extends a file or fills preallocated space forces the file system to commit its own
+//! metadata as well: at least the inode, and usually a journal, which needs additional flushes.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
@@ -30,14 +31,15 @@ use super::room::Room;
 use super::shared::Shared;
 use crate::block_gc::{Replica, Step};
 
-/// Space is reserved in steps of this, in bytes, so that segments are contiguous on the disk.
+/// The number of bytes to preallocate at a time, so that segments are contiguous on the disk.
 const RESERVE_STEP_BYTES: u64 = 32 << 20;
-/// With no more free than this, in bytes, nothing is reserved: on a disk that is nearly full it would look
-/// as if the write reserve were in use.
+/// No space is preallocated unless more than this many bytes are free. On a nearly full disk, preallocation would make
+/// the write reserve appear to be in use.
 const ROOMY_BYTES: u64 = 8 * RESERVE_STEP_BYTES;
-/// Zeros that a small batch leaves behind itself, in bytes: room for some 60 blocks of 4 KiB.
+/// The number of zero bytes that a small batch appends, which is enough for about 60 blocks of 4 KiB.
 const BLANK_BYTES: usize = 256 << 10;
-/// Larger batches, in bytes, take longer than the records of the file system.
+/// The maximum size of a small batch, in bytes. Writing a larger batch takes longer than the file system's metadata
+/// commit.
 const SMALL_BATCH_BYTES: u64 = 64 << 10;
 
 static BLANK: [u8; BLANK_BYTES] = [0; BLANK_BYTES];
@@ -49,26 +51,26 @@ pub(super) struct Committer {
     active: Option<Active>,
     last_segment: SegmentId,
     last_batch: u64,
-    /// A segment was made and the folder not synced since.
+    /// Whether a segment has been created since the directory was last synced.
     folder_is_dirty: bool,
-    /// There is enough room to reserve some of it for a segment.
+    /// Whether the disk has enough free space to preallocate some for a segment.
     is_roomy: bool,
-    /// Written since the last update of the free space, which may not include them yet.
+    /// The bytes written since the free space was last updated. The file system may not have counted them yet.
     uncounted_bytes: u64,
 }
 
-/// The segment that grows.
+/// The active segment, to which new records are appended.
 struct Active {
     segment: SegmentId,
     file: Arc<dyn SegmentFile>,
     end: u64,
     reserved: u64,
-    /// Length of the file: zeros are behind `end`.
+    /// The length of the file. The bytes from `end` up to this length are zeros.
     written: u64,
 }
 
 impl Active {
-    /// How many zeros are to be written behind a batch of so many bytes.
+    /// Returns the number of zero bytes to append after a batch of the given size.
     fn blank_behind(&self, bytes: u64, segment_bytes: u64) -> usize {
         let end = self.end + bytes;
         if bytes > SMALL_BATCH_BYTES || end <= self.written {
@@ -78,18 +80,19 @@ impl Active {
     }
 }
 
-/// What became of a block, and the generation of its replica; 0 unless that is durable.
+/// The outcome of storing a block, and the generation of its replica. The generation is 0 unless the replica is
+/// durable.
 pub(super) type Stored = (PutOutcome, Generation);
 
-/// A block that is not stored.
+/// Returns the result for a block that was not stored.
 fn refused(outcome: PutOutcome) -> Stored {
     (outcome, Generation(0))
 }
 
-/// Where the outcome of a block comes from.
+/// How the outcome for a block is determined.
 enum Place {
     Known(Stored),
-    /// Here already, and newer since a moment; durable after a flush of the index.
+    /// The replica exists and its generation has just been raised. The change is durable after the next index flush.
     Raised(Generation),
     Write(usize),
 }
@@ -101,17 +104,17 @@ struct Write<'a> {
     outcome: PutOutcome,
 }
 
-/// What the disk has of a block.
+/// The state of a block on this disk.
 enum Here {
-    /// A whole replica.
+    /// The disk has an intact replica.
     Replica(Place),
-    /// A damaged one, whose generation the new one takes over.
+    /// The disk has a damaged replica, whose generation the new replica inherits.
     Damaged(Generation),
     Nothing,
 }
 
 impl Committer {
-    /// Goes on where recovery ended.
+    /// Creates a committer that continues at the position where recovery ended.
     pub(super) fn new(shared: Arc<Shared>, disk: DiskUuid, recovered: &Recovered) -> io::Result<Self> {
         let position = recovered.position;
         let active = if position.segment.0 == 0 || recovered.needs_new_segment {
@@ -133,7 +136,7 @@ impl Committer {
         })
     }
 
-    /// Stores what the jobs bring; one outcome a block, in their order.
+    /// Stores the blocks of the jobs. Returns one outcome per block, in the same order.
     pub(super) fn commit(&mut self, jobs: &[&[PreparedBlock]]) -> Vec<Vec<Stored>> {
         let mut writes: Vec<Write<'_>> = Vec::new();
         let mut first: HashMap<BlockId, usize> = HashMap::new();
@@ -167,8 +170,8 @@ impl Committer {
         places.into_iter().map(|places| places.into_iter().map(outcome).collect()).collect()
     }
 
-    /// Has the file system update its free space if writes that it may not have counted, together with `incoming` bytes,
-    /// could reach the write reserve. Returns whether it did.
+    /// Makes the file system update its free space if the writes that it may not have counted, plus `incoming` bytes,
+    /// could reach the write reserve. Returns whether an update was requested.
     fn update_space(&mut self, room: Room, incoming: u64) -> bool {
         let is_due = self.uncounted_bytes > 0 && self.uncounted_bytes + incoming > room.for_puts(false);
         if is_due {
@@ -211,7 +214,7 @@ impl Committer {
             return Place::Known(refused(PutOutcome::NoSpace));
         }
         room.take(bytes);
-        // A copy may turn out not to be needed; a put must not rely on it.
+        // A copy made for a segment rewrite may turn out to be unnecessary, so a put must not rely on it.
         if block.origin().is_none() {
             first.insert(name, writes.len());
         }
@@ -219,14 +222,14 @@ impl Committer {
         Place::Write(writes.len() - 1)
     }
 
-    /// What is known of the block. In the index is only what is durable.
+    /// Looks up the block in the index, which contains only durable records.
     fn here(&self, block: &PreparedBlock) -> Result<Here, IndexError> {
         let index = &self.shared.index;
         let name = block.block();
         let entry = index.entry(&name)?;
         if let Some(origin) = block.origin() {
             let is_copied = entry.is_some_and(|entry| entry.same_record(&origin) && !entry.damaged);
-            // Deleted or put again meanwhile: the copy is not needed.
+            // If the block was deleted or put again in the meantime, the copy is not needed.
             return Ok(if is_copied {
                 Here::Nothing
             } else {
@@ -243,14 +246,15 @@ impl Committer {
         let place = match held[..] {
             [Some(generation)] if is_unsure => Place::Raised(generation),
             [Some(generation)] => Place::Known((PutOutcome::Durable, generation)),
-            // Deleted a moment ago.
+            // The replica was deleted after the lookup above.
             _ => return Ok(Here::Nothing),
         };
         metrics::counter!(metric_names::CHUNK_PUTS, "outcome" => "present").increment(1);
         Ok(Here::Replica(place))
     }
 
-    /// How many of the writes go to the active segment; at least one, into a new segment if need be.
+    /// Returns how many of the writes fit into the active segment. The result is at least one, even if that write needs
+    /// a new segment.
     fn run_length(&self, writes: &[Write<'_>]) -> usize {
         let mut room = match &self.active {
             Some(active) => self.shared.options.segment_bytes.saturating_sub(active.end),
@@ -311,7 +315,7 @@ impl Committer {
         let changes: Vec<Change> = headers.iter().zip(run).map(|(header, write)| change(header, write.block)).collect();
         let position = Position { segment: active.segment, offset: active.end, batch };
         self.shared.index.apply(&changes, Some(position)).map_err(|error| match error {
-            // The records stay where they are, and no put is answered with them.
+            // The records remain in the segment, but their puts are not acknowledged.
             IndexError::Full(_) => Failure::Full,
             error => Failure::Disk(error.to_string()),
         })?;
@@ -326,12 +330,12 @@ impl Committer {
         Ok(())
     }
 
-    /// Makes sure that the active segment takes so many bytes; begins a new one if it does not.
+    /// Ensures that the active segment has space for `bytes`, and starts a new segment if it does not.
     fn make_room(&mut self, bytes: u64) -> Result<(), Failure> {
         let fits = |active: &Active| active.end == 0 || active.end + bytes <= self.shared.options.segment_bytes;
         if !self.active.as_ref().is_some_and(fits) {
             if let Some(full) = self.active.take() {
-                // Only gives back what was reserved behind the end.
+                // This only releases the unused space after the last record, so a failure is harmless.
                 if let Err(error) = full.file.truncate(full.end) {
                     tracing::warn!(segment = %full.segment, %error, "cannot give reserved space back");
                 }
@@ -345,14 +349,14 @@ impl Committer {
             self.folder_is_dirty = true;
             self.active = Some(Active { segment, file, end: 0, reserved: 0, written: 0 });
         }
-        // Reserved space is one large extent, which some file systems free only as a whole.
+        // Preallocated space forms one large extent, which some file systems can free only as a whole.
         let may_reserve = self.is_roomy && self.shared.segments.disk().holes_free_space();
         let wants = |active: &&mut Active| may_reserve && active.end + bytes > active.reserved;
         if let Some(active) = self.active.as_mut().filter(wants) {
             let want = bytes.max(RESERVE_STEP_BYTES);
             let limit = self.shared.options.segment_bytes.saturating_sub(active.end).max(bytes);
             let step = want.min(limit);
-            // A hint: file systems that cannot, and disks that are nearly full, go on without.
+            // Preallocation is optional. It fails on nearly full disks and on file systems that do not support it.
             if let Err(error) = active.file.reserve(active.end, step) {
                 tracing::debug!(segment = %active.segment, %error, "cannot reserve space");
             }
@@ -361,7 +365,8 @@ impl Committer {
         Ok(())
     }
 
-    /// After a failed write: a full disk is cut back and stays in service, any other is failed.
+    /// Handles a failed write. If the disk is full, the segment is truncated to its last record and the disk stays in
+    /// service. Any other error fails the disk.
     fn written_badly(active: &mut Active, error: &io::Error) -> Failure {
         if is_full(error) {
             match active.file.truncate(active.end) {
@@ -414,7 +419,7 @@ fn headers(run: &[Write<'_>], disk: DiskUuid, active: &Active, batch: u64) -> Ve
     headers
 }
 
-/// What the index must learn of a record that is durable.
+/// Returns the index change for a record that has become durable.
 fn change(header: &RecordHeader, block: &PreparedBlock) -> Change {
     let entry = IndexEntry::of(header, false);
     match block.origin() {
@@ -423,7 +428,8 @@ fn change(header: &RecordHeader, block: &PreparedBlock) -> Change {
     }
 }
 
-/// The bytes of the records one after another: header, chaining values, payload, padding.
+/// Returns the buffers to write for these records. Each record consists of its header, chaining values, payload and
+/// padding.
 fn pieces<'a>(run: &'a [Write<'_>], headers: &'a [[u8; HEADER_BYTES]]) -> Vec<IoSlice<'a>> {
     static PADDING: [u8; RECORD_ALIGN as usize] = [0; RECORD_ALIGN as usize];
     let mut pieces = Vec::with_capacity(run.len() * 4);

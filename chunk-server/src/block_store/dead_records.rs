@@ -1,5 +1,5 @@
-//! Records that the index refers to no more. Their bytes may be given back only when the index without
-//! them is durable: a crash before brings the entry back, and its record must still be there.
+//! Tracks dead records, which the index no longer references. Their space may be reclaimed only after the index change
+//! that removed them is durable. A crash before that restores the index entry, so its record must still exist.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -12,29 +12,29 @@ use super::record::record_bytes;
 /// A dead record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DeadRecord {
-    /// The block that it was of.
+    /// The block that the record contained.
     pub(super) block: BlockId,
-    /// The segment that it is in.
+    /// The segment that contains the record.
     pub(super) segment: SegmentId,
-    /// Where it begins.
+    /// The offset of the record in the segment.
     pub(super) offset: u64,
-    /// Its bytes, padding included.
+    /// The size of the record in bytes, including padding.
     pub(super) bytes: u64,
 }
 
 impl DeadRecord {
-    /// The record of an entry.
+    /// Returns the record that an index entry points to.
     pub(super) fn of(block: BlockId, entry: &IndexEntry) -> Self {
         Self { block, segment: entry.segment, offset: entry.offset, bytes: record_bytes(entry.stored_bytes) }
     }
 }
 
-/// Dead records in the order of their deaths.
+/// Dead records, in the order in which they were removed from the index.
 #[derive(Debug, Default)]
 pub(super) struct DeadRecords {
-    /// The index that knows of these deaths may not be durable yet.
+    /// Records whose removal from the index may not be durable yet.
     waiting: VecDeque<DeadRecord>,
-    /// Their bytes can be given back.
+    /// Records whose space can be reclaimed.
     durable: Vec<DeadRecord>,
 }
 
@@ -43,22 +43,23 @@ impl DeadRecords {
         self.waiting.extend(records);
     }
 
-    /// How many wait for a flush that begins now.
+    /// Returns the number of records whose removal would become durable with a flush that starts now.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// A flush is done that began when so many waited, and no other one has ended since.
+    /// Marks the first `count` waiting records as reclaimable after a flush. `count` is the number that were waiting
+    /// when the flush began, and no other flush may have finished since then.
     pub(super) fn flushed(&mut self, count: usize) {
         self.durable.extend(self.waiting.drain(..count));
     }
 
-    /// Takes those whose bytes can be given back.
+    /// Removes and returns the records whose space can be reclaimed.
     pub(super) fn take(&mut self) -> Vec<DeadRecord> {
         std::mem::take(&mut self.durable)
     }
 
-    /// Segments of records that a crash might bring back.
+    /// Returns the segments that contain records that a crash could restore to the index.
     pub(super) fn may_return(&self) -> HashSet<SegmentId> {
         self.waiting.iter().map(|record| record.segment).collect()
     }

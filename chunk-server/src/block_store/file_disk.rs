@@ -1,5 +1,5 @@
-//! [`Disk`] on a folder of the operating system's file system. It does what the trait says and
-//! nothing else: no caching of data, no retry, no format knowledge.
+//! Implements [`Disk`] on a directory of a local file system. It does not cache data, retry operations or interpret the
+//! record format.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -15,41 +15,42 @@ use rustix::fs::{Advice, FallocateFlags, FsWord};
 
 use super::disk::{Disk, PAGE_BYTES, SegmentFile, SegmentId, Space};
 
-/// Most buffers in one pwritev (Linux IOV_MAX).
+/// The maximum number of buffers in one pwritev call (IOV_MAX on Linux).
 const MAX_PIECES: usize = 1024;
 
-/// Unit in which the system says how large a file is on the disk.
+/// The unit of `st_blocks`, in bytes.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Among the counters of a block device, that of finished writes.
+/// The position of the count of completed writes in a block device's `stat` file.
 const WRITES_FIELD: usize = 4;
 
-/// Names the running kernel.
+/// The file that contains a unique ID for the current boot of the kernel.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The types (`linux/magic.h`) of ext4, XFS and tmpfs, which free exactly the blocks of a hole. Others may not, and no
-/// system call tells: btrfs keeps an extent while any part of it is in use, although `st_blocks` falls.
+/// The file system types (`linux/magic.h`) of ext4, XFS and tmpfs, which free exactly the blocks of a hole. Other file
+/// systems may not, and no system call reveals whether they do. For example, btrfs keeps an extent while any part of it
+/// is in use, even though `st_blocks` decreases.
 const EXACT_HOLES: [FsWord; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
 
-/// A folder that holds segment files, named by their number in 16 hexadecimal digits.
+/// A directory of segment files. Each file is named after its segment number, in 16 hexadecimal digits.
 #[derive(Debug)]
 pub struct FileDisk {
     folder: PathBuf,
     backing: OnceLock<Backing>,
 }
 
-/// What the folder is stored on.
+/// Properties of the storage that contains the directory.
 #[derive(Debug)]
 struct Backing {
     /// See [`Space::file_system`].
     file_system: u64,
-    /// The files with the counters of its block devices.
+    /// The files that contain the I/O counters of the underlying block devices.
     counters: Vec<PathBuf>,
     holes_free_space: bool,
 }
 
 impl FileDisk {
-    /// Uses an existing folder.
+    /// Creates a disk for an existing directory.
     pub fn new(folder: &Path) -> Self {
         Self { folder: folder.to_path_buf(), backing: OnceLock::new() }
     }
@@ -108,7 +109,8 @@ impl Disk for FileDisk {
     }
 
     fn update_space(&self) {
-        // btrfs otherwise counts them with its next transaction, by default up to 30 s later. An fdatasync is not enough.
+        // Without syncfs, btrfs accounts for writes and removals only at its next transaction commit, by default up to
+        // 30 s later. An fdatasync is not enough.
         if self.holes_free_space() {
             return;
         }
@@ -138,7 +140,8 @@ impl Disk for FileDisk {
     }
 }
 
-/// A device number means something within one running kernel only; servers in several containers have one.
+/// Derives a file system identifier from the boot ID and a device number. A device number is meaningful only within one
+/// running kernel, which servers in different containers may share.
 fn file_system(device: u64) -> u64 {
     let Ok(boot) = std::fs::read(BOOT_ID) else { return 0 };
     let hash = blake3::Hasher::new().update(&boot).update(&device.to_le_bytes()).finalize();
@@ -160,7 +163,7 @@ impl SegmentFile for FileSegment {
 
     fn allocated(&self) -> io::Result<u64> {
         let metadata = self.file.metadata()?;
-        // What is reserved behind the end belongs to nobody yet.
+        // Space that is preallocated beyond the end of the file does not count as used.
         Ok(metadata.len().min(metadata.blocks() * STAT_BLOCK_BYTES))
     }
 
@@ -194,7 +197,7 @@ impl SegmentFile for FileSegment {
                 Err(error) => return Err(error.into()),
             }
         }
-        // The allocator may have given more room than was asked for.
+        // The buffer's capacity may exceed `length`, so the read may have returned too many bytes.
         bytes.truncate(length);
         Ok(bytes)
     }
@@ -208,7 +211,7 @@ impl SegmentFile for FileSegment {
     }
 
     fn will_read(&self, offset: u64, length: u64) {
-        // Without it, reads are slower and as good.
+        // If the hint fails, reads are slower but still correct.
         let _ = rustix::fs::fadvise(&self.file, offset, NonZeroU64::new(length), Advice::WillNeed);
     }
 
@@ -252,7 +255,7 @@ mod tests {
         file.will_read(0, 1 << 20);
         assert_eq!(file.read_at(10, 1 << 20).unwrap(), many.concat());
         let taken = file.allocated().unwrap();
-        // The file system of the tests may know no holes.
+        // The file system on which the tests run may not support holes.
         if file.punch_hole(0, 4096).is_ok() {
             assert!(file.read_at(0, 4096).unwrap().iter().all(|byte| *byte == 0));
             assert!(file.allocated().unwrap() <= taken);

@@ -1,16 +1,16 @@
-//! Whether a disk works. A disk fails once and stays failed until it is opened again and recovery has read it: after a
-//! failed fdatasync nobody knows what is on it.
+//! Tracks whether a disk has failed. A failed disk stays failed until it is reopened and recovery has read it, because
+//! its contents are unknown after a failed fdatasync.
 
 use std::sync::OnceLock;
 
-/// State of one disk.
+/// The health of one disk.
 #[derive(Debug, Default)]
 pub struct Health {
     failure: OnceLock<String>,
 }
 
 impl Health {
-    /// Marks the disk as failed; the first reason stays.
+    /// Marks the disk as failed. Only the first reason is kept.
     pub fn fail(&self, reason: String) {
         if self.failure.set(reason.clone()).is_ok() {
             tracing::error!(%reason, "disk failed: it takes nothing more until it is opened again");
@@ -18,7 +18,7 @@ impl Health {
         }
     }
 
-    /// Why the disk failed, or None while it works.
+    /// Returns the reason why the disk failed, or `None` if it is healthy.
     pub fn failure(&self) -> Option<&str> {
         self.failure.get().map(String::as_str)
     }

@@ -1,5 +1,5 @@
-//! Reports about damaged and repaired blocks of this disk that the metadata leader has not confirmed.
-//! They are in memory: after a start the index names all damaged blocks again.
+//! Reports about damaged and repaired blocks on a disk that the metadata leader has not yet acknowledged. They are kept
+//! only in memory. After a restart, the damage reports are recreated from the index.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +9,21 @@ use parking_lot::Mutex;
 /// What a report says about a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockHealth {
-    /// It was found damaged or missing.
+    /// The block was found to be damaged or missing.
     Damaged,
-    /// It is whole on stable storage again.
+    /// The block is intact on stable storage again.
     Repaired,
 }
 
-/// Reports that go out with one heartbeat; given to [`PendingHealthReports::confirm`] when the leader
-/// has answered it.
+/// The reports that are sent with one heartbeat. Pass the batch to [`PendingHealthReports::confirm`] after the leader
+/// has responded.
 #[derive(Clone, Debug, Default)]
 pub struct HealthReportBatch {
-    /// Block, its health, and the number of the report.
+    /// Each item is a block, its health, and the sequence number of the report.
     pub items: Vec<(BlockId, BlockHealth, u64)>,
 }
 
-/// Reports that wait for a heartbeat; only the newest of each block counts.
+/// Reports that are waiting for a heartbeat. Only the newest report for each block is kept.
 #[derive(Debug, Default)]
 pub struct PendingHealthReports {
     state: Mutex<State>,
@@ -36,7 +36,7 @@ struct State {
 }
 
 impl PendingHealthReports {
-    /// Adds a report, in place of an older one of the same block.
+    /// Adds a report, replacing any older report for the same block.
     pub fn add(&self, block: BlockId, health: BlockHealth) {
         let mut state = self.state.lock();
         state.last_number += 1;
@@ -44,14 +44,15 @@ impl PendingHealthReports {
         state.reports.insert(block, (health, number));
     }
 
-    /// Up to `limit` reports for the next heartbeat. They stay until they are confirmed.
+    /// Returns up to `limit` reports for the next heartbeat. They remain pending until they are confirmed.
     pub fn pending(&self, limit: usize) -> HealthReportBatch {
         let state = self.state.lock();
         let items = state.reports.iter().take(limit);
         HealthReportBatch { items: items.map(|(block, (health, number))| (*block, *health, *number)).collect() }
     }
 
-    /// Removes what the leader has confirmed, but not what was added after the heartbeat was made.
+    /// Removes the reports that the leader has acknowledged. Reports that were added after the batch was built are
+    /// kept.
     pub fn confirm(&self, confirmed: &HealthReportBatch) {
         let mut state = self.state.lock();
         for (block, _, number) in &confirmed.items {

@@ -1,11 +1,11 @@
-//! The index: which record holds a block. A RocksDB without a write-ahead log, and no truth of its
-//! own: whatever it does not know is found again in the segments from its durable position on.
+//! The index, which maps each block to its record. It is a RocksDB database without a write-ahead log. The segments are
+//! authoritative: recovery finds any records that the index lacks by scanning them from the index's durable position.
 //!
-//! Durability: an entry is written only after its record is durable, in one batch with the position
-//! behind it, so that what a crash leaves of the index is a prefix, never ahead of the segments. The
-//! prefix grows when RocksDB flushes or [`Index::flush`] is called. Damage marks are lost with the
-//! unflushed rest; the next read or scrub finds the damage again. That a block was deleted or its generation
-//! raised is durable only after [`Index::flush`]: nobody is answered before.
+//! Durability: an entry is written only after its record is durable, in the same batch as the position after that
+//! record. A crash therefore leaves a prefix of the index's updates, which is never ahead of the segments. The durable
+//! prefix grows when RocksDB flushes or [`Index::flush`] is called. A crash also loses unflushed damage marks, but the
+//! next read or scrub detects the damage again. A deletion or a raised generation is durable only after
+//! [`Index::flush`], so the server does not acknowledge either before that.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -29,27 +29,28 @@ const KEY_STATE: [u8; 2] = [Table::Single as u8, 1];
 pub(super) const KEY_SCRUB: [u8; 2] = [Table::Single as u8, 2];
 /// The lowest generation of any replica on this disk.
 const KEY_BASE: [u8; 2] = [Table::Single as u8, 3];
-/// A copy of the state that the usage of segments belongs to. Release 0.1.0 does not write it: when the two
-/// differ, the usage is counted anew.
+/// The key of a copy of the state for which the segment usage is valid. Release 0.1.0 does not write this key, so the
+/// usage is recounted if the copy differs from the current state.
 const KEY_COUNTED: [u8; 2] = [Table::Single as u8, 4];
 const FORMAT_VERSION: u8 = 1;
 
 /// The index of one disk.
 pub struct Index {
     pub(super) db: Box<dyn IndexDatabase>,
-    /// Held over a read-modify-write of the memtable, never over IO on segments.
+    /// This lock is held during a read-modify-write of the memtable, but never during I/O on segments.
     state: Mutex<State>,
-    /// Held over a flush: one at a time.
+    /// This lock is held during a flush, so that only one flush runs at a time.
     flushing: Mutex<()>,
 }
 
 impl Index {
-    /// Opens the index in `folder`, or makes an empty one. See [`IndexError::proves_damage`].
+    /// Opens the index in the directory `folder`, or creates an empty one. For errors, see
+    /// [`IndexError::proves_damage`].
     pub fn open(folder: &Path, disk: DiskUuid) -> Result<Self, IndexError> {
         Self::open_on(Box::new(RocksIndex::open(folder)?), disk)
     }
 
-    /// The same in a database that is open.
+    /// Opens or creates the index in a database that is already open.
     pub fn open_on(db: Box<dyn IndexDatabase>, disk: DiskUuid) -> Result<Self, IndexError> {
         let mut format = [0; 17];
         format[0] = FORMAT_VERSION;
@@ -72,7 +73,7 @@ impl Index {
             None => 0,
             Some(bytes) => decode_base(&bytes).ok_or(IndexError::Foreign("without a readable generation"))?,
         };
-        // What is read here survives this process, and may not survive the machine.
+        // The state that was just read has survived a process restart, but might not yet survive a power failure.
         state.durable = Position::default();
         let index = Self { db, state: Mutex::default(), flushing: Mutex::new(()) };
         state.usage = if index.db.get(&KEY_COUNTED)? == bytes { index.read_usage()? } else { index.count_usage()? };
@@ -80,7 +81,7 @@ impl Index {
         Ok(index)
     }
 
-    /// What is known of a block.
+    /// Returns the entry of a block, if it has one.
     pub fn entry(&self, block: &BlockId) -> Result<Option<IndexEntry>, IndexError> {
         match self.db.get(&key(Table::Blocks, block))? {
             None => Ok(None),
@@ -88,12 +89,13 @@ impl Index {
         }
     }
 
-    /// Carries changes out in order, at once; `position` says that everything before it is known.
+    /// Applies changes atomically and in order. `position`, if given, records that all records before it are indexed.
     pub fn apply(&self, changes: &[Change], position: Option<Position>) -> Result<(), IndexError> {
         self.edit(position, |edit| changes.iter().try_for_each(|change| edit.change(change)))
     }
 
-    /// Removes the replicas that are older than `condemned`; answers how many. Durable after a flush.
+    /// Removes the replicas that are older than `condemned`, and returns their number. The removal is durable after a
+    /// flush.
     pub fn delete(&self, blocks: &[BlockId], condemned: Generation) -> Result<u64, IndexError> {
         self.edit(None, |edit| {
             let mut deleted = 0;
@@ -104,8 +106,9 @@ impl Index {
         })
     }
 
-    /// The generations of replicas, raised to the one wanted; None where there is no whole one. Answers also
-    /// whether they are durable only after a flush: somebody else may have raised them a moment ago.
+    /// Raises each replica to at least the wanted generation, and returns the resulting generations, with `None` for a
+    /// block without an intact replica. Also returns whether a flush is needed to make them durable, which can be the
+    /// case because another caller has just raised them.
     pub fn raise(&self, wanted: &[(BlockId, Generation)]) -> Result<(Vec<Option<Generation>>, bool), IndexError> {
         self.edit(None, |edit| {
             let generations: Result<_, _> =
@@ -146,7 +149,7 @@ impl Index {
         Ok(result)
     }
 
-    /// Makes all that was applied durable.
+    /// Makes all applied changes durable.
     pub fn flush(&self) -> Result<(), IndexError> {
         let _one_at_a_time = self.flushing.lock();
         let (waiting, position, number) = {
@@ -162,12 +165,14 @@ impl Index {
         Ok(())
     }
 
-    /// The lowest generation of any replica here, once it was [set](Self::set_base).
+    /// Returns the base generation, which is the lowest generation of any replica on this disk. It is 0 until it is
+    /// [set](Self::set_base).
     pub fn base(&self) -> Generation {
         Generation(self.state.lock().base)
     }
 
-    /// Sets the base, once for all. Durable after a flush. Answers whether it was set now.
+    /// Sets the base generation unless it is already set, and returns whether this call set it. The change is durable
+    /// after a flush.
     pub fn set_base(&self, base: Generation) -> Result<bool, IndexError> {
         let mut state = self.state.lock();
         if state.base != 0 || base.0 == 0 {
@@ -178,27 +183,27 @@ impl Index {
         Ok(true)
     }
 
-    /// Dead records whose bytes can be given back. Each is answered once.
+    /// Returns the dead records whose space can be reclaimed. Each record is returned only once.
     pub(super) fn take_dead(&self) -> Vec<DeadRecord> {
         self.state.lock().dead.take()
     }
 
-    /// Live records of each segment that has any.
+    /// Returns the usage of each segment that has live records.
     pub(super) fn usage(&self) -> UsageBySegment {
         self.state.lock().usage.clone()
     }
 
-    /// Live records of a segment.
+    /// Returns the usage of one segment.
     pub(super) fn usage_of(&self, segment: SegmentId) -> SegmentUsage {
         self.state.lock().usage.get(&segment).copied().unwrap_or_default()
     }
 
-    /// Bytes of all live records.
+    /// Returns the total size of all live records, in bytes.
     pub fn live_bytes(&self) -> u64 {
         self.state.lock().usage.values().map(|usage| usage.bytes).sum()
     }
 
-    /// Those of the segments that nothing refers to any more, not even after a crash, and nothing will.
+    /// Returns those of the given segments that the index does not reference and never will again, even after a crash.
     pub(super) fn abandoned(&self, segments: impl Iterator<Item = SegmentId>) -> Vec<SegmentId> {
         let state = self.state.lock();
         let may_return = state.dead.may_return();
@@ -226,7 +231,8 @@ impl Index {
         if is_readable { Ok(all) } else { Err(IndexError::Foreign("without a readable usage of segments")) }
     }
 
-    /// Walks all entries: the last program that wrote to this index did not count.
+    /// Recomputes the segment usage from all entries. This is needed if the last release that wrote to the index did
+    /// not track the usage.
     fn count_usage(&self) -> Result<UsageBySegment, IndexError> {
         let mut all = UsageBySegment::new();
         self.for_each(|_, entry| {
@@ -247,12 +253,12 @@ impl Index {
         Ok(all)
     }
 
-    /// Up to where the segments are known.
+    /// Returns the position up to which the segments are indexed.
     pub fn position(&self) -> Position {
         self.state.lock().position
     }
 
-    /// Numbers of blocks.
+    /// Returns the block counts.
     pub fn counters(&self) -> Counters {
         self.state.lock().counters
     }

@@ -1,12 +1,12 @@
-//! The ordered keys below an index: the seam for simulations, which have a database in memory. The real
-//! one is RocksDB without a write-ahead log.
+//! The ordered key-value store underneath an index. The real implementation is RocksDB without a write-ahead log, and
+//! simulations substitute an in-memory database.
 //!
-//! Errors distinguish damage from everything else, because only a damaged index may be thrown away. RocksDB finds
-//! some damage only when it reads the place, long after it was opened: then a mark in the folder makes the next
-//! start rebuild it.
+//! Errors distinguish corruption from all other failures, because only a corrupt index may be discarded. RocksDB
+//! detects some corruption only when it reads the affected data, long after the database was opened. In that case, a
+//! marker file in the directory causes a rebuild at the next start.
 //!
-//! Durability: what was written is there after a crash up to some write, no later than the last
-//! [`IndexDatabase::flush`] that returned; never a part of a write, never one without those before.
+//! Durability: a crash preserves a prefix of the writes, which includes at least all writes before the last completed
+//! [`IndexDatabase::flush`]. Each write survives either completely or not at all.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -23,28 +23,28 @@ use super::index_error::IndexError;
 
 const CACHE_BYTES: usize = 64 << 20;
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
-/// File in the folder that says what is damaged.
+/// The marker file for a damaged index. It contains a description of the damage.
 const DAMAGE_MARK: &str = "damaged.txt";
 
 /// Puts (`Some`) and deletes (`None`).
 pub type Writes = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
-/// Sees keys and values in order, until it breaks.
+/// A callback that receives keys and values in order until it returns `Break`.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// Ordered keys and values.
+/// An ordered key-value store.
 pub trait IndexDatabase: Send + Sync + 'static {
-    /// The value of a key.
+    /// Returns the value of a key.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError>;
-    /// Carries all of it out, in order, or nothing.
+    /// Applies the writes atomically and in order.
     fn write(&self, writes: Writes) -> Result<(), IndexError>;
-    /// Visits keys and values in order from a key on, until the visitor breaks.
+    /// Visits keys and values in order, starting at `from`, until the visitor returns `Break`.
     fn scan(&self, from: &[u8], visit: Visit<'_>) -> Result<(), IndexError>;
-    /// Makes all that was written durable.
+    /// Makes all earlier writes durable.
     fn flush(&self) -> Result<(), IndexError>;
 }
 
-/// RocksDB in a folder.
+/// A RocksDB database in a directory.
 pub struct RocksIndex {
     db: DB,
     writes: WriteOptions,
@@ -53,7 +53,7 @@ pub struct RocksIndex {
 }
 
 impl RocksIndex {
-    /// Opens or makes it.
+    /// Opens the database, or creates it if it does not exist.
     pub fn open(folder: &Path) -> Result<Self, IndexError> {
         let io = |error: std::io::Error| IndexError::Database(format!("{}: {error}", folder.display()));
         match durable_file::read_to_string(&folder.join(DAMAGE_MARK)) {
@@ -61,11 +61,11 @@ impl RocksIndex {
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(io(error.source)),
         }
-        // Its files may be in memory as they never reached the disk.
+        // The page cache may contain data of these files that never reached the disk.
         page_cache::settle_folder(folder).map_err(io)?;
         let is_new = !folder.join("CURRENT").exists();
         let db = DB::open(&options(), folder).map_err(|error| match of_kind(&error) {
-            // There was nothing yet that could be damaged.
+            // A new database has no data that could be damaged.
             IndexError::Damaged(text) if is_new => IndexError::Database(text),
             other => other,
         })?;
@@ -74,7 +74,7 @@ impl RocksIndex {
         Ok(Self { db, writes, folder: folder.to_owned(), marked: Once::new() })
     }
 
-    /// What an error of the open database means. Damage is marked for the next start.
+    /// Classifies an error of the open database. For corruption, it also writes the marker file for the next start.
     fn failed(&self, error: rocksdb::Error) -> IndexError {
         let error = of_kind(&error);
         if let IndexError::Damaged(what) = &error {
@@ -119,18 +119,18 @@ impl IndexDatabase for RocksIndex {
     }
 }
 
-/// The text of a RocksDB error begins with its kind; the system's error follows.
+/// Classifies a RocksDB error. Its text begins with the kind of error, followed by the operating system's message.
 fn of_kind(error: &rocksdb::Error) -> IndexError {
     let text = error.to_string();
     let says = |what: &str| error.kind() == ErrorKind::IOError && text.contains(what);
-    // RocksDB reports some refusals of the system as damage.
+    // RocksDB reports some resource and permission errors as corruption.
     let is_refused = ["Too many open files", "Permission denied", "Cannot allocate memory"];
     if is_refused.iter().any(|refusal| text.contains(refusal)) {
         IndexError::Database(text)
     } else if says("No space left on device") || says("Disk quota exceeded") {
         IndexError::Full(text)
     } else if error.kind() == ErrorKind::Corruption || says("No such file or directory") {
-        // A file that the database names is not there.
+        // The data is corrupt, or a file that the database references is missing.
         IndexError::Damaged(text)
     } else {
         IndexError::Database(text)
@@ -161,7 +161,7 @@ fn options() -> Options {
 mod tests {
     use super::*;
 
-    /// RocksDB writes its options beside its data: what it understood, not what was meant.
+    /// Checks the options file that RocksDB writes next to its data, which shows the options that actually took effect.
     #[test]
     fn what_the_database_writes_about_itself_is_bounded() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
-//! One change of the index, gathered until it is written at once: entries, damage marks, numbers of blocks,
-//! usage of segments, and the records that die by it. What becomes of a replica is for the rules of
-//! [`crate::block_gc`] to say.
+//! Collects one update of the index so that it can be written atomically. An update covers entries, damage marks, block
+//! counts, segment usage, and the records that it makes dead. The rules in [`crate::block_gc`] decide what happens to
+//! each replica.
 
 use std::collections::HashMap;
 
@@ -16,16 +16,16 @@ use super::index_state::{Change, Counters, State};
 use super::segment_usage::{SegmentUsage, usage_key};
 use crate::block_gc::{Replica, Step};
 
-/// A change that is not written yet.
+/// An update of the index that has not been written yet.
 pub(super) struct Edit<'a> {
     db: &'a dyn IndexDatabase,
     state: &'a State,
     pub(super) counters: Counters,
-    /// What this change has made of entries so far.
+    /// The entries that this update has changed so far.
     entries: HashMap<BlockId, Option<IndexEntry>>,
     pub(super) usage: HashMap<SegmentId, SegmentUsage>,
     pub(super) dead: Vec<DeadRecord>,
-    /// Replicas that became newer without a new record.
+    /// The blocks whose generation was raised without writing a new record.
     pub(super) raised: Vec<BlockId>,
     writes: Writes,
 }
@@ -44,7 +44,7 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// What is known of a block, with what this change has made of it.
+    /// Returns the entry of a block, including the changes made by this update.
     pub(super) fn entry(&self, block: &BlockId) -> Result<Option<IndexEntry>, IndexError> {
         if let Some(entry) = self.entries.get(block) {
             return Ok(*entry);
@@ -78,7 +78,7 @@ impl<'a> Edit<'a> {
                     Some(moved) => {
                         self.set(block, known, Some(IndexEntry { generation: moved.generation, ..to }));
                     }
-                    // Deleted or put again meanwhile.
+                    // The block was deleted or put again in the meantime, so the copy is dead.
                     None => self.dead.push(DeadRecord::of(block, &to)),
                 }
             }
@@ -86,7 +86,7 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// Removes a replica that is older than `condemned`; answers whether there was one.
+    /// Removes the replica if it is older than `condemned`, and returns whether it was removed.
     pub(super) fn delete(&mut self, block: BlockId, condemned: Generation) -> Result<bool, IndexError> {
         let known = self.entry(&block)?;
         let is_deleted = Replica::delete(self.replica(known), condemned) == Step::Delete;
@@ -96,7 +96,8 @@ impl<'a> Edit<'a> {
         Ok(is_deleted)
     }
 
-    /// The generation of a whole replica, raised to `at_least`; None if there is no whole one.
+    /// Raises an intact replica to at least `at_least`, and returns its generation. Returns `None` if there is no
+    /// intact replica.
     pub(super) fn raise(&mut self, block: BlockId, at_least: Generation) -> Result<Option<Generation>, IndexError> {
         let known = self.entry(&block)?;
         let replica = self.replica(known);
@@ -145,12 +146,12 @@ impl<'a> Edit<'a> {
         self.usage.entry(segment).or_insert(known)
     }
 
-    /// Whether a crash may make this replica older than the index says.
+    /// Returns whether a crash could revert this replica to an older generation than the index shows.
     pub(super) fn is_unsure(&self, block: &BlockId) -> bool {
         self.raised.contains(block) || self.state.raised.contains_key(block)
     }
 
-    /// All that is to be written, but for the state.
+    /// Returns all writes of this update, except the write of the index's state.
     pub(super) fn take_writes(&mut self) -> Writes {
         let mut writes = std::mem::take(&mut self.writes);
         writes.extend(self.usage.iter().map(|(segment, usage)| (usage_key(*segment), usage.encode())));

@@ -1,10 +1,11 @@
-//! Keys and values of the index, coded by hand. Keys sort by table, pool, shard, hash, so that the
-//! blocks of a partition lie together.
+//! The encoding of the index's keys and values. Keys sort by table, pool, shard and hash, so that the blocks of a
+//! partition are adjacent.
 //!
-//! Key of a block: `{table u8 = 1}{pool u16 be}{shard u8}{hash 32}`; of its damage mark the same with
-//! table 2; of the single records `{table u8 = 3}{name u8}`; table 4 is the usage of segments. Value of a block, version 1, 40 bytes,
-//! little endian: `{version u8}{flags u8: 1 = damaged}{encoding u8}{0 u8}{segment u64}{offset u64}
-//! {generation u64}{key id u32}{logical u32}{stored u32}`.
+//! The key of a block is `{table u8 = 1}{pool u16 be}{shard u8}{hash 32}`. Its damage mark has the same key with
+//! table 2. Singleton records have the key `{table u8 = 3}{name u8}`, and table 4 contains the segment usage.
+//!
+//! The value of a block in version 1 has 40 bytes, with little-endian integers: `{version u8}{flags u8: 1 =
+//! damaged}{encoding u8}{0 u8}{segment u64}{offset u64} {generation u64}{key id u32}{logical u32}{stored u32}`.
 
 use cairn_common::block::{BlockHash, BlockId};
 use cairn_common::ids::{Generation, PoolId};
@@ -19,42 +20,42 @@ const FLAG_DAMAGED: u8 = 1;
 const KEY_BYTES: usize = 36;
 const VALUE_BYTES: usize = 40;
 
-/// A table of the index: the first byte of a key.
+/// A table of the index, identified by the first byte of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Table {
-    /// Where blocks are.
+    /// The locations of blocks.
     Blocks = 1,
-    /// Blocks known to be damaged, to be found without a walk over all.
+    /// The blocks that are known to be damaged. This table allows listing them without scanning all blocks.
     Damaged = 2,
-    /// Position, counters, scrub position, base.
+    /// Singleton records, such as the position, the counters, the scrub position and the base generation.
     Single = 3,
     /// Usage of segments (`segment_usage`).
     Segments = 4,
 }
 
-/// What the index knows of a block. It is in the index only after its record was durable.
+/// The index entry of a block. An entry is added only after its record is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexEntry {
-    /// The segment that its record is in.
+    /// The segment that contains the record.
     pub segment: SegmentId,
-    /// Where the record begins, in bytes.
+    /// The offset of the record in the segment, in bytes.
     pub offset: u64,
     /// Generation of the record.
     pub generation: u64,
     /// How the payload is encoded.
     pub encoding: Encoding,
-    /// The key that it is encrypted with, 0 for none.
+    /// The ID of the encryption key, or 0 if the payload is not encrypted.
     pub key_id: u32,
-    /// Bytes after decoding.
+    /// The length of the data after decoding, in bytes.
     pub logical_bytes: u32,
-    /// Bytes of the payload.
+    /// The length of the stored payload, in bytes.
     pub stored_bytes: u32,
-    /// The record was found damaged: the block counts as missing until it is put again.
+    /// Whether the record was found to be damaged. The block then counts as missing until it is put again.
     pub damaged: bool,
 }
 
 impl IndexEntry {
-    /// The entry of a record.
+    /// Returns the entry for a record.
     pub fn of(header: &RecordHeader, damaged: bool) -> Self {
         Self {
             segment: header.segment,
@@ -68,17 +69,17 @@ impl IndexEntry {
         }
     }
 
-    /// The replica that it is, on a disk with this base.
+    /// Returns the replica state of this entry on a disk with the given base generation.
     pub(super) fn replica(&self, base: u64) -> Replica {
         Replica { generation: Generation(self.generation.max(base)), is_quarantined: self.damaged }
     }
 
-    /// Whether both are about the same record.
+    /// Returns whether both entries point to the same record.
     pub fn same_record(&self, other: &Self) -> bool {
         (self.segment, self.offset) == (other.segment, other.offset)
     }
 
-    /// Whether the record touches bytes `[start, end)` of a segment.
+    /// Returns whether the record overlaps the bytes `[start, end)` of a segment.
     pub fn touches(&self, segment: SegmentId, start: u64, end: u64) -> bool {
         self.segment == segment && self.offset < end && start < self.offset + record_bytes(self.stored_bytes)
     }
@@ -97,7 +98,8 @@ impl IndexEntry {
         bytes
     }
 
-    /// None if the bytes are no entry of a version known here, or name a place that no file can have.
+    /// Decodes an entry. Returns `None` if the bytes are not an entry of a known version, or if the offset is too large
+    /// for any file.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; VALUE_BYTES] = bytes.try_into().ok()?;
         if bytes[0] != VERSION {
@@ -119,7 +121,7 @@ impl IndexEntry {
     }
 }
 
-/// Key of a block in a table.
+/// Returns the key of a block in a table.
 pub(super) fn key(table: Table, block: &BlockId) -> [u8; KEY_BYTES] {
     let mut key = [0; KEY_BYTES];
     key[0] = table as u8;
@@ -128,7 +130,7 @@ pub(super) fn key(table: Table, block: &BlockId) -> [u8; KEY_BYTES] {
     key
 }
 
-/// The block of a key of this table; None for another table's key, or another shard's.
+/// Returns the block that a key identifies, or `None` if the key belongs to another table or shard.
 pub(super) fn block_of_key(table: Table, key: &[u8]) -> Option<BlockId> {
     let key: &[u8; KEY_BYTES] = key.try_into().ok()?;
     if key[0] != table as u8 || key[3] != 0 {
@@ -143,7 +145,7 @@ pub(super) fn block_of_key(table: Table, key: &[u8]) -> Option<BlockId> {
 mod tests {
     use super::*;
 
-    /// The bytes of version 1, for ever.
+    /// The encoding of version 1 must never change.
     #[test]
     fn golden_bytes() {
         let entry = IndexEntry {

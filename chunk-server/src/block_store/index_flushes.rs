@@ -1,4 +1,4 @@
-//! One flush of the index for all who wait for one: a flush writes a file, however little changed.
+//! Lets concurrent callers share one flush of the index. Every flush writes a file, no matter how little has changed.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use parking_lot::{Condvar, Mutex};
 use super::index::Index;
 use super::index_error::IndexError;
 
-/// Who waits for flushes, and how many there were.
+/// Coordinates the callers that wait for a flush.
 #[derive(Debug, Default)]
 pub(super) struct IndexFlushes {
     state: Mutex<State>,
@@ -17,18 +17,18 @@ pub(super) struct IndexFlushes {
 #[derive(Debug, Default)]
 struct State {
     begun: u64,
-    /// Number of the last one that succeeded.
+    /// The sequence number of the last successful flush.
     done: u64,
     is_led: bool,
     last_end: Option<Instant>,
 }
 
 impl IndexFlushes {
-    /// Returns when all that was applied before the call is durable. `pause`: the shortest time between two
-    /// flushes, so that others can join.
+    /// Waits until all changes that were applied before the call are durable. `pause` is the minimum interval between
+    /// two flushes, which gives other callers time to join the next flush.
     pub(super) fn flush(&self, index: &Index, pause: Duration) -> Result<(), IndexError> {
         let mut state = self.state.lock();
-        // One that is running may have begun too early.
+        // A flush that is already running may have started before the caller's changes, so wait for the next one.
         let wanted = state.begun + 1;
         loop {
             if state.done >= wanted {
@@ -55,7 +55,7 @@ impl IndexFlushes {
         if result.is_ok() {
             state.done = number;
         }
-        // After a failure, who waits tries it himself.
+        // After a failure, each waiting caller attempts its own flush.
         self.ended.notify_all();
         result
     }

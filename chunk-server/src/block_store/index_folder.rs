@@ -1,9 +1,9 @@
-//! The folder of a disk's index, and what becomes of a damaged one.
+//! Manages the directory of a disk's index, and replaces a damaged index.
 //!
-//! An index that cannot be opened may be whole: a full disk, no more descriptors or a wrong owner say nothing
-//! about it, and to build another takes as long as reading the whole disk. So only one that is proven to be
-//! damaged is replaced. It is kept beside the new one until that is complete; if both find no room, it goes
-//! first.
+//! An index that cannot be opened may still be intact, because the cause may be a full disk, a lack of file descriptors
+//! or wrong file ownership. A rebuild takes as long as reading the whole disk, so an index is replaced only if it is
+//! proven to be damaged. The damaged index is kept until the new one is complete, unless the disk lacks the space for
+//! both.
 
 use std::path::{Path, PathBuf};
 
@@ -13,10 +13,10 @@ use cairn_common::ids::DiskUuid;
 use super::index::Index;
 use super::index_error::IndexError;
 
-/// Where the index is.
+/// The location of the index.
 pub(super) struct IndexFolder {
     path: PathBuf,
-    /// A damaged index, while another is being built.
+    /// The location of a damaged index while its replacement is being built.
     damaged: PathBuf,
 }
 
@@ -25,7 +25,7 @@ impl IndexFolder {
         Self { path: path.to_owned(), damaged: path.with_extension("damaged") }
     }
 
-    /// Opens the index, or an empty one in the place of a damaged one.
+    /// Opens the index. If it is damaged, it is moved aside and replaced with an empty one.
     pub(super) fn open(&self, disk: DiskUuid) -> Result<Index, IndexError> {
         match Index::open(&self.path, disk) {
             Err(error) if error.proves_damage() => {
@@ -41,8 +41,8 @@ impl IndexFolder {
         }
     }
 
-    /// Does what can be done about an error of an index that is closed again. Answers whether it is worth
-    /// while to open it once more.
+    /// Tries to remove the cause of an error, after the index has been closed. Returns whether the caller should try to
+    /// open the index again.
     pub(super) fn mend(&self, error: &IndexError) -> Result<bool, IndexError> {
         if error.proves_damage() {
             self.set_aside(error)?;
@@ -56,7 +56,7 @@ impl IndexFolder {
         Ok(has_room_to_make)
     }
 
-    /// The index knows all that is in the segments: a damaged one is of no use any more.
+    /// Deletes the damaged index, if there is one. Call this once the new index covers all segments.
     pub(super) fn is_complete(&self) {
         if let Err(error) = self.remove(&self.damaged) {
             tracing::warn!(%error, "cannot delete the damaged index, which has been replaced");
@@ -66,7 +66,7 @@ impl IndexFolder {
     fn set_aside(&self, error: &IndexError) -> Result<(), IndexError> {
         tracing::error!(%error, folder = %self.path.display(), "the index is built anew from the segments");
         if self.damaged.exists() {
-            // This one was being built in its place.
+            // The failed index was itself an unfinished replacement, so delete it and keep the original.
             return self.remove(&self.path);
         }
         durable_file::rename(&self.path, &self.damaged).map_err(|error| IndexError::Database(error.to_string()))

@@ -1,5 +1,5 @@
-//! Reads of the index in the order of its keys: the blocks of a partition or of the whole disk, damaged ones,
-//! and the place where the scrub goes on.
+//! Scans the index in key order to list the blocks of a partition, all blocks of the disk, or the damaged blocks. This
+//! module also stores the position at which the scrub resumes.
 
 use std::ops::ControlFlow;
 
@@ -11,22 +11,22 @@ use super::index::{Index, KEY_SCRUB};
 use super::index_entry::{IndexEntry, Table, block_of_key, key};
 use super::index_error::IndexError;
 
-/// A replica as the index knows it.
+/// A replica as recorded in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeldRecord {
     /// The block.
     pub block: BlockId,
     /// The replica's generation.
     pub generation: Generation,
-    /// Bytes of the payload.
+    /// The length of the stored payload, in bytes.
     pub stored_bytes: u32,
-    /// It was found damaged.
+    /// Whether the replica was found to be damaged.
     pub is_damaged: bool,
 }
 
 impl Index {
-    /// Up to `limit` replicas of all partitions in the order of their names, after `after`, damaged ones too;
-    /// and whether there are no more.
+    /// Returns up to `limit` replicas that follow `after` in block ID order, from all partitions and including damaged
+    /// ones. Also returns whether the end was reached.
     pub fn inventory(&self, after: Option<&BlockId>, limit: usize) -> Result<(Vec<HeldRecord>, bool), IndexError> {
         let base = self.base().0;
         let start = after.map_or_else(|| vec![Table::Blocks as u8], |after| key(Table::Blocks, after).to_vec());
@@ -55,7 +55,8 @@ impl Index {
         Ok((records, is_end))
     }
 
-    /// Up to `limit` whole blocks of a partition in order, after `after`, and whether there are no more.
+    /// Returns up to `limit` intact blocks of a partition that follow `after`, in order. Also returns whether the end
+    /// was reached.
     pub fn list(
         &self,
         partition: PartitionId,
@@ -107,7 +108,7 @@ impl Index {
         }
     }
 
-    /// All blocks known to be damaged.
+    /// Returns all blocks that are known to be damaged.
     pub fn damaged(&self) -> Result<Vec<BlockId>, IndexError> {
         let start = [Table::Damaged as u8];
         let mut blocks = Vec::new();
@@ -121,7 +122,8 @@ impl Index {
         Ok(blocks)
     }
 
-    /// Visits every block in order until `visit` says false. Walks the whole index: for scrub and tests.
+    /// Visits every block in order until `visit` returns false. This scans the whole index, so it is meant only for the
+    /// scrub, recovery and tests.
     pub fn for_each(&self, mut visit: impl FnMut(BlockId, IndexEntry) -> bool) -> Result<(), IndexError> {
         let start = [Table::Blocks as u8];
         let mut unreadable = None;
@@ -139,7 +141,7 @@ impl Index {
         unreadable.map_or(Ok(()), |block| Err(IndexError::Value(block)))
     }
 
-    /// Where the scrub goes on.
+    /// Returns the position at which the scrub resumes.
     pub fn scrub_position(&self) -> Result<(SegmentId, u64), IndexError> {
         let bytes = self.db.get(&KEY_SCRUB)?;
         let position = bytes.as_deref().and_then(|bytes| {
@@ -149,14 +151,14 @@ impl Index {
         Ok(position.unwrap_or_default())
     }
 
-    /// Keeps where the scrub goes on.
+    /// Stores the position at which the scrub resumes.
     pub fn set_scrub_position(&self, segment: SegmentId, offset: u64) -> Result<(), IndexError> {
         let value = [segment.0.to_le_bytes(), offset.to_le_bytes()].concat();
         self.db.write(vec![(KEY_SCRUB.to_vec(), Some(value))])
     }
 }
 
-/// The smallest name that a partition may hold in a pool.
+/// Returns the smallest block ID that a partition can contain in a pool.
 fn first_of(pool: PoolId, partition: PartitionId, partitions: u32) -> BlockId {
     let bits = partitions.trailing_zeros();
     let lead = if bits == 0 { 0 } else { partition.0 << (32 - bits) };

@@ -1,4 +1,4 @@
-//! What an index knows besides the entries of its blocks, and what may change in it.
+//! The state that an index keeps in addition to its block entries, and the changes that can be applied to an index.
 
 use std::collections::HashMap;
 
@@ -9,36 +9,37 @@ use super::disk::SegmentId;
 use super::index_entry::IndexEntry;
 use super::segment_usage::UsageBySegment;
 
-/// What is durable in the segments and reflected in the index.
+/// A position in the segments. All records before it are durable and indexed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// Segment up to which all is known.
+    /// The segment that contains the position.
     pub segment: SegmentId,
-    /// Offset in it.
+    /// The offset in that segment, in bytes.
     pub offset: u64,
-    /// The last group commit.
+    /// The number of the last group commit.
     pub batch: u64,
 }
 
-/// Numbers of blocks.
+/// The block counts of an index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Blocks that are known, damaged ones included.
+    /// The number of indexed blocks, including damaged ones.
     pub blocks: u64,
-    /// Blocks that are damaged.
+    /// The number of damaged blocks.
     pub damaged: u64,
 }
 
 /// One change of the index.
 #[derive(Clone, Copy, Debug)]
 pub enum Change {
-    /// A record became durable. It replaces what was known of the block unless that is whole and this
-    /// is damaged.
+    /// A record has become durable. It replaces the block's existing entry, unless that entry is intact and the new
+    /// record is damaged.
     Stored(BlockId, IndexEntry),
-    /// The record of this entry was found damaged. Does nothing if the block has another one by now.
+    /// The record of this entry was found to be damaged. The change has no effect if the block now has a different
+    /// record.
     Damaged(BlockId, IndexEntry),
-    /// A copy of a block's record became durable in another segment. Does nothing if the block has another
-    /// record than `from` by now.
+    /// A copy of a block's record has become durable in another segment. The change has no effect if the block's record
+    /// is no longer `from`.
     Moved {
         /// The block.
         block: BlockId,
@@ -49,19 +50,19 @@ pub enum Change {
     },
 }
 
-/// What is known besides the entries.
+/// The state of an index, apart from its entries.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) position: Position,
     pub(super) counters: Counters,
-    /// No replica counts as older. 0: not set yet.
+    /// The base generation, or 0 if it is not set yet. No replica counts as older than this.
     pub(super) base: u64,
     pub(super) usage: UsageBySegment,
     pub(super) dead: DeadRecords,
     /// The position of the last flush.
     pub(super) durable: Position,
-    /// Flushes that have begun.
+    /// The number of flushes that have started.
     pub(super) flushes: u64,
-    /// Replicas whose new generation no flush has made durable, each with the number of flushes before it.
+    /// The replicas whose raised generation is not yet durable, each with the value of `flushes` when it was raised.
     pub(super) raised: HashMap<BlockId, u64>,
 }

@@ -1,5 +1,5 @@
-//! The background thread of a disk: makes the index durable now and then, gives the space of deleted blocks
-//! back, and scrubs: reads every record slowly, so that rot is found before the last good replica is gone.
+//! The background thread of a disk. It periodically flushes the index, reclaims the space of deleted blocks, and scrubs
+//! the disk. The scrub slowly reads every record, so that corruption is found before the last intact replica is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,18 +15,19 @@ use super::scrub::Scrub;
 use super::shared::Shared;
 use super::writer::WriteHandle;
 
-/// The thread looks for work this often.
+/// The interval at which the thread checks for work.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Space is given back in so many segments at once.
+/// The maximum number of segments in which space is reclaimed per tick.
 const SEGMENTS_AT_ONCE: usize = 64;
-/// What an idle disk with room gives back in a tick. A sync that comes meanwhile waits until that is discarded.
+/// The number of bytes that an idle disk with enough free space reclaims per tick. The limit exists because a
+/// concurrent sync must wait until the device has discarded the freed space.
 const PORTION_BYTES: u64 = 32 << 20;
 
 /// Live records are copied out of mostly dead segments at this rate, unless the disk is nearly full.
 const REWRITTEN_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// Handle to the thread; dropping it ends the thread.
+/// A handle to the thread. Dropping the handle stops the thread.
 pub(super) struct Maintenance {
     stop: Arc<Stop>,
     thread: Option<JoinHandle<()>>,
@@ -39,7 +40,7 @@ struct Stop {
 }
 
 impl Stop {
-    /// Waits; true when the thread must end.
+    /// Waits for at most `time`, and returns true if the thread must stop.
     fn wait(&self, time: Duration) -> bool {
         let mut stopped = self.stopped.lock();
         if !*stopped {
@@ -70,7 +71,7 @@ impl Drop for Maintenance {
         *self.stop.stopped.lock() = true;
         self.stop.changed.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic of this thread costs scrubbing, nothing that was acknowledged.
+            // A panic of this thread stops the maintenance, but loses no acknowledged data.
             let _ = thread.join();
         }
     }
@@ -91,7 +92,7 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
         }
         if flushed.elapsed() >= shared.options.index_flush_interval && shared.take_dirty() {
             if shared.flush_index(Duration::ZERO).is_err() {
-                // It is tried again; until then a start reads more.
+                // The flush is retried later. Until it succeeds, a restart has to scan more of the segments.
                 shared.index_is_dirty();
             }
             flushed = Instant::now();
@@ -99,7 +100,8 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
         let elapsed = ticked.elapsed().min(Duration::from_secs(1));
         ticked = Instant::now();
         pace.served(shared.served_bytes.swap(0, Ordering::Relaxed), elapsed, ticked);
-        // Before the cluster collects, release 0.1.0 may still open this disk: it expects every segment.
+        // Until the cluster starts collecting garbage, release 0.1.0 may still open this disk, and that release expects
+        // every segment to exist.
         if shared.index.base() != Generation(0) {
             give_back(shared, &mut reclaimer.lock(), writer, &mut pace, elapsed);
         }
@@ -110,7 +112,7 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
     }
 }
 
-/// Gives the space of dead records back for as long as `elapsed` allows for.
+/// Reclaims the space of dead records. `elapsed` is the time since the last tick, and limits how much is rewritten.
 fn give_back(
     shared: &Shared,
     reclaimer: &mut Reclaimer,
@@ -133,7 +135,7 @@ fn give_back(
             reclaimer.portion(shared, PORTION_BYTES);
         } else if amount == Amount::OneStep {
             reclaimer.step(shared);
-            // Holes may yet make it needless.
+            // Rewrite only when no holes remain to be punched, because punching may make the rewrite unnecessary.
             if deferred == 0 {
                 reclaimer.rewriter.run(shared, writer, 1);
             }

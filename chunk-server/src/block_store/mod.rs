@@ -1,13 +1,17 @@
-//! Blocks on disks. Requests go service → block store → disk; nothing here knows of messages of the
-//! network, of tables or of other servers.
+//! Stores blocks on disks. Requests pass from the service through the block store to a disk. The block store knows
+//! nothing about network messages, partition tables or other servers.
 //!
-//! One [`DiskStore`] a disk. Its parts, from the disk up: [`disk`] is the seam and [`file_disk`] the
-//! real disk; [`record`] is the format; [`scan`] walks records; [`index`] says where a block is;
-//! `index_folder` keeps a damaged one until another is built; [`recovery`] brings the index up to the
-//! segments after any crash; `committer` on the `writer`'s
-//! thread is the only code that writes; `reader` verifies what it reads; `scrub` looks for rot.
+//! There is one [`DiskStore`] per disk. Its parts are, from the bottom up:
 //!
-//! Durability: segments are the truth, and a record counts from its fdatasync on. The index follows.
+//! - [`disk`] is the interface to a disk, and [`file_disk`] is the real implementation.
+//! - [`record`] defines the on-disk format, and [`scan`] iterates over records.
+//! - [`index`] maps blocks to records, and `index_folder` keeps a damaged index until it has been rebuilt.
+//! - [`recovery`] brings the index up to date with the segments after a crash.
+//! - `committer`, which runs on the thread of `writer`, is the only code that appends records.
+//! - `reader` verifies the data that it reads, and `scrub` searches for corruption.
+//!
+//! Durability: the segments are authoritative, and a record is durable once its fdatasync has returned. The index is
+//! updated afterwards.
 
 mod committer;
 mod dead_records;

@@ -1,4 +1,5 @@
-//! How many bytes each segment takes of the disk. Holes are subtracted where they are known to free space.
+//! Tracks how much disk space each segment occupies. Holes are subtracted on file systems where they are known to free
+//! space.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,17 +10,17 @@ use parking_lot::Mutex;
 use super::disk::SegmentId;
 use super::segments::Segments;
 
-/// Bytes on the disk by segment.
+/// The disk space that each segment occupies, in bytes.
 #[derive(Debug, Default)]
 pub(super) struct Occupancy {
     by_segment: Mutex<BTreeMap<SegmentId, u64>>,
     total: AtomicU64,
-    /// Given back since the start.
+    /// The number of bytes reclaimed since the disk was opened.
     returned: AtomicU64,
 }
 
 impl Occupancy {
-    /// What is on the disk now.
+    /// Measures the segments that are currently on the disk.
     pub(super) fn measure(segments: &Segments) -> io::Result<Self> {
         let occupancy = Self::default();
         for segment in segments.disk().list()? {
@@ -29,13 +30,13 @@ impl Occupancy {
         Ok(occupancy)
     }
 
-    /// So many bytes were written to a segment.
+    /// Records that `bytes` were written to a segment.
     pub(super) fn add(&self, segment: SegmentId, bytes: u64) {
         *self.by_segment.lock().entry(segment).or_default() += bytes;
         self.total.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// So many bytes of a segment were given back.
+    /// Records that `bytes` of a segment were reclaimed.
     pub(super) fn give_back(&self, segment: SegmentId, bytes: u64) {
         let mut by_segment = self.by_segment.lock();
         let Some(taken) = by_segment.get_mut(&segment) else { return };
@@ -45,7 +46,7 @@ impl Occupancy {
         self.returned.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// A segment is gone; answers its bytes.
+    /// Records that a segment was removed, and returns the number of bytes that it occupied.
     pub(super) fn remove(&self, segment: SegmentId) -> u64 {
         let bytes = self.by_segment.lock().get(&segment).copied().unwrap_or_default();
         self.give_back(segment, bytes);
@@ -53,17 +54,17 @@ impl Occupancy {
         bytes
     }
 
-    /// Bytes of all segments.
+    /// Returns the number of bytes that all segments occupy.
     pub(super) fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// Bytes that were given back since the start.
+    /// Returns the number of bytes reclaimed since the disk was opened.
     pub(super) fn returned(&self) -> u64 {
         self.returned.load(Ordering::Relaxed)
     }
 
-    /// Each segment and its bytes.
+    /// Returns each segment with the number of bytes that it occupies.
     pub(super) fn segments(&self) -> Vec<(SegmentId, u64)> {
         self.by_segment.lock().iter().map(|(segment, bytes)| (*segment, *bytes)).collect()
     }

@@ -1,19 +1,20 @@
-//! What can be set about the store of one disk.
+//! The settings of one disk's block store.
 
 use std::time::Duration;
 
-/// Where space returns only with whole segments, the write reserve holds this many of them.
+/// The number of segments that should fit into the write reserve, on file systems where only removing a segment frees
+/// space.
 const SEGMENTS_IN_RESERVE: u64 = 8;
-/// They are no smaller than this, in bytes, because each new one costs a sync of the directory.
+/// The minimum size of those segments, in bytes. There is a minimum because each new segment costs a directory sync.
 const LEAST_SEGMENT_BYTES: u64 = 8 << 20;
 
-/// Where the work of a store is done.
+/// The threads on which a store does its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Threads {
-    /// Two threads of its own: group commits, and maintenance.
+    /// The store has two threads of its own, one for group commits and one for maintenance.
     Own,
-    /// None: a put is committed on the thread that polls it, and there is no maintenance (no flush of
-    /// the index, no scrub). For simulations.
+    /// The store has no threads, which is meant for simulations. A put is committed on the thread that polls it, and
+    /// there is no periodic index flush and no scrub.
     Callers,
 }
 
@@ -22,16 +23,17 @@ pub enum Threads {
 pub struct StoreOptions {
     /// A segment is closed when the next record would make it longer than this, in bytes.
     pub segment_bytes: u64,
-    /// Capacity in bytes; 0: the file system's size.
+    /// The capacity in bytes, or 0 for the size of the file system.
     pub capacity_bytes: u64,
-    /// Bytes that are kept for what mounts have acknowledged to programs already. None: 1 % of the capacity,
-    /// 64 MiB to 64 GiB, but no more than a quarter of it.
+    /// The size of the write reserve in bytes, which is kept for writes that clients have already acknowledged to
+    /// applications. `None` selects 1% of the capacity, limited to between 64 MiB and 64 GiB and to at most a quarter
+    /// of the capacity.
     pub reserve_bytes: Option<u64>,
-    /// Bytes that the scrub reads in a second; 0: no scrub.
+    /// The number of bytes that the scrub reads per second, or 0 to disable the scrub.
     pub scrub_bytes_per_second: u64,
-    /// The index is made durable this often while it changes: what a start must read again.
+    /// The interval at which a changed index is flushed. It limits how much a restart has to scan.
     pub index_flush_interval: Duration,
-    /// Where its work is done.
+    /// The threads on which the store does its work.
     pub threads: Threads,
 }
 
@@ -49,19 +51,19 @@ impl Default for StoreOptions {
 }
 
 impl StoreOptions {
-    /// The capacity of a disk on a file system of this size, in bytes.
+    /// Returns the capacity of a disk on a file system of this size, in bytes.
     pub fn capacity(&self, total_bytes: u64) -> u64 {
         if self.capacity_bytes == 0 { total_bytes } else { self.capacity_bytes.min(total_bytes) }
     }
 
-    /// The write reserve of a disk of this capacity, in bytes.
+    /// Returns the size of the write reserve for a disk of this capacity, in bytes.
     pub fn reserve(&self, capacity_bytes: u64) -> u64 {
         let usual = (capacity_bytes / 100).clamp(64 << 20, 64 << 30);
         self.reserve_bytes.unwrap_or_else(|| usual.min(capacity_bytes / 4))
     }
 
-    /// Returns the options for a file system of this size on which only the removal of a segment is sure to free
-    /// space. Segments must then be small enough that a full disk can rewrite one within its reserve.
+    /// Returns the options for a file system of this size on which only removing a segment reliably frees space.
+    /// Segments must then be small enough for a full disk to rewrite one of them within its write reserve.
     pub(super) fn with_small_segments(self, total_bytes: u64) -> Self {
         let fitting = self.reserve(self.capacity(total_bytes)) / SEGMENTS_IN_RESERVE;
         Self { segment_bytes: self.segment_bytes.min(fitting.max(LEAST_SEGMENT_BYTES)), ..self }

@@ -1,6 +1,5 @@
-//! A block whose bytes were checked against its name. The only thing that the writer takes, so that
-//! data that are not what they are called never reach the disk. Hashing is done by who makes it, not
-//! on the writer's thread.
+//! A block whose data has been verified against its hash. The writer accepts only this type, so data that does not
+//! match its hash never reaches the disk. The hash is computed by the caller, not on the writer's thread.
 
 use bytes::Bytes;
 use cairn_common::block::BlockId;
@@ -10,7 +9,7 @@ use cairn_common::protocol::chunk::Encoding;
 
 use super::index_entry::IndexEntry;
 
-/// Generation of a replica when nobody has said another one.
+/// The generation of a replica if the caller specifies none.
 const FIRST_GENERATION: Generation = Generation(1);
 
 /// A block that is ready to be stored.
@@ -28,7 +27,7 @@ pub struct PreparedBlock {
 }
 
 impl PreparedBlock {
-    /// Hashes the data; None if they do not hash to the name, or no name allows their length.
+    /// Hashes the data. Returns `None` if it does not match the block hash, or if its length is invalid for a block.
     pub fn check(block: BlockId, encoding: Encoding, logical_bytes: u32, data: Bytes) -> Option<Self> {
         if data.is_empty() || data.len() > cairn_common::limits::MAX_BLOCK_BYTES {
             return None;
@@ -47,66 +46,67 @@ impl PreparedBlock {
         })
     }
 
-    /// The same block; `may`: it may use the disk's write reserve, because its bytes were acknowledged to a program.
+    /// Sets whether the block may use the disk's write reserve. That is allowed if the write has already been
+    /// acknowledged to an application.
     pub fn using_reserve(mut self, may: bool) -> Self {
         self.may_use_reserve = may;
         self
     }
 
-    /// The same block; its replica gets `generation` if it is new here, and at least `at_least` in any case.
+    /// Sets the generations. A new replica gets `generation`, and any replica is raised to at least `at_least`.
     pub fn stamped(mut self, generation: Generation, at_least: Generation) -> Self {
         (self.generation, self.at_least) = (generation, at_least);
         self
     }
 
-    /// The same block; it is a copy of this record on the same disk and takes its place, unless the block has
-    /// another one by then.
+    /// Marks the block as a copy of an existing record on the same disk. The copy replaces that record, unless the
+    /// block has a different record by then.
     pub(super) fn moved_from(mut self, record: IndexEntry) -> Self {
         self.moved_from = Some(record);
         self
     }
 
-    /// The generation of a new replica.
+    /// Returns the generation for a new replica.
     pub(super) fn generation(&self) -> Generation {
         self.generation
     }
 
-    /// The lowest generation that the replica must have.
+    /// Returns the lowest generation that the replica must have.
     pub(super) fn at_least(&self) -> Generation {
         self.at_least
     }
 
-    /// The record that it is a copy of.
+    /// Returns the record from which the block was copied, if any.
     pub(super) fn origin(&self) -> Option<IndexEntry> {
         self.moved_from
     }
 
-    /// Whether it may use the disk's write reserve.
+    /// Returns whether the block may use the disk's write reserve.
     pub fn may_use_reserve(&self) -> bool {
         self.may_use_reserve
     }
 
-    /// Its name.
+    /// Returns the block ID.
     pub fn block(&self) -> BlockId {
         self.block
     }
 
-    /// How it is encoded.
+    /// Returns the encoding of the data.
     pub fn encoding(&self) -> Encoding {
         self.encoding
     }
 
-    /// Bytes after decoding.
+    /// Returns the length of the data after decoding, in bytes.
     pub fn logical_bytes(&self) -> u32 {
         self.logical_bytes
     }
 
-    /// Its bytes; their number fits in u32.
+    /// Returns the data, whose length fits in a `u32`.
     pub fn data(&self) -> &Bytes {
         &self.data
     }
 
-    /// Hash and chaining values of its bytes.
+    /// Returns the hash and the chaining values of the data.
     pub fn tree(&self) -> &BlockTree {
         &self.tree
     }

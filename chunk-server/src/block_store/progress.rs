@@ -1,9 +1,9 @@
-//! How far disks are while they are opened: for the service manager, which must not take a long recovery
-//! for a hang, and for the log. Also the way to end a recovery early.
+//! Tracks the progress of opening disks. The progress is logged and reported to the service manager, which must not
+//! mistake a long recovery for a hang. The same object is used to stop a recovery early.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Shared by all disks of a server while they are opened.
+/// The combined progress of all disks of a server while they are being opened.
 #[derive(Debug, Default)]
 pub struct Progress {
     total_bytes: AtomicU64,
@@ -12,32 +12,32 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// So many more bytes are to be read.
+    /// Adds `bytes` to the amount that has to be read.
     pub fn expect(&self, bytes: u64) {
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// So many bytes were read.
+    /// Records that `bytes` have been read.
     pub fn advance(&self, bytes: u64) {
         self.done_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that were read.
+    /// Returns the number of bytes read so far.
     pub fn done_bytes(&self) -> u64 {
         self.done_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that are to be read in all, as far as is known.
+    /// Returns the total number of bytes to read, as far as it is known.
     pub fn total_bytes(&self) -> u64 {
         self.total_bytes.load(Ordering::Relaxed)
     }
 
-    /// Asks recoveries to keep what they have and to end.
+    /// Asks all recoveries to save their progress and stop.
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Whether they should end.
+    /// Returns whether the recoveries should stop.
     pub fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Relaxed)
     }

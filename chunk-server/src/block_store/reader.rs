@@ -1,6 +1,5 @@
-//! Reads of a range of a block. What is read is verified with the very check that the client makes,
-//! so that rot is found here; nothing that does not verify is ever handed out. Blocks on IO, holds no
-//! lock.
+//! Reads a range of a block. The data is verified with the same check that the client uses, so the server detects
+//! corruption itself and never returns data that fails the check. The functions block on I/O and hold no locks.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -16,33 +15,33 @@ use super::index_entry::IndexEntry;
 use super::record::{HEADER_BYTES, groups_bytes};
 use super::shared::Shared;
 
-/// What became of a read.
+/// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadOutcome {
-    /// Verified bytes.
+    /// The data was read and verified.
     Found {
         /// Length of the whole block.
         block_bytes: u32,
         /// Where `data` begins in the block.
         data_offset: u32,
-        /// The groups that the range touches.
+        /// The data of the verification groups that overlap the range.
         data: Bytes,
-        /// Their proof.
+        /// The proof that links the data to the block hash.
         proof: Bytes,
     },
-    /// Not on this disk.
+    /// The block is not on this disk.
     Missing,
-    /// On this disk, but not as it was written.
+    /// The block is on this disk, but it is corrupt.
     Damaged,
-    /// The index cannot be read, or the server has no means to read just now: whether the block is here is not
-    /// known.
+    /// It is unknown whether the block is on this disk, because the index is unreadable or the server temporarily lacks
+    /// the resources to read.
     Failed,
 }
 
-/// A block's record is given up or moved while it is read at most so often before something else is wrong.
+/// The maximum number of attempts to read a block whose record is concurrently deleted or moved.
 const MAX_ATTEMPTS: u32 = 4;
 
-/// Reads the groups that cover `length` bytes from `offset` on.
+/// Reads the verification groups that cover `length` bytes starting at `offset`.
 pub(super) fn read(shared: &Shared, block: &BlockId, offset: u32, length: u32) -> ReadOutcome {
     for _ in 0..MAX_ATTEMPTS {
         let entry = match shared.index.entry(block) {
@@ -53,7 +52,7 @@ pub(super) fn read(shared: &Shared, block: &BlockId, offset: u32, length: u32) -
                 return ReadOutcome::Failed;
             }
         };
-        // A block with a damaged group may have whole ones: they are tried all the same.
+        // Try to read even a block that is marked as damaged, because the requested groups may be intact.
         let error = match read_record(shared, block, &entry, offset, length) {
             Ok(Some(found)) => return found,
             Ok(None) => None,
@@ -63,7 +62,7 @@ pub(super) fn read(shared: &Shared, block: &BlockId, offset: u32, length: u32) -
             }
             Err(error) => Some(error),
         };
-        // Where a record was given up there is a hole, or no file.
+        // The record may have been reclaimed during the read, leaving a hole or no file. That is not damage.
         let now = shared.index.entry(block).ok().flatten();
         if !now.is_some_and(|now| now.same_record(&entry)) {
             continue;
@@ -77,7 +76,8 @@ pub(super) fn read(shared: &Shared, block: &BlockId, offset: u32, length: u32) -
     ReadOutcome::Failed
 }
 
-/// A whole replica and its file, for another process to read. None where reading by this server would tell more.
+/// Returns the location of an intact replica and its segment file, for another process to read. Returns `None` in all
+/// other cases, for which a normal read through the server gives a more precise result.
 pub(super) fn find(shared: &Shared, block: &BlockId) -> Option<(Record, OwnedFd)> {
     let entry = shared.index.entry(block).ok().flatten().filter(|entry| !entry.damaged)?;
     let Encoding::Plain = entry.encoding;
@@ -87,7 +87,7 @@ pub(super) fn find(shared: &Shared, block: &BlockId) -> Option<(Record, OwnedFd)
     Some((Record { segment: entry.segment.0, groups_at, bytes_at, bytes: entry.stored_bytes }, file))
 }
 
-/// None if what is there does not verify.
+/// Reads a range from a record. Returns `None` if the data fails verification.
 fn read_record(
     shared: &Shared,
     block: &BlockId,

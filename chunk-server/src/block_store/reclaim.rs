@@ -1,11 +1,12 @@
-//! Gives the bytes of dead records back to the file system: punches holes into segments, and removes those
-//! that nothing refers to any more.
+//! Reclaims the space of dead records by punching holes into segments, and by removing segments that the index no
+//! longer references.
 //!
-//! Safe at every crash point, because it begins when the index without these records is durable. A hole reads
-//! as zeros, and so does the header of a dead record where the file system knows no holes: a rebuild of the
-//! index does not find the record again. Only what reads as zeros already is punched beyond a record.
+//! A crash at any point is safe, because a record is reclaimed only after its removal from the index is durable. A hole
+//! reads as zeros, and on a file system without holes the dead record's header is overwritten with zeros. A rebuild of
+//! the index therefore does not find the record again. Bytes outside a dead record are punched only if they already
+//! read as zeros.
 //!
-//! Holes are punched wherever that is possible, but they count as free space only where they are known to be.
+//! Holes are punched on every file system that supports them, but count as free space only on those known to free it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -19,32 +20,33 @@ use super::record::HEADER_BYTES;
 use super::rewrite::Rewriter;
 use super::shared::Shared;
 
-/// One step punches about so much.
+/// The approximate number of bytes that one step punches.
 const STEP_BYTES: u64 = 8 << 20;
-/// Each step costs a sync: where small records lie far apart, a portion ends after so many.
+/// The maximum number of steps in a portion. Each step costs a sync, so the limit matters when small records are far
+/// apart.
 const STEPS_OF_PORTION: usize = 64;
-/// So many dead records may wait in memory.
+/// The maximum number of dead records whose reclamation may be deferred. They are tracked in memory.
 const DEFERRED_MAX: usize = 100_000;
 
-/// The dead records of one disk that still take space.
+/// Reclaims the dead records of one disk that still occupy space.
 #[derive(Debug, Default)]
 pub(super) struct Reclaimer {
     records: BTreeMap<SegmentId, Vec<DeadRecord>>,
-    /// The file system knows no holes: space comes back with whole segments only.
+    /// Whether the file system lacks support for holes, so that only removing a segment frees space.
     has_no_holes: bool,
     leftovers: Leftovers,
-    /// Makes segments free of live records.
+    /// Moves the live records out of mostly dead segments.
     pub(super) rewriter: Rewriter,
 }
 
 impl Reclaimer {
-    /// Gives back what can be given back, in at most so many segments. A disk that cannot is failed, unless it is
-    /// only full.
+    /// Removes unreferenced segments, and punches the dead records in at most `most` segments. An error fails the disk,
+    /// unless the cause is a full disk or a temporary lack of resources.
     pub(super) fn run(&mut self, shared: &Shared, most: usize) {
         self.attempt(shared, |own| own.try_run(shared, most));
     }
 
-    /// Gives a little back. Answers the bytes of the records that it has punched.
+    /// Reclaims a small amount of space. Returns the total size of the records that it punched.
     pub(super) fn step(&mut self, shared: &Shared) -> u64 {
         let mut bytes = 0;
         self.attempt(shared, |own| {
@@ -63,7 +65,7 @@ impl Reclaimer {
         bytes
     }
 
-    /// Gives about so many bytes back.
+    /// Reclaims approximately `bytes` of space.
     pub(super) fn portion(&mut self, shared: &Shared, bytes: u64) {
         let mut returned = 0;
         for _ in 0..STEPS_OF_PORTION {
@@ -75,7 +77,8 @@ impl Reclaimer {
         }
     }
 
-    /// The bytes that holes will give back. None: they should not wait.
+    /// Returns the number of bytes that punching the known dead records will reclaim, or `None` if reclamation should
+    /// not be deferred.
     pub(super) fn deferrable(&mut self, shared: &Shared) -> Option<u64> {
         self.note(shared.index.take_dead());
         let may_wait = !self.has_no_holes && self.records.values().map(Vec::len).sum::<usize>() <= DEFERRED_MAX;
@@ -94,7 +97,7 @@ impl Reclaimer {
         }
         match work(self) {
             Ok(()) => {}
-            // It is tried again.
+            // A later call retries the work.
             Err(error) if is_shortage(&error) || error.kind() == io::ErrorKind::StorageFull => {
                 tracing::warn!(%error, "cannot give space back yet");
             }
@@ -106,7 +109,7 @@ impl Reclaimer {
         let mut dead = shared.index.take_dead();
         while let Some(found) = self.leftovers.next(shared) {
             dead.extend(found);
-            // One at a time, beside other work.
+            // Scan only one segment per call, so that other work is not delayed.
             if most != usize::MAX {
                 break;
             }
@@ -120,7 +123,7 @@ impl Reclaimer {
         }
         if is_folder_changed {
             shared.segments.disk().sync_folder()?;
-            // The next rewrite needs the space, and must not take more of the write reserve instead.
+            // The next rewrite needs to see the freed space, or it would use more of the write reserve instead.
             if shared.is_nearly_full() {
                 shared.segments.disk().update_space();
             }
@@ -157,12 +160,12 @@ impl Reclaimer {
             }
             let (first, last) = (start.next_multiple_of(PAGE_BYTES), end / PAGE_BYTES * PAGE_BYTES);
             returned += last.saturating_sub(first);
-            // Pages that the record shares with others.
+            // Remember the pages that the range shares with neighboring records.
             edges.extend(
                 [start, end].into_iter().filter(|at| at % PAGE_BYTES != 0).map(|at| at / PAGE_BYTES * PAGE_BYTES),
             );
         }
-        // The writer is at work behind what the index knows.
+        // The writer may be writing beyond the indexed position, so leave those pages alone.
         let known = shared.index.position();
         let end = if segment == known.segment { known.offset } else { u64::MAX };
         for page in edges.into_iter().filter(|page| page + PAGE_BYTES <= end) {
@@ -180,8 +183,8 @@ impl Reclaimer {
     }
 }
 
-/// Whether the index refers to the record after all: a recovery that was interrupted and goes on reads records
-/// in the old order again.
+/// Returns whether the index references the record again. This can happen because a recovery that resumes after an
+/// interruption replays records in their original order.
 fn is_live(shared: &Shared, record: &DeadRecord) -> bool {
     match shared.index.entry(&record.block) {
         Ok(entry) => entry.is_some_and(|entry| (entry.segment, entry.offset) == (record.segment, record.offset)),
@@ -189,7 +192,7 @@ fn is_live(shared: &Shared, record: &DeadRecord) -> bool {
     }
 }
 
-/// The bytes of the records; neighbours are one range.
+/// Returns the byte ranges of the records, merging adjacent ones.
 fn ranges(records: &[DeadRecord]) -> Vec<(u64, u64)> {
     let mut records = records.to_vec();
     records.sort_unstable_by_key(|record| record.offset);
@@ -204,7 +207,7 @@ fn ranges(records: &[DeadRecord]) -> Vec<(u64, u64)> {
     ranges
 }
 
-/// Makes sure that no rebuild finds these records.
+/// Zeroes the headers of these records, so that a rebuild of the index does not find them.
 fn erase(file: &dyn SegmentFile, records: &[DeadRecord]) -> io::Result<()> {
     for record in records {
         file.write_at(record.offset, &[IoSlice::new(&[0; HEADER_BYTES])])?;
@@ -212,7 +215,7 @@ fn erase(file: &dyn SegmentFile, records: &[DeadRecord]) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Segments that nothing refers to.
+/// Returns the segments that the index no longer references.
 fn abandoned(shared: &Shared) -> Vec<SegmentId> {
     let taken = shared.occupancy.segments();
     shared.index.abandoned(taken.into_iter().map(|(segment, _)| segment))

@@ -1,50 +1,51 @@
-//! When giving space back gives way to programs. Freed ranges cost a disk about as much as written ones, above all where
-//! the file system discards them, and there is no hurry while much is free.
+//! Throttles space reclamation in favor of applications. Freeing a range costs a disk about as much as writing it,
+//! especially if the file system discards freed space. Reclamation is not urgent while plenty of space is free.
 
 use std::time::{Duration, Instant};
 
-/// Programs that move so many bytes a second want all of the disk.
+/// The disk counts as busy while applications read and write more than this many bytes per second.
 const BUSY_BYTES_PER_SECOND: f64 = (32 << 20) as f64;
-/// So do those that make the device write so often, whoever writes for them: a sync waits for the discards before it, also
-/// that of a metadata server on the same device.
+/// The disk also counts as busy while its device completes more than this many writes per second for any process. A
+/// sync has to wait for earlier discards, and that includes the syncs of a metadata server on the same device.
 const BUSY_WRITES_PER_SECOND: f64 = 64.0;
-/// They count as busy through a pause of this length.
+/// How long the disk still counts as busy after the load has dropped.
 const LINGER: Duration = Duration::from_secs(1);
-/// Dead bytes may wait while so many times as much is free.
+/// Reclamation may be deferred while the free space is more than this multiple of the dead bytes.
 const FREE_FOR_DEAD: u64 = 8;
-/// After a step beside them passes so many times its length.
+/// On a busy disk, the interval between two steps is this multiple of a step's duration.
 const REST: u32 = 60;
-/// And at least this: the file system discards later, and that is not part of the step's length.
+/// The minimum interval between two steps. The file system discards freed space later, so a step's duration understates
+/// its cost.
 const LEAST_REST: Duration = Duration::from_secs(1);
 
-/// The pace of one disk.
+/// Decides how fast one disk reclaims space.
 #[derive(Debug, Default)]
 pub(super) struct ReclaimPace {
     busy_until: Option<Instant>,
     rests_until: Option<Instant>,
-    /// What the disk held when last less than a third of it was dead.
+    /// The number of bytes that the disk occupied the last time that less than a third of them were dead.
     taken_bytes: u64,
 }
 
-/// How much is to be given back now.
+/// How much space to reclaim now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Amount {
     Nothing,
     OneStep,
-    /// Nobody is busy, but whoever comes must not find the disk at it for seconds.
+    /// The disk is idle. The amount is still limited, so that a new request does not have to wait for seconds.
     OnePortion,
     All,
 }
 
 impl ReclaimPace {
-    /// So many bytes were read and written in the time up to now.
+    /// Records that `bytes` were read and written during the last `elapsed`.
     pub(super) fn served(&mut self, bytes: u64, elapsed: Duration, now: Instant) {
         if bytes as f64 > BUSY_BYTES_PER_SECOND * elapsed.as_secs_f64() {
             self.busy_until = Some(now + LINGER);
         }
     }
 
-    /// The device has written so often in the time up to now, in which no space was given back.
+    /// Records the number of device writes during the last `elapsed`, a period in which no space was reclaimed.
     pub(super) fn device_wrote(&mut self, writes: u64, elapsed: Duration, now: Instant) {
         if writes as f64 > BUSY_WRITES_PER_SECOND * elapsed.as_secs_f64() {
             self.busy_until = Some(now + LINGER);
@@ -55,7 +56,8 @@ impl ReclaimPace {
         if dead_bytes < live_bytes / 2 {
             self.taken_bytes = dead_bytes + live_bytes;
         }
-        // Overwrites must not fill a disk with garbage. A removal, however large, takes no more room than was taken.
+        // Overwrites must not fill a disk with garbage. A deletion, however large, does not increase the occupied
+        // space, so it is not urgent.
         let grows_by_garbage = dead_bytes + live_bytes > self.taken_bytes;
         if dead_bytes >= free_bytes / FREE_FOR_DEAD || grows_by_garbage {
             Amount::All

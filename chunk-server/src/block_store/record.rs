@@ -1,5 +1,5 @@
-//! The record that a block is stored as. Everything needed to rebuild the index is in it, and every
-//! byte of it is covered by a checksum, so that damage is found and never read as data.
+//! The on-disk record that stores a block. A record contains everything that is needed to rebuild the index. All of its
+//! content is covered by a checksum or a hash, so corruption is detected and never returned as data.
 //!
 //! # Layout, version 1
 //!
@@ -18,24 +18,24 @@
 //! | 16 | 8 | segment that the record is in |
 //! | 24 | 8 | offset in the segment |
 //! | 32 | 8 | batch: the group commit that wrote the record |
-//! | 40 | 8 | generation (garbage collection; 1) |
+//! | 40 | 8 | garbage collection generation |
 //! | 48 | 4 | key id; 0 = not encrypted |
 //! | 52 | 4 | logical length: bytes after decoding |
 //! | 56 | 4 | stored length: bytes of the payload |
 //! | 60 | 4 | zero |
-//! | 64 | 32 | hash in the block's name |
-//! | 96 | 32 | BLAKE3 of the payload (the name's hash, as long as the shard is 0) |
+//! | 64 | 32 | block hash |
+//! | 96 | 32 | BLAKE3 of the payload (equal to the block hash if the shard is 0) |
 //! | 128 | 16 | UUID of the disk |
 //! | 144 | 32 | zero |
 //! | 176 | 16 | checksum: BLAKE3 of bytes 0..176, its first 16 bytes |
-//! | 192 | 32 a group | chaining values of the groups; none if there is only one group |
+//! | 192 | 32 per group | chaining values of the groups; none if there is only one group |
 //! | … | stored length | payload |
 //!
-//! Segment, offset and disk are in the record so that the image of a record (in a user's file, or
-//! left over on the disk) is never taken for one. After a crash the batch distinguishes a record
-//! that was torn before its put was answered from one that was durable and rotted: a batch is begun only
-//! when the one before it is durable. The chaining values need no checksum of their own, since they
-//! must merge to the payload's hash. A later version keeps magic, version and checksum where they are.
+//! The header contains the disk, segment and offset, so that a copy of a record inside a user's file, or stale data on
+//! the disk, is never mistaken for a real record. A batch starts only after the previous batch is durable. After a
+//! crash, the batch number therefore distinguishes a torn record, whose put was never acknowledged, from a durable
+//! record that became corrupt later. The chaining values need no checksum of their own, because they must combine to
+//! the payload's hash. Later versions must keep the magic number, the version and the checksum at the same offsets.
 
 use cairn_common::block::{BlockHash, BlockId};
 use cairn_common::block_tree::{CHAINING_VALUE_BYTES, stored_group_count};
@@ -45,62 +45,62 @@ use cairn_common::protocol::chunk::Encoding;
 
 use super::disk::SegmentId;
 
-/// Bytes of a record's header.
+/// The size of a record's header, in bytes.
 pub const HEADER_BYTES: usize = 192;
 /// Records begin at multiples of this.
 pub const RECORD_ALIGN: u64 = 64;
-/// First bytes of a record.
+/// The magic number at the start of a record.
 pub const MAGIC: [u8; 8] = *b"CAIRNREC";
 
 const VERSION: u8 = 1;
 const CHECKSUM_AT: usize = 176;
 const GROUP_LOG2: u8 = VERIFY_GROUP_BYTES.trailing_zeros() as u8;
 
-/// Why bytes are no header of a record.
+/// The reason why some bytes are not a valid record header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
-    /// No magic, or the checksum does not fit.
+    /// The magic number is missing, or the checksum does not match.
     #[error("not a record header")]
     NotAHeader,
-    /// A whole header of another version: written by a newer program. Not damage.
+    /// The header is intact but has another version, so a newer release wrote it. This does not count as damage.
     #[error("record version {0} is newer than this program")]
     Version(u8),
-    /// The checksum fits and a field makes no sense.
+    /// The checksum matches, but a field has an invalid value.
     #[error("record header with an impossible {0}")]
     Field(&'static str),
 }
 
-/// Header of a record. The layout is documented on the module.
+/// The header of a record. The module documentation describes the layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHeader {
     /// The disk that the record was written to.
     pub disk: DiskUuid,
-    /// The segment that it was written to.
+    /// The segment that the record was written to.
     pub segment: SegmentId,
-    /// Where in the segment, in bytes.
+    /// The offset of the record in the segment, in bytes.
     pub offset: u64,
-    /// The group commit that wrote it.
+    /// The number of the group commit that wrote the record.
     pub batch: u64,
-    /// The block's name.
+    /// The block ID.
     pub block: BlockId,
-    /// Shard of erasure coding, 0.
+    /// The erasure coding shard, which is currently always 0.
     pub shard: u8,
-    /// Raised when a condemned block is put again.
+    /// The garbage collection generation, which is raised when a condemned block is put again.
     pub generation: u64,
     /// How the payload is encoded.
     pub encoding: Encoding,
-    /// The key that it is encrypted with, 0 for none.
+    /// The ID of the encryption key, or 0 if the payload is not encrypted.
     pub key_id: u32,
-    /// Bytes after decoding.
+    /// The length of the data after decoding, in bytes.
     pub logical_bytes: u32,
-    /// Bytes of the payload.
+    /// The length of the stored payload, in bytes.
     pub stored_bytes: u32,
-    /// BLAKE3 of the payload.
+    /// The BLAKE3 hash of the payload.
     pub stored_hash: BlockHash,
 }
 
 impl RecordHeader {
-    /// The header as it is on disk.
+    /// Encodes the header in its on-disk format.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
@@ -124,8 +124,8 @@ impl RecordHeader {
         bytes
     }
 
-    /// Reads a header. That it belongs at this place is for the caller to check
-    /// ([`RecordHeader::belongs_at`]).
+    /// Decodes a header. The caller must check with [`RecordHeader::belongs_at`] that the header belongs at the
+    /// location from which it was read.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, HeaderError> {
         if bytes[..8] != MAGIC || bytes[CHECKSUM_AT..] != checksum(bytes) {
             return Err(HeaderError::NotAHeader);
@@ -156,35 +156,35 @@ impl RecordHeader {
         Ok(header)
     }
 
-    /// Whether the record was written to this very place.
+    /// Returns whether the record was written to exactly this location.
     pub fn belongs_at(&self, disk: DiskUuid, segment: SegmentId, offset: u64) -> bool {
         self.disk == disk && self.segment == segment && self.offset == offset
     }
 
-    /// Bytes of the whole record with its padding.
+    /// Returns the size of the whole record in bytes, including padding.
     pub fn record_bytes(&self) -> u64 {
         record_bytes(self.stored_bytes)
     }
 }
 
-/// Bytes of the chaining values of a payload.
+/// Returns the size of the chaining values for a payload of this length, in bytes.
 pub fn groups_bytes(stored_bytes: u32) -> usize {
     stored_group_count(stored_bytes) as usize * CHAINING_VALUE_BYTES
 }
 
-/// Bytes of a whole record, padding included, with a payload of this length.
+/// Returns the size of a record with a payload of this length, in bytes and including padding.
 pub fn record_bytes(stored_bytes: u32) -> u64 {
     (HEADER_BYTES as u64 + groups_bytes(stored_bytes) as u64 + u64::from(stored_bytes)).next_multiple_of(RECORD_ALIGN)
 }
 
-/// The byte that stands for an encoding, on disk and in the index.
+/// Returns the byte that represents an encoding in records and in the index.
 pub(super) fn encoding_byte(encoding: Encoding) -> u8 {
     match encoding {
         Encoding::Plain => 0,
     }
 }
 
-/// The encoding of a byte.
+/// Returns the encoding that a byte represents.
 pub(super) fn encoding_of_byte(byte: u8) -> Option<Encoding> {
     match byte {
         0 => Some(Encoding::Plain),
@@ -225,7 +225,7 @@ mod tests {
         }
     }
 
-    /// The bytes of version 1, for ever.
+    /// The encoding of version 1 must never change.
     #[test]
     fn golden_bytes() {
         let hex: String = header().encode().iter().map(|byte| format!("{byte:02x}")).collect();

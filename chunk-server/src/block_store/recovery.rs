@@ -1,19 +1,18 @@
-//! What is done with a disk before it serves: everything behind the index's position is read from the
-//! segments and put into the index. With an empty index that is a rebuild from the first record.
+//! Recovers a disk before it serves requests. Recovery reads all records after the index's position from the segments,
+//! and adds them to the index. If the index is empty, this rebuilds it from the first record.
 //!
-//! - Segments are read from the disk and not from the page cache, which may show bytes that could not be
-//!   written ([`SegmentFile::settle`]).
-//! - A whole record is indexed.
-//! - A damaged record is reported, if a later batch proves that it had been durable. In the last batch
-//!   it is torn: its put was never answered. Its header is erased, so that it is not taken for a durable one
-//!   once there are later batches.
-//! - Behind the last record the last segment is cut, so that nothing torn is ever followed by new
-//!   records.
+//! - Segments are read from the disk, because the page cache may contain data whose write failed
+//!   ([`SegmentFile::settle`]).
+//! - An intact record is indexed.
+//! - A damaged record is reported if a later batch proves that the record was once durable. A damaged record in the
+//!   last batch is a torn write whose put was never acknowledged. Its header is erased, so that it is not mistaken for
+//!   a durable record once later batches exist.
+//! - The last segment is truncated after its last record, so that new records never follow a torn write.
 //!
-//! What is done is done: the index gets a new position wherever everything before it is decided, and is
-//! flushed now and then, so that a recovery that is interrupted goes on where it was.
+//! Recovery is resumable. It advances the index's position whenever all earlier records have been classified, and
+//! flushes the index periodically, so an interrupted recovery continues where it stopped.
 //!
-//! A disk that cannot be read is not changed.
+//! A disk that cannot be read is not modified.
 
 use std::collections::HashSet;
 use std::io::{self, IoSlice};
@@ -30,19 +29,19 @@ use super::record::{HEADER_BYTES, RecordHeader};
 use super::scan::{Condition, Found, Scan, ScanError};
 use super::segments::Segments;
 
-/// Bytes of a tail that are looked at at once.
+/// The number of bytes that are read at a time when the tail of a segment is checked for zeros.
 const READ_BYTES: usize = 1 << 20;
-/// Records that go into the index at once.
+/// The number of records that are added to the index in one batch.
 const CHANGES_AT_ONCE: usize = 4096;
-/// The disk gets a hint so many bytes ahead, so that it reads while records are checked.
+/// The readahead distance in bytes, which lets the disk keep reading while records are verified.
 const READ_AHEAD_BYTES: u64 = 32 << 20;
-/// A long recovery is logged this often.
+/// The interval at which a long recovery logs its progress.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A disk cannot be recovered.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// A segment cannot be walked.
+    /// A segment cannot be scanned.
     #[error(transparent)]
     Scan(#[from] ScanError),
     /// The index failed.
@@ -51,38 +50,39 @@ pub enum RecoveryError {
     /// The disk failed.
     #[error("{action}: {error}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// Why it failed.
         error: io::Error,
     },
-    /// The end of what the index knows is not there.
+    /// The segment that contains the index's position is missing.
     #[error(
         "segment {0} is missing, the last that the index knows: files of this disk were deleted. Give them back, or \
          configure a new folder in place of this disk"
     )]
     Gone(SegmentId),
-    /// The server was asked to end.
+    /// The server was asked to stop.
     #[error("recovery was interrupted; it goes on at the next start")]
     Stopped,
 }
 
-/// Where writing goes on, and what was found.
+/// The result of a recovery: the position at which writing continues, and what was found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// End of what is durable and indexed. `segment` 0: there is none yet.
+    /// The end of the durable and indexed records. Its `segment` is 0 if there is no segment yet.
     pub position: Position,
-    /// Records that the index did not know.
+    /// The number of intact records that were added to the index.
     pub added: u64,
-    /// Damaged records that had been durable.
+    /// The number of damaged records that were once durable.
     pub damaged: u64,
-    /// Damaged records of the last batch, and bytes behind the last record: never acknowledged.
+    /// The number of torn writes, which were never acknowledged. It counts damaged records in the last batch, and stray
+    /// bytes after the last record.
     pub torn: u64,
-    /// Whether new records must go to a new segment because the last one is shorter than the index knows.
+    /// Whether new records must go to a new segment, because the last segment is shorter than the index expects.
     pub needs_new_segment: bool,
 }
 
-/// Brings the index up to the segments. It is made durable every `flush_interval` on the way.
+/// Brings the index up to date with the segments, and flushes it every `flush_interval` while doing so.
 pub fn recover(
     segments: &Segments,
     index: &Index,
@@ -92,7 +92,7 @@ pub fn recover(
 ) -> Result<Recovered, RecoveryError> {
     let io = |action| move |error| RecoveryError::Io { action, error };
     let known = index.position();
-    // A segment that a killed process had just made may not be durable in the folder yet.
+    // If the previous process was killed just after creating a segment, the directory entry may not be durable yet.
     segments.disk().sync_folder().map_err(io("cannot sync the folder"))?;
     let mut all = segments.disk().list().map_err(io("cannot list segments"))?;
     let mut result = Recovered { position: known, ..Recovered::default() };
@@ -115,9 +115,9 @@ pub fn recover(
 struct Recovery<'a> {
     index: &'a Index,
     changes: Vec<Change>,
-    /// Damaged records of the newest batch so far: if another follows, they had been durable.
+    /// The damaged records of the newest batch so far. If another batch follows, they were once durable.
     suspects: Vec<RecordHeader>,
-    /// Its position is the end of what is durable, as far as has been read.
+    /// The result so far. Its position is the end of the durable records that have been read.
     result: Recovered,
     pace: Pace<'a>,
 }
@@ -140,7 +140,8 @@ impl Recovery<'_> {
             self.result.needs_new_segment = true;
             return Ok(());
         }
-        // Before anything of it counts as durable; a cut of a recovery that was killed, too.
+        // Settle the file before anything in it counts as durable. This also covers a truncation by an earlier recovery
+        // that was killed.
         file.settle().map_err(io("cannot read a segment anew"))?;
         self.result.position.segment = segment;
         self.result.position.offset = from;
@@ -168,14 +169,15 @@ impl Recovery<'_> {
                 self.result.torn += 1;
                 tracing::warn!(%segment, from = end, bytes = length - end, "cutting what was never acknowledged");
             }
-            // Shorter is the file when only padding is missing: records begin at multiples of their alignment.
+            // The file is shorter than `end` if only padding is missing. It is then extended, because the next record
+            // must be aligned.
             file.truncate(end).map_err(io("cannot cut a segment"))?;
             file.sync_data().map_err(io("cannot sync a segment"))?;
         }
         Ok(())
     }
 
-    /// Takes a record in, and moves the end of what is durable behind it if it is.
+    /// Processes a record and, if it is known to be durable, advances the position past it.
     fn record(&mut self, header: RecordHeader, condition: Condition) -> Result<(), RecoveryError> {
         if header.batch > self.result.position.batch {
             self.result.position.batch = header.batch;
@@ -211,7 +213,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Puts what was found into the index, with a position if nothing before it is undecided.
+    /// Writes the collected changes to the index. The position is included only if all earlier records have been
+    /// classified.
     fn keep(&mut self) -> Result<(), RecoveryError> {
         let position = self.suspects.is_empty().then_some(self.result.position);
         self.index.apply(&std::mem::take(&mut self.changes), position)?;
@@ -236,7 +239,7 @@ impl Recovery<'_> {
     }
 }
 
-/// How far a recovery is, and what is to be done from time to time.
+/// Tracks the progress of a recovery, and when to log and flush next.
 struct Pace<'a> {
     progress: &'a Progress,
     disk: DiskUuid,
@@ -279,8 +282,8 @@ impl<'a> Pace<'a> {
     }
 }
 
-/// What the index knows in segments that are not there, or behind the end of the last that it knows, is damaged.
-/// Answers how many blocks that are.
+/// Marks indexed blocks as damaged if their segment is missing, or if their record extends beyond the end of the last
+/// indexed segment. Returns the number of such blocks.
 fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Result<u64, RecoveryError> {
     let Position { segment: last, offset: end, .. } = index.position();
     if last == SegmentId::default() {
@@ -289,7 +292,7 @@ fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Resul
     if all.binary_search(&last).is_err() {
         return Err(RecoveryError::Gone(last));
     }
-    // A segment without live records may have been removed.
+    // A segment without live records may have been removed on purpose, so only segments with live records count.
     let missing: HashSet<SegmentId> =
         index.usage().into_keys().filter(|segment| *segment < last && all.binary_search(segment).is_err()).collect();
     let length = segments.file(last).and_then(|file| file.length());
@@ -311,7 +314,7 @@ fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Resul
     Ok(lost.len() as u64)
 }
 
-/// Whether there are only zeros, as small batches leave them behind themselves.
+/// Returns whether a range contains only zeros, such as those that small batches append.
 fn is_blank(file: &dyn SegmentFile, from: u64, to: u64) -> io::Result<bool> {
     let mut at = from;
     while at < to {
@@ -324,7 +327,7 @@ fn is_blank(file: &dyn SegmentFile, from: u64, to: u64) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Makes a torn record that whole ones follow into a gap.
+/// Zeroes the header of a torn record that is followed by intact records, so that later scans see a gap.
 fn erase(segments: &Segments, header: &RecordHeader) -> Result<(), RecoveryError> {
     let io = |error| RecoveryError::Io { action: "cannot erase a torn record", error };
     let file = segments.file(header.segment).map_err(io)?;

@@ -1,9 +1,9 @@
-//! Rewrites segments that are mostly dead: copies their live records to the segment that grows, so that nothing
-//! refers to the old one and it can be removed. Needed for small records, between which no whole page is free,
-//! and where holes are not known to free space.
+//! Rewrites segments that are mostly dead. Their live records are copied to the active segment, after which the old
+//! segment is unreferenced and can be removed. This is needed when live records are so small and scattered that no
+//! whole page between them is free, and on file systems where holes are not known to free space.
 //!
-//! Safe at every crash point: a copy is durable before the index refers to it, and the old segment goes only
-//! when the index is durable, too (`reclaim`).
+//! A crash at any point is safe. A copy is durable before the index references it, and `reclaim` removes the old
+//! segment only after that index change is durable too.
 
 use std::collections::BTreeMap;
 
@@ -19,23 +19,27 @@ use super::scan::{Scan, ScanError};
 use super::shared::Shared;
 use super::writer::WriteHandle;
 
-/// Live records are copied in portions of about this, in bytes.
+/// The approximate number of bytes of live records that are copied at a time.
 const PORTION_BYTES: u64 = 8 << 20;
-/// A segment is worth it when it takes this part of a full one, and less than half of that is live.
+/// A segment is worth rewriting if it occupies at least 1/`LEAST_PART` of a full segment, and less than half of that is
+/// live.
 const LEAST_PART: u64 = 8;
-/// On a disk that has more dead bytes than free ones and cannot rely on holes, it is enough that this part is dead.
+/// A segment is already rewritten when 1/`LEAST_DEAD_PART` of it is dead, if the disk has more dead bytes than free
+/// bytes and cannot rely on holes.
 const LEAST_DEAD_PART: u64 = 8;
 
-/// The segment that is being rewritten.
+/// Rewrites one segment at a time, and remembers its position in that segment.
 #[derive(Debug, Default)]
 pub(super) struct Rewriter {
     at: Option<(SegmentId, u64)>,
-    /// Segments that could not be emptied (a damaged record waits for its repair), and their live records then.
+    /// The segments that could not be emptied, for example because a damaged record awaits repair. Each has its number
+    /// of live records at that time.
     stuck: BTreeMap<SegmentId, u64>,
 }
 
 impl Rewriter {
-    /// Copies about so many bytes; answers how many it has copied. 0: there is nothing to do now.
+    /// Copies approximately `budget` bytes, and returns the number copied. A result of 0 means that there is currently
+    /// nothing to do.
     pub(super) fn run(&mut self, shared: &Shared, writer: &WriteHandle, budget: u64) -> u64 {
         let mut copied = 0;
         while copied < budget && shared.health.failure().is_none() {
@@ -62,7 +66,7 @@ impl Rewriter {
         copied
     }
 
-    /// The segment that gives back most.
+    /// Returns the eligible segment whose rewrite would reclaim the most space.
     fn choose(&self, shared: &Shared) -> Option<SegmentId> {
         let usage = shared.index.usage();
         let active = shared.index.position().segment;
@@ -70,7 +74,8 @@ impl Rewriter {
         let (segments, room) = (shared.occupancy.segments(), shared.room());
         let all_dead = shared.occupancy.total().saturating_sub(shared.index.live_bytes());
         let is_urgent = !shared.segments.disk().holes_free_space() && all_dead > room.for_puts(false);
-        // Its copies take room before it goes. Only one segment at a time may borrow that from the write reserve.
+        // The copies need space before the old segment is removed. Only one segment at a time may borrow that space
+        // from the write reserve.
         let awaits_removal = segments.iter().any(|(segment, _)| *segment < active && !usage.contains_key(segment));
         let room = room.for_puts(!awaits_removal) / 4;
         let dead_bytes = |(segment, taken): (SegmentId, u64)| {
@@ -94,9 +99,9 @@ impl Rewriter {
 
 struct Portion {
     bytes: u64,
-    /// Where to go on; None at the end of the segment.
+    /// The offset at which to continue, or `None` at the end of the segment.
     next: Option<u64>,
-    /// The disk has no room for copies.
+    /// Whether the disk had no free space for the copies.
     is_refused: bool,
 }
 
@@ -121,7 +126,7 @@ fn copy_portion(
         let payload_at = header.offset + (HEADER_BYTES + groups_bytes(header.stored_bytes)) as u64;
         if is_live(shared, &header) {
             let data = file.read_at(payload_at, header.stored_bytes as usize).map_err(io(offset))?;
-            // A damaged one stays for its repair, which the scrub or a reader asks for.
+            // A damaged record stays until it is repaired. The scrub or a read will request the repair.
             if let Some(copy) = copy_of(&header, data) {
                 bytes += header.record_bytes();
                 copies.push(copy);

@@ -1,26 +1,27 @@
-//! How much may still be written to a disk: what is free for everybody, and the write reserve behind it.
+//! Computes how much can still be written to a disk: the free space that any put may use, and the write reserve.
 
 use super::disk::Space;
 use super::options::StoreOptions;
 
-/// Most of the reserve, in bytes, that is left to the index and the file system when puts may use it.
+/// The maximum number of bytes of the write reserve that are kept for the index and the file system, even from puts
+/// that may use the reserve.
 const FLOOR_BYTES: u64 = 64 << 20;
 
-/// Room on a disk, in bytes.
+/// The space on a disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Room {
     /// The disk's capacity.
     pub(super) total_bytes: u64,
-    /// Free, with the reserve.
+    /// The free space, including the write reserve.
     pub(super) free_bytes: u64,
-    /// The reserve, as far as the capacity allows for one.
+    /// The size of the write reserve.
     pub(super) reserve_bytes: u64,
     /// See [`Space::file_system`].
     pub(super) file_system: u64,
 }
 
 impl Room {
-    /// What a file system has for a store that uses `used` bytes of it.
+    /// Computes the space for a store that occupies `used` bytes of a file system.
     pub(super) fn of(space: Space, used: u64, options: &StoreOptions) -> Self {
         let total_bytes = options.capacity(space.total_bytes);
         let free_bytes = match options.capacity_bytes {
@@ -30,13 +31,13 @@ impl Room {
         Self { total_bytes, free_bytes, reserve_bytes: options.reserve(total_bytes), file_system: space.file_system }
     }
 
-    /// What a put may take that may use the reserve, or not.
+    /// Returns the number of bytes available to a put, depending on whether it may use the write reserve.
     pub(super) fn for_puts(&self, may_use_reserve: bool) -> u64 {
         let kept = if may_use_reserve { (self.reserve_bytes / 4).min(FLOOR_BYTES) } else { self.reserve_bytes };
         self.free_bytes.saturating_sub(kept)
     }
 
-    /// So many bytes go.
+    /// Subtracts `bytes` from the free space.
     pub(super) fn take(&mut self, bytes: u64) {
         self.free_bytes = self.free_bytes.saturating_sub(bytes);
     }

@@ -1,6 +1,5 @@
-//! Walks the records of a segment, for recovery and scrub. It changes nothing and decides nothing: it
-//! says what is there. Behind a header that cannot be read it looks for the next record at every place
-//! where one may begin.
+//! Iterates over the records of a segment, for example during recovery and the scrub. A scan only reports what it
+//! finds, and changes nothing. After an invalid header, it searches for the next record at every aligned offset.
 
 use std::io;
 
@@ -11,36 +10,36 @@ use cairn_common::ids::DiskUuid;
 use super::disk::{SegmentFile, SegmentId, is_shortage};
 use super::record::{HEADER_BYTES, HeaderError, MAGIC, RECORD_ALIGN, RecordHeader, groups_bytes};
 
-/// Bytes read at once while looking for the next record.
+/// The number of bytes that are read at a time while searching for the next record.
 const SEARCH_BYTES: usize = 1 << 20;
 
-/// Condition of a record whose header is good.
+/// The condition of a record whose header is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Chaining values and payload are what the header says.
+    /// The chaining values and the payload match the hash in the header.
     Whole,
-    /// They are not, or the file ends within them.
+    /// The chaining values or the payload do not match the hash, or are truncated.
     Damaged,
-    /// The disk could not read them.
+    /// Reading the chaining values and the payload failed with an I/O error.
     Unreadable,
 }
 
-/// What is at a place of a segment.
+/// What a scan found at an offset in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
     /// A record.
     Record(RecordHeader, Condition),
-    /// Bytes `[start, end)` that are no record, up to the next one or the end of the file.
+    /// The bytes `[start, end)` contain no record. The gap extends to the next record or to the end of the file.
     Gap {
-        /// Where they begin.
+        /// The offset of the first byte.
         start: u64,
-        /// Where they end.
+        /// The offset after the last byte.
         end: u64,
     },
 }
 
 impl Found {
-    /// Where the next thing begins.
+    /// Returns the offset at which the next record or gap begins.
     pub fn end(&self) -> u64 {
         match self {
             Self::Record(header, _) => header.offset + header.record_bytes(),
@@ -49,7 +48,7 @@ impl Found {
     }
 }
 
-/// A segment cannot be walked.
+/// A segment cannot be scanned.
 #[derive(Debug, thiserror::Error)]
 pub enum ScanError {
     /// The disk failed.
@@ -57,36 +56,36 @@ pub enum ScanError {
     Io {
         /// The segment.
         segment: SegmentId,
-        /// Where in it.
+        /// The offset in the segment.
         offset: u64,
-        /// Why.
+        /// The I/O error.
         error: io::Error,
     },
-    /// Written by a newer program, or one with other limits: nothing must be cut or rewritten.
+    /// A newer release, or a build with different limits, wrote the record. Nothing may be truncated or rewritten.
     #[error("segment {segment} at {offset}: {error}; start the version of cairn-chunk that wrote it")]
     Format {
         /// The segment.
         segment: SegmentId,
-        /// Where in it.
+        /// The offset in the segment.
         offset: u64,
-        /// Why.
+        /// What is wrong with the header.
         error: HeaderError,
     },
 }
 
-/// A segment that is walked.
+/// A scan of one segment.
 pub struct Scan<'a> {
     /// The file.
     pub file: &'a dyn SegmentFile,
-    /// The disk that it is on.
+    /// The disk that contains the segment.
     pub disk: DiskUuid,
-    /// Its number.
+    /// The segment number.
     pub segment: SegmentId,
 }
 
 impl Scan<'_> {
-    /// What is at `offset`, a multiple of [`RECORD_ALIGN`]; None at the end of the file. Reads and
-    /// checks the whole record.
+    /// Returns the record or gap at `offset`, which must be a multiple of [`RECORD_ALIGN`], or `None` at the end of the
+    /// file. A record is read and verified completely.
     pub fn next(&self, offset: u64) -> Result<Option<Found>, ScanError> {
         let length = self.file.length().map_err(|error| self.io(offset, error))?;
         if offset >= length {
@@ -98,7 +97,7 @@ impl Scan<'_> {
         }
     }
 
-    /// The first header from `offset` on, without a look at what is behind it; None if there is none.
+    /// Returns the first header at or after `offset`, or `None` if there is none. The record's payload is not verified.
     pub fn next_header(&self, offset: u64) -> Result<Option<RecordHeader>, ScanError> {
         let length = self.file.length().map_err(|error| self.io(offset, error))?;
         if offset >= length {
@@ -110,7 +109,7 @@ impl Scan<'_> {
         }
     }
 
-    /// The header at `offset`, if a record of this very place is there.
+    /// Returns the header at `offset`, if it is valid and was written to exactly this location.
     pub(super) fn header(&self, offset: u64) -> Result<Option<RecordHeader>, ScanError> {
         let bytes = self.file.read_at(offset, HEADER_BYTES).map_err(|error| self.io(offset, error))?;
         let Ok(bytes) = <&[u8; HEADER_BYTES]>::try_from(bytes.as_slice()) else { return Ok(None) };
@@ -136,7 +135,7 @@ impl Scan<'_> {
         }
     }
 
-    /// The first place from `from` on where a record begins, or the end of the file.
+    /// Returns the offset of the first record at or after `from`, or the length of the file if there is none.
     fn search(&self, from: u64, length: u64) -> Result<u64, ScanError> {
         let mut window_start = from;
         while window_start < length {
@@ -157,7 +156,7 @@ impl Scan<'_> {
     }
 }
 
-/// Whether chaining values and payload are those of this hash.
+/// Returns whether the chaining values and the payload match this hash.
 fn body_is_whole(hash: &BlockHash, groups: &[u8], payload: &[u8]) -> bool {
     let tree = BlockTree::of(payload);
     tree.hash == *hash && tree.groups.as_flattened() == groups && groups.len().is_multiple_of(CHAINING_VALUE_BYTES)

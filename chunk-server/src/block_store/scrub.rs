@@ -1,6 +1,6 @@
-//! Reads the records of all segments in turn and checks them, so many bytes at a time. What is found
-//! damaged is noted in the index, and the metadata leader has it repaired. Its position is kept over a
-//! restart, as far as the index is.
+//! The scrub, which reads and verifies the records of all segments in turn, a limited number of bytes at a time. It
+//! marks damaged records in the index, and the metadata leader then schedules their repair. The scrub's position is
+//! stored in the index, so it survives a restart once the index has been flushed.
 
 use cairn_common::block::BlockId;
 
@@ -14,20 +14,20 @@ use cairn_common::telemetry::metric_names;
 pub(super) struct Scrub {
     segment: SegmentId,
     offset: u64,
-    /// Bytes read beyond the last budget.
+    /// The number of bytes that were read in excess of the last budget.
     debt: u64,
-    /// Records found in this segment; None if the scrub did not begin at its start.
+    /// The number of records found in this segment, or `None` if the scrub resumed in the middle of the segment.
     records: Option<u64>,
 }
 
 impl Scrub {
-    /// Goes on where the last one stopped.
+    /// Creates a scrub that resumes at the stored position.
     pub(super) fn new(shared: &Shared) -> Self {
         let (segment, offset) = shared.index.scrub_position().unwrap_or_default();
         Self { segment, offset, debt: 0, records: (offset == 0).then_some(0) }
     }
 
-    /// Reads about so many bytes.
+    /// Verifies approximately `budget` bytes of records.
     pub(super) fn run(&mut self, shared: &Shared, budget: u64) {
         let mut left = budget.saturating_sub(self.debt);
         self.debt = self.debt.saturating_sub(budget);
@@ -40,7 +40,7 @@ impl Scrub {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => break,
                 Err(error) => {
-                    // Not read: skip to the next segment; what is there is found when it is asked for.
+                    // Skip to the next segment. Any damage in this segment is detected when its blocks are read.
                     tracing::error!(%error, "scrub cannot read");
                     self.go_to(SegmentId(self.segment.0 + 1));
                     break;
@@ -57,9 +57,10 @@ impl Scrub {
         }
     }
 
-    /// Checks one record, or moves on to the next segment. None at the end of a round.
+    /// Verifies one record, or advances to the next segment. Returns the number of bytes read, or `None` at the end of
+    /// a pass over the disk.
     fn step(&mut self, shared: &Shared) -> Result<Option<u64>, ScanError> {
-        // Only what is durable and indexed; the writer is at work behind it.
+        // Scrub only durable and indexed records, because the writer may be writing beyond them.
         let known = shared.index.position();
         if self.segment > known.segment || (self.segment == known.segment && self.offset >= known.offset) {
             if self.segment == known.segment {
@@ -98,7 +99,8 @@ impl Scrub {
                     shared.record_damage(header.block, entry);
                 }
             }
-            // A hole, or a header that cannot be read: their number tells at the end of the segment.
+            // A gap is either a hole or a corrupt header. The record count at the end of the segment reveals missing
+            // records.
             Found::Gap { .. } => {}
         }
         Ok(Some(found.end() - start))
@@ -112,8 +114,9 @@ impl Scrub {
         (self.segment, self.offset, self.records) = (segment, 0, Some(0));
     }
 
-    /// At the end of a segment: records that the index knows and whose headers cannot be read are damaged. With
-    /// fewer records than the index knows there must be some. Rare: it walks the index.
+    /// Marks indexed records of the current segment as damaged if their headers are invalid. It is called at the end of
+    /// a segment, and acts only if the scrub found fewer records than the index lists. That is rare, and requires a
+    /// scan of the whole index.
     fn look_for_lost(&self, shared: &Shared) -> Result<(), ScanError> {
         let known = shared.index.usage_of(self.segment).records;
         if self.records.is_none_or(|found| found >= known) {

@@ -1,8 +1,9 @@
-//! How much of each segment the index refers to, so that a segment without live records can be removed,
-//! and one whose records are mostly dead can be rewritten, without a walk over the index.
+//! Tracks how much of each segment the index references. This allows removing a segment without live records, and
+//! rewriting a mostly dead segment, without scanning the index.
 //!
-//! In the index: a row `{table u8 = 4}{segment u64 be}` → `{version u8}{records u64}{bytes u64}`, little
-//! endian, for each segment with live records. Rows are written together with the entries that they count.
+//! The index has one row `{table u8 = 4}{segment u64 be}` → `{version u8}{records u64}{bytes u64}` for each segment
+//! with live records. The value's integers are little endian. A row is written atomically with the entries that it
+//! counts.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +14,16 @@ use super::record::record_bytes;
 const VERSION: u8 = 1;
 const VALUE_BYTES: usize = 17;
 
-/// Live records of one segment: those that an entry of the index refers to, damaged ones included.
+/// The live records of one segment. A record is live if an index entry references it, even if it is damaged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SegmentUsage {
-    /// How many.
+    /// The number of live records.
     pub(super) records: u64,
-    /// Their bytes, padding included.
+    /// Their total size in bytes, including padding.
     pub(super) bytes: u64,
 }
 
-/// Live records of all segments that have any.
+/// The usage of all segments that have live records.
 pub(super) type UsageBySegment = BTreeMap<SegmentId, SegmentUsage>;
 
 impl SegmentUsage {
@@ -36,7 +37,7 @@ impl SegmentUsage {
         self.bytes = self.bytes.saturating_sub(record_bytes(entry.stored_bytes));
     }
 
-    /// The value of its row; None if there is to be none.
+    /// Encodes the value of the segment's row. Returns `None` if the segment has no live records and needs no row.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         (self.records > 0).then(|| {
             let mut bytes = Vec::with_capacity(VALUE_BYTES);
@@ -47,7 +48,7 @@ impl SegmentUsage {
         })
     }
 
-    /// None if the bytes are of no version known here.
+    /// Decodes the value of a row. Returns `None` if the bytes are not in a known format.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&VERSION, fields) = bytes.split_first()? else { return None };
         let ([records, bytes], []) = fields.as_chunks::<8>() else { return None };
@@ -55,14 +56,14 @@ impl SegmentUsage {
     }
 }
 
-/// Key of a segment's row.
+/// Returns the key of a segment's row.
 pub(super) fn usage_key(segment: SegmentId) -> Vec<u8> {
     let mut key = vec![Table::Segments as u8];
     key.extend(segment.0.to_be_bytes());
     key
 }
 
-/// The segment of a row; None for another table's key.
+/// Returns the segment that a key identifies, or `None` if the key belongs to another table.
 pub(super) fn segment_of_key(key: &[u8]) -> Option<SegmentId> {
     let (table, number) = key.split_first()?;
     (*table == Table::Segments as u8).then_some(SegmentId(u64::from_be_bytes(number.try_into().ok()?)))
@@ -72,7 +73,7 @@ pub(super) fn segment_of_key(key: &[u8]) -> Option<SegmentId> {
 mod tests {
     use super::*;
 
-    /// The bytes of version 1, for ever.
+    /// The encoding of version 1 must never change.
     #[test]
     fn golden_bytes() {
         let usage = SegmentUsage { records: 3, bytes: 0x0102 };

@@ -1,5 +1,4 @@
-//! Open segment files, a bounded number of them, shared by reads and scrub. No lock is held over IO on
-//! a file, only over opening one.
+//! A bounded cache of open segment files, which reads and the scrub share. Its lock is never held during I/O.
 
 use std::collections::HashMap;
 use std::io;
@@ -9,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::disk::{Disk, SegmentFile, SegmentId};
 
-/// Most segment files kept open.
+/// The maximum number of segment files that are kept open.
 const MAX_OPEN: usize = 512;
 
 /// The segment files of a disk.
@@ -25,17 +24,17 @@ struct Open {
 }
 
 impl Segments {
-    /// Of this disk.
+    /// Creates an empty cache for a disk.
     pub fn new(disk: Arc<dyn Disk>) -> Self {
         Self { disk, open: Mutex::default() }
     }
 
-    /// The disk below.
+    /// Returns the underlying disk.
     pub fn disk(&self) -> &dyn Disk {
         &*self.disk
     }
 
-    /// An open file of a segment.
+    /// Returns the file of a segment, and opens it if necessary.
     pub fn file(&self, segment: SegmentId) -> io::Result<Arc<dyn SegmentFile>> {
         {
             let mut open = self.open.lock();
@@ -51,14 +50,14 @@ impl Segments {
         Ok(file)
     }
 
-    /// Makes a new segment. The caller syncs the folder.
+    /// Creates a segment. The caller must sync the directory.
     pub fn create(&self, segment: SegmentId) -> io::Result<Arc<dyn SegmentFile>> {
         let file = self.disk.create(segment)?;
         self.add(segment, file.clone());
         Ok(file)
     }
 
-    /// Deletes a segment. Who is reading it can go on. The caller syncs the folder.
+    /// Deletes a segment. Reads that already have the file open can continue. The caller must sync the directory.
     pub fn remove(&self, segment: SegmentId) -> io::Result<()> {
         self.open.lock().files.remove(&segment);
         self.disk.remove(segment)

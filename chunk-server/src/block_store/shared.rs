@@ -1,5 +1,5 @@
-//! What the writer, the readers, the scrub and the reports of one disk share. It owns no thread and
-//! does no IO by itself.
+//! The state that the writer, the readers, the scrub and the reports of one disk share. It owns no thread, and does I/O
+//! only on behalf of its callers.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -29,13 +29,14 @@ pub(super) struct Shared {
     pub(super) index: Index,
     pub(super) health: Health,
     pub(super) health_reports: PendingHealthReports,
-    /// The writer's thread waits for the disk.
+    /// Indicates when the writer's thread is waiting for the disk.
     pub(super) disk_wait: DiskWait,
     pub(super) occupancy: Occupancy,
     pub(super) sync_times: SyncTimes,
-    /// Read and written for others since maintenance has looked.
+    /// The number of bytes read and written for requests since the maintenance thread last checked.
     pub(super) served_bytes: AtomicU64,
-    /// Dead, and given back as soon as room is short or programs leave time: as good as free.
+    /// The dead bytes whose reclamation is deferred. They are reported as free, because they are reclaimed as soon as
+    /// space runs low or the disk is idle.
     pub(super) deferred_bytes: AtomicU64,
     index_flushes: IndexFlushes,
     dirty: AtomicBool,
@@ -66,7 +67,7 @@ impl Shared {
         }
     }
 
-    /// What may still be written. On an error of the disk that is nothing.
+    /// Returns the space that is still available. If the disk returns an error, no space is available.
     pub(super) fn room(&self) -> Room {
         let used = self.occupancy.total();
         match self.segments.disk().space() {
@@ -75,12 +76,12 @@ impl Shared {
         }
     }
 
-    /// Whether less than a segment is free outside of the write reserve.
+    /// Returns whether the free space outside the write reserve is smaller than one segment.
     pub(super) fn is_nearly_full(&self) -> bool {
         self.room().for_puts(false) < self.options.segment_bytes
     }
 
-    /// Makes all that was applied to the index durable, with others who want that; see [`IndexFlushes::flush`].
+    /// Makes all applied index changes durable, sharing the flush with concurrent callers. See [`IndexFlushes::flush`].
     pub(super) fn flush_index(&self, pause: Duration) -> Result<(), IndexError> {
         let result = self.index_flushes.flush(&self.index, pause);
         match &result {
@@ -91,17 +92,17 @@ impl Shared {
         result
     }
 
-    /// The index changed since it was last flushed.
+    /// Records that the index has changed since its last flush.
     pub(super) fn index_is_dirty(&self) {
         self.dirty.store(true, Ordering::Release);
     }
 
-    /// Whether the index changed, and forgets it.
+    /// Returns whether the index has changed, and clears that flag.
     pub(super) fn take_dirty(&self) -> bool {
         self.dirty.swap(false, Ordering::AcqRel)
     }
 
-    /// Takes note that a record is damaged: in the index, in the next report, in the metrics.
+    /// Marks a record as damaged in the index, queues a report for the leader, and updates the metrics.
     pub(super) fn record_damage(&self, block: BlockId, entry: IndexEntry) {
         if entry.damaged {
             return;

@@ -1,7 +1,7 @@
-//! The store of one disk: put, read, has, list. Opening recovers; dropping writes what is queued and
-//! makes the index durable.
+//! The block store of one disk, which stores, reads, lists and deletes blocks. Opening a store runs recovery. Dropping
+//! it writes the queued blocks and flushes the index.
 //!
-//! Durability: [`DiskStore::put`] answers `Durable` only for what survives a power failure.
+//! Durability: [`DiskStore::put`] returns `Durable` only for blocks that will survive a power failure.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -38,15 +38,16 @@ use super::segments::Segments;
 use super::shared::Shared;
 use super::writer::Writer;
 
-/// Bytes of blocks that may wait for the writer; who brings more waits before.
+/// The maximum number of bytes in the writer's queue. Further puts wait until the queue has space.
 const MAX_QUEUED_BYTES: usize = 256 << 20;
-/// Unit of the queue's bound: a permit is so many bytes.
+/// The number of queued bytes that one semaphore permit represents.
 const PERMIT_BYTES: usize = 4096;
-/// The index is locked for so many deletes at once.
+/// The maximum number of blocks that are deleted while the index's lock is held.
 const DELETES_AT_ONCE: usize = 64;
-/// Deletes wait for each other so long, so that they share a flush of the index.
+/// The minimum interval between index flushes for deletes, so that concurrent deletes share a flush.
 const DELETE_FLUSH_PAUSE: Duration = Duration::from_millis(200);
-/// An index is begun anew so often in one start: because it is damaged, and because there is no room for two.
+/// The maximum number of times that opening a disk restarts an index rebuild. The causes are a damaged index, and a
+/// lack of space for both the old and the new index.
 const MAX_REBUILDS: u32 = 3;
 
 /// A disk cannot be opened.
@@ -55,55 +56,55 @@ pub enum StoreError {
     /// The disk failed.
     #[error("{action}: {error}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// Why it failed.
         error: std::io::Error,
     },
-    /// The index failed, and rebuilding it, too.
+    /// The index can be neither used nor rebuilt.
     #[error(transparent)]
     Index(#[from] IndexError),
-    /// What is on the disk cannot be read or understood; nothing was changed.
+    /// The segments cannot be read or interpreted. Nothing was changed.
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
 }
 
-/// State of a disk, for reports.
+/// The state of a disk, as reported to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreReport {
     /// Capacity in bytes.
     pub capacity_bytes: u64,
-    /// Bytes that may still be written, without the reserve.
+    /// The free space in bytes, excluding the write reserve.
     pub free_bytes: u64,
-    /// The write reserve.
+    /// The size of the write reserve, in bytes.
     pub reserve_bytes: u64,
-    /// Free bytes of all, the reserve among them.
+    /// The free space in bytes, including the write reserve.
     pub room_bytes: u64,
-    /// The file system that it is on, see [`super::disk::Space`].
+    /// The identifier of the disk's file system. See [`super::disk::Space`].
     pub file_system: u64,
-    /// Blocks on the disk, damaged ones included.
+    /// The number of blocks on the disk, including damaged ones.
     pub blocks: u64,
-    /// Damaged blocks.
+    /// The number of damaged blocks.
     pub damaged_blocks: u64,
-    /// Why the disk failed, or None.
+    /// The reason why the disk failed, or `None` if it is healthy.
     pub failure: Option<String>,
 }
 
-/// What the bytes of a disk's segments are used for.
+/// A breakdown of the space that a disk's segments occupy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreUsage {
-    /// Records of blocks that are here.
+    /// The size of the live records, in bytes.
     pub live_bytes: u64,
-    /// All else that takes space: records that nobody needs, and what is left between holes. It
-    /// includes the holes themselves where they are not known to free space.
+    /// All other occupied space, which consists of dead records and partial pages between holes. It includes the holes
+    /// themselves on file systems where they are not known to free space.
     pub dead_bytes: u64,
-    /// Given back to the file system since the start.
+    /// The number of bytes reclaimed since the disk was opened.
     pub returned_bytes: u64,
 }
 
 /// The blocks of one disk.
 pub struct DiskStore {
-    /// There until the store is dropped, maintenance only with threads of its own.
+    /// The writer, which exists until the store is dropped. `maintenance` exists only if the store has its own threads.
     writer: Option<Writer>,
     maintenance: Option<Maintenance>,
     shared: Arc<Shared>,
@@ -113,8 +114,8 @@ pub struct DiskStore {
 }
 
 impl DiskStore {
-    /// Opens a disk: brings the index in `index_folder` (made if absent, rebuilt if proven to be damaged) up to
-    /// the segments. Blocks on IO; a full rebuild reads the whole disk.
+    /// Opens a disk, and brings the index in `index_folder` up to date with the segments. The index is created if it is
+    /// missing, and rebuilt if it is proven to be damaged. Blocks on I/O, and a full rebuild reads the whole disk.
     pub fn open(
         disk: Arc<dyn Disk>,
         index_folder: &Path,
@@ -124,7 +125,7 @@ impl DiskStore {
         Self::open_with_progress(disk, index_folder, uuid, options, &Progress::default())
     }
 
-    /// The same; writes to `progress` how far it is.
+    /// Works like [`Self::open`], and reports its progress to `progress`.
     pub fn open_with_progress(
         disk: Arc<dyn Disk>,
         index_folder: &Path,
@@ -150,7 +151,7 @@ impl DiskStore {
         }
     }
 
-    /// Opens a disk with an index that is open.
+    /// Opens a disk with an index that is already open.
     pub fn open_on(
         disk: Arc<dyn Disk>,
         index: Index,
@@ -160,7 +161,7 @@ impl DiskStore {
         Self::open_on_with_progress(disk, index, uuid, options, &Progress::default())
     }
 
-    /// The same; writes to `progress` how far it is.
+    /// Works like [`Self::open_on`], and reports its progress to `progress`.
     pub fn open_on_with_progress(
         disk: Arc<dyn Disk>,
         index: Index,
@@ -198,13 +199,13 @@ impl DiskStore {
         Ok(store)
     }
 
-    /// Stores blocks. Answers when each is durable or cannot be; one outcome a block, in order. If the
-    /// future is dropped, the blocks may be stored all the same.
+    /// Stores blocks, and returns once each of them is durable or has failed. The result has one outcome per block, in
+    /// order. If the future is dropped, the blocks may still be stored.
     pub async fn put(&self, blocks: Vec<PreparedBlock>) -> Vec<PutOutcome> {
         self.put_stamped(blocks).await.into_iter().map(|(outcome, _)| outcome).collect()
     }
 
-    /// The same, with the generations of the replicas; 0 where there is none.
+    /// Works like [`Self::put`], and also returns the generation of each replica, or 0 if the block was not stored.
     pub async fn put_stamped(&self, blocks: Vec<PreparedBlock>) -> Vec<(PutOutcome, Generation)> {
         let nothing = vec![(PutOutcome::NoDisk, Generation(0)); blocks.len()];
         if self.failure().is_some() {
@@ -220,13 +221,14 @@ impl DiskStore {
         writer.handle().put(blocks).await.unwrap_or(nothing)
     }
 
-    /// Reads the groups of a block that cover `length` bytes from `offset` on. Blocks on IO.
+    /// Reads the verification groups of a block that cover `length` bytes starting at `offset`. Blocks on I/O.
     pub fn read(&self, block: &BlockId, offset: u32, length: u32) -> ReadOutcome {
         self.served(length.into());
         reader::read(&self.shared, block, offset, length)
     }
 
-    /// A whole replica and its file, for another process to read. Blocks on IO of the index.
+    /// Returns the location of an intact replica and its segment file, for another process to read. Blocks on index
+    /// I/O.
     pub fn find(&self, block: &BlockId) -> Option<(Record, OwnedFd)> {
         let found = if self.failure().is_none() { reader::find(&self.shared, block) } else { None };
         found.inspect(|(record, _)| self.served(record.bytes.into()))
@@ -236,13 +238,14 @@ impl DiskStore {
         self.shared.served_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Whether the block is here, durable, and whole as far as is known. Blocks on IO of the index.
+    /// Returns whether the disk has a durable replica of the block that is not known to be damaged. Blocks on index
+    /// I/O.
     pub fn has(&self, block: &BlockId) -> bool {
         self.failure().is_none() && matches!(self.shared.index.entry(block), Ok(Some(entry)) if !entry.damaged)
     }
 
-    /// The generations of whole replicas, raised durably to the ones wanted; None where there is no whole one.
-    /// Blocks on IO.
+    /// Durably raises each intact replica to at least the wanted generation. Returns the resulting generations, with
+    /// `None` for a block without an intact replica. Blocks on I/O.
     pub fn held(&self, wanted: &[(BlockId, Generation)]) -> Vec<Option<Generation>> {
         let nothing = vec![None; wanted.len()];
         if self.failure().is_some() {
@@ -260,27 +263,27 @@ impl DiskStore {
         })
     }
 
-    /// Deletes replicas that are older than `condemned`. When it returns, none of them comes back after a crash,
-    /// and their space is about to be given back. Blocks on IO.
+    /// Deletes the replicas that are older than `condemned`. Once this returns, a crash cannot restore them, and their
+    /// space will be reclaimed. Blocks on I/O.
     pub fn delete(&self, blocks: &[BlockId], condemned: Generation) -> Result<(), IndexError> {
         self.delete_all(&[(blocks, condemned)])
     }
 
-    /// The same for several sets of blocks.
+    /// Works like [`Self::delete`] for several sets of blocks.
     pub fn delete_all(&self, deletes: &[(&[BlockId], Generation)]) -> Result<(), IndexError> {
         deletes.iter().try_for_each(|(blocks, condemned)| self.forget(blocks, *condemned).map(|_| ()))?;
         self.make_deletes_durable()
     }
 
-    /// Deletes replicas that are older than `condemned` from the index; answers how many. A crash may bring them
-    /// back until [`DiskStore::make_deletes_durable`] has returned. Blocks on IO of the index.
+    /// Removes the replicas that are older than `condemned` from the index, and returns their number. A crash can
+    /// restore them until [`DiskStore::make_deletes_durable`] has returned. Blocks on index I/O.
     pub fn forget(&self, blocks: &[BlockId], condemned: Generation) -> Result<u64, IndexError> {
         if let Some(reason) = self.failure() {
             return Err(IndexError::Database(reason.to_owned()));
         }
         let mut deleted = 0;
         for some in blocks.chunks(DELETES_AT_ONCE) {
-            // Brings them into memory before the index is locked.
+            // Load the entries into the cache before the index is locked.
             some.iter().try_for_each(|block| self.shared.index.entry(block).map(|_| ()))?;
             deleted += self.shared.index.delete(some, condemned)?;
         }
@@ -288,7 +291,7 @@ impl DiskStore {
         Ok(deleted)
     }
 
-    /// From here on no crash brings back what was deleted, and its space is given back. Blocks on IO.
+    /// Makes earlier deletes durable, so that a crash cannot undo them and their space can be reclaimed. Blocks on I/O.
     pub fn make_deletes_durable(&self) -> Result<(), IndexError> {
         let has_threads = self.shared.options.threads == Threads::Own;
         self.shared.flush_index(if has_threads { DELETE_FLUSH_PAUSE } else { Duration::ZERO })?;
@@ -298,18 +301,19 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Sets the lowest generation of all replicas, unless it was set before; durably. Blocks on IO.
+    /// Durably sets the base generation, which is the lowest generation of any replica, unless it is already set.
+    /// Blocks on I/O.
     pub fn set_base(&self, base: Generation) -> Result<(), IndexError> {
         if self.shared.index.set_base(base)? { self.shared.flush_index(Duration::ZERO) } else { Ok(()) }
     }
 
-    /// Whether it was set.
+    /// Returns whether the base generation is set.
     pub fn has_base(&self) -> bool {
         self.shared.index.base() != Generation(0)
     }
 
-    /// Gives back all space that can be given back. Maintenance does it all the time; this is for stores without
-    /// threads of their own, and for tests. Blocks on IO.
+    /// Reclaims as much space as possible. The maintenance thread does this continuously, so this method is meant for
+    /// tests and for stores without their own threads. Blocks on I/O.
     pub fn reclaim(&self) {
         let Some(writer) = &self.writer else { return };
         let mut reclaimer = self.reclaimer.lock();
@@ -322,12 +326,12 @@ impl DiskStore {
         }
     }
 
-    /// Names, generations and sizes of all replicas in order, after `after`; see [`Index::inventory`].
+    /// Returns the IDs, generations and sizes of the replicas that follow `after`, in order. See [`Index::inventory`].
     pub fn inventory(&self, after: Option<&BlockId>, limit: usize) -> Result<(Vec<HeldRecord>, bool), IndexError> {
         self.shared.index.inventory(after, limit)
     }
 
-    /// What its bytes are used for.
+    /// Returns a breakdown of the space that the segments occupy.
     pub fn usage(&self) -> StoreUsage {
         let live_bytes = self.shared.index.live_bytes();
         let occupancy = &self.shared.occupancy;
@@ -338,7 +342,7 @@ impl DiskStore {
         }
     }
 
-    /// Whole blocks of a partition; see [`Index::list`].
+    /// Returns the intact blocks of a partition. See [`Index::list`].
     pub fn list(
         &self,
         partition: PartitionId,
@@ -349,17 +353,17 @@ impl DiskStore {
         self.shared.index.list(partition, partitions, after, limit)
     }
 
-    /// The disk's id.
+    /// Returns the disk's UUID.
     pub fn uuid(&self) -> DiskUuid {
         self.shared.disk
     }
 
-    /// Why the disk failed, or None while it works.
+    /// Returns the reason why the disk failed, or `None` if it is healthy.
     pub fn failure(&self) -> Option<&str> {
         self.shared.health.failure()
     }
 
-    /// Its state.
+    /// Returns the state of the disk.
     pub fn report(&self) -> StoreReport {
         let room = self.shared.room();
         let deferred = self.shared.deferred_bytes.load(Ordering::Relaxed);
@@ -376,22 +380,22 @@ impl DiskStore {
         }
     }
 
-    /// How many of the damaged blocks count. 0 if the index cannot be read.
+    /// Returns the number of damaged blocks for which `counts` returns true, or 0 if the index cannot be read.
     pub fn damaged_blocks(&self, counts: impl Fn(&BlockId) -> bool) -> u64 {
         self.shared.index.damaged().map_or(0, |blocks| blocks.iter().filter(|block| counts(block)).count() as u64)
     }
 
-    /// How long a sync took lately. None: there were too few.
+    /// Returns the average duration of recent syncs, or `None` if there were too few.
     pub fn sync_time(&self) -> Option<Duration> {
         self.shared.sync_times.average(Instant::now())
     }
 
-    /// Reports about blocks that the metadata leader has not confirmed.
+    /// Returns the block health reports that the metadata leader has not yet acknowledged.
     pub fn health_reports(&self) -> &PendingHealthReports {
         &self.shared.health_reports
     }
 
-    /// Reports all known damage again: after a start, and to a leader that knows nothing.
+    /// Queues reports for all known damaged blocks again, for a leader that has no record of this server.
     pub fn report_all_damage(&self) {
         if let Err(error) = self.queue_known_damage() {
             self.shared.health.fail(error.to_string());
@@ -404,17 +408,17 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Says when the writer's thread waits for the disk.
+    /// Returns a handle that indicates when the writer's thread is waiting for the disk.
     pub fn disk_wait(&self) -> DiskWait {
         self.shared.disk_wait.clone()
     }
 
-    /// What recovery found when the disk was opened.
+    /// Returns what recovery found when the disk was opened.
     pub fn recovered(&self) -> Recovered {
         self.recovered
     }
 
-    /// Visits all that the index knows. For tests and tools: it walks the whole index.
+    /// Visits every index entry. This scans the whole index, so it is meant for tests and tools.
     pub fn for_each(&self, visit: impl FnMut(BlockId, IndexEntry) -> bool) -> Result<(), IndexError> {
         self.shared.index.for_each(visit)
     }
@@ -428,7 +432,7 @@ impl DiskStore {
 impl Drop for DiskStore {
     fn drop(&mut self) {
         self.maintenance = None;
-        // Writes what is queued; only then the index is complete.
+        // Dropping the writer commits the queued blocks, and the index is complete only after that.
         self.writer = None;
         if self.failure().is_none()
             && let Err(error) = self.shared.index.flush()

@@ -1,15 +1,15 @@
-//! How long syncs of a disk take, on average over the last moments: to be compared with other disks.
+//! Tracks the average duration of a disk's recent syncs, so that it can be compared with other disks.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// What is older than one or two of these does not count.
+/// The length of one measurement period. The average covers the current period and the previous one.
 const PERIOD: Duration = Duration::from_secs(10);
-/// Fewer syncs say nothing.
+/// The minimum number of syncs for a meaningful average.
 const ENOUGH: u32 = 3;
 
-/// Sums of the last period and of this one.
+/// The number and total duration of the syncs in the previous and the current period.
 #[derive(Debug, Default)]
 pub(super) struct SyncTimes(Mutex<Periods>);
 
@@ -31,7 +31,7 @@ impl Periods {
 }
 
 impl SyncTimes {
-    /// A sync that ended at `now`.
+    /// Records a sync that ended at `now`.
     pub(super) fn add(&self, now: Instant, took: Duration) {
         let mut periods = self.0.lock();
         periods.go_on(now);
@@ -39,7 +39,7 @@ impl SyncTimes {
         (*count, *sum) = (*count + 1, *sum + took);
     }
 
-    /// None: there were too few.
+    /// Returns the average duration of recent syncs, or `None` if there were too few.
     pub(super) fn average(&self, now: Instant) -> Option<Duration> {
         let mut periods = self.0.lock();
         periods.go_on(now);

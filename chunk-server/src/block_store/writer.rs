@@ -1,5 +1,5 @@
-//! The writer's thread and its queue. Whatever waits when the thread is free goes into one group
-//! commit; while it syncs, the next group gathers.
+//! The writer's thread and its queue. The thread combines the waiting jobs into one group commit. While it syncs, the
+//! jobs for the next group accumulate.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use super::options::Threads;
 use super::prepared::PreparedBlock;
 use super::shared::Shared;
 
-/// Most bytes of blocks in one group commit.
+/// The maximum number of bytes of block data in one group commit.
 const MAX_COMMIT_BYTES: usize = 64 << 20;
 
-/// Blocks of one request, and who waits for them.
+/// The blocks of one request, and the channel that receives their outcomes.
 struct Job {
     blocks: Vec<PreparedBlock>,
     done: oneshot::Sender<Vec<Stored>>,
@@ -34,22 +34,22 @@ struct QueueState {
     closed: bool,
 }
 
-/// The writer's thread. When it is dropped, what is queued is written and the thread ends.
+/// The writer's thread. Dropping this value writes the queued blocks and stops the thread.
 pub(super) struct Writer {
     handle: WriteHandle,
     thread: Option<JoinHandle<()>>,
 }
 
-/// The way to the writer.
+/// A handle for submitting blocks to the writer.
 #[derive(Clone)]
 pub(super) struct WriteHandle {
     queue: Arc<Queue>,
-    /// Without a thread: commits where a put is called.
+    /// The committer of a store without threads, which commits each put on the caller's thread.
     here: Option<Arc<Mutex<Committer>>>,
 }
 
 impl Writer {
-    /// Starts the thread, if there is to be one.
+    /// Creates the writer, and starts its thread unless the store runs without threads.
     pub(super) fn start(mut committer: Committer, shared: Arc<Shared>) -> std::io::Result<Self> {
         let queue = Arc::new(Queue::default());
         if shared.options.threads == Threads::Callers {
@@ -63,7 +63,7 @@ impl Writer {
                 let blocks: Vec<&[PreparedBlock]> = jobs.iter().map(|job| job.blocks.as_slice()).collect();
                 let outcomes = committer.commit(&blocks);
                 for (job, outcomes) in jobs.into_iter().zip(outcomes) {
-                    // Nobody waits any more if the caller ran out of time; the blocks are stored all the same.
+                    // The receiver is gone if the caller has timed out. The blocks are stored regardless.
                     let _ = job.done.send(outcomes);
                 }
             }
@@ -72,14 +72,14 @@ impl Writer {
         Ok(Self { handle: WriteHandle { queue, here: None }, thread: Some(thread) })
     }
 
-    /// The way to it.
+    /// Returns the handle for submitting blocks.
     pub(super) fn handle(&self) -> &WriteHandle {
         &self.handle
     }
 }
 
 impl WriteHandle {
-    /// Queues blocks. The receiver gets one outcome a block; it fails if the thread is gone.
+    /// Queues blocks. The receiver gets one outcome per block, or an error if the thread has exited.
     pub(super) fn put(&self, blocks: Vec<PreparedBlock>) -> oneshot::Receiver<Vec<Stored>> {
         let (done, receiver) = oneshot::channel();
         if let Some(committer) = &self.here {
@@ -95,10 +95,12 @@ impl WriteHandle {
         receiver
     }
 
-    /// Stores blocks and waits for it; nothing is answered if the thread is gone. Not for asynchronous code.
+    /// Stores blocks and waits for the outcomes. Returns an empty list if the thread has exited. Do not call this from
+    /// asynchronous code.
     pub(super) fn put_and_wait(&self, blocks: Vec<PreparedBlock>) -> Vec<Stored> {
         let mut receiver = self.put(blocks);
-        // Without a thread it is done, and perhaps within a runtime, where nothing may block.
+        // Without a thread, the result is already available. Try that first, because the caller may be inside an async
+        // runtime, where blocking is not allowed.
         receiver.try_recv().or_else(|_| receiver.blocking_recv()).unwrap_or_default()
     }
 }
@@ -108,14 +110,14 @@ impl Drop for Writer {
         self.handle.queue.state.lock().closed = true;
         self.handle.queue.filled.notify_one();
         if let Some(thread) = self.thread.take() {
-            // A panic was already noted by its guard.
+            // If the thread panicked, its guard has already marked the disk as failed.
             let _ = thread.join();
         }
     }
 }
 
 impl Queue {
-    /// Waits for jobs; None when the queue is closed and empty.
+    /// Waits for the jobs of the next group commit. Returns `None` when the queue is closed and empty.
     fn take(&self) -> Option<Vec<Job>> {
         let mut state = self.state.lock();
         while state.jobs.is_empty() && !state.closed {
@@ -134,7 +136,7 @@ impl Queue {
     }
 }
 
-/// Fails the disk when the writer's thread panics, so that nobody waits for a thread that is gone.
+/// Fails the disk and closes the queue if the writer's thread panics, so that no caller waits forever.
 struct FailOnPanic {
     shared: Arc<Shared>,
     queue: Arc<Queue>,

@@ -1,13 +1,13 @@
-//! What this server knows of the cluster's generations. Only the leader tells it: with each `Collect`, and with its
-//! requests that need a newer replica. Kept in memory: a server that has just started stamps as if it knew
-//! nothing, which can cost a put that is sent again, and no block.
+//! This server's knowledge of the cluster's garbage collection generations. It comes only from the leader, with each
+//! `Collect` and with requests that need a newer replica. The values are kept only in memory, so a server that has just
+//! started assigns the lowest generation. That can force a client to repeat a put, but cannot lose a block.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairn_common::ids::Generation;
 use tokio::sync::watch;
 
-/// Newest generation and floor, as far as is known.
+/// The newest generation and the floor generation that this server knows.
 #[derive(Debug)]
 pub struct Generations {
     run: u64,
@@ -18,7 +18,7 @@ pub struct Generations {
 
 impl Default for Generations {
     fn default() -> Self {
-        // Odd, so never 0, by which a leader asks for it.
+        // The run ID is odd and therefore never 0. The leader sends 0 to ask for the run ID.
         Self {
             run: rand::random::<u64>() | 1,
             newest: watch::Sender::new(Generation(1)),
@@ -29,41 +29,44 @@ impl Default for Generations {
 }
 
 impl Generations {
-    /// Another number with each start of the server. A leader that names it knows that its orders are newer than
-    /// the start.
+    /// Returns the run ID, which changes each time the server starts. A leader's request that contains it must have
+    /// been sent after the start.
     pub fn run(&self) -> u64 {
         self.run
     }
 
-    /// The leader says how far collection has come.
+    /// Records the newest generation and the floor that the leader has announced.
     pub fn learn(&self, newest: Generation, floor: Generation) {
         self.learn_newest(newest);
         self.floor.fetch_max(floor.0, Ordering::Relaxed);
         self.is_known.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the leader has said so since the start. Before that nothing is deleted.
+    /// Returns whether the leader has announced the generations since the server started. Nothing is deleted before
+    /// that.
     pub fn is_known(&self) -> bool {
         self.is_known.load(Ordering::Relaxed)
     }
 
-    /// The leader has named this generation.
+    /// Records a generation that appeared in a request from the leader.
     pub fn learn_newest(&self, generation: Generation) {
         self.newest.send_if_modified(|newest| std::mem::replace(newest, generation.max(*newest)) < generation);
     }
 
-    /// Completes when the leader has named this generation or a newer one.
+    /// Waits until the leader has announced this generation or a newer one.
     pub async fn reached(&self, generation: Generation) {
         // The sender is a part of `self`, so the channel stays open.
         let _ = self.newest.subscribe().wait_for(|newest| *newest >= generation).await;
     }
 
-    /// The generation of new bytes: never one to come, or a delete would spare them for no reason.
+    /// Returns the generation for newly written blocks. It is never a future generation, which would needlessly protect
+    /// the blocks from deletes.
     pub fn newest(&self) -> Generation {
         *self.newest.borrow()
     }
 
-    /// The generation of copies that repair makes: older than this, they would look deleted.
+    /// Returns the generation for replicas that repair creates. With an older generation, they would appear to have
+    /// been deleted.
     pub fn floor(&self) -> Generation {
         Generation(self.floor.load(Ordering::Relaxed))
     }

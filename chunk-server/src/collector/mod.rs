@@ -1,6 +1,6 @@
-//! Garbage collection as seen by a running server: [`generations`] is what it knows of the cluster, and
-//! [`moved_copies`] deletes what other disks have taken over. What the leader condemns is deleted by the service
-//! (`service/block_gc.rs`), by the rules of [`crate::block_gc`].
+//! Garbage collection on a running server. [`generations`] tracks the cluster's generations, and [`moved_copies`]
+//! deletes replicas that have moved to other disks. The service (`service/block_gc.rs`) deletes the blocks that the
+//! leader condemns, following the rules in [`crate::block_gc`].
 
 pub mod generations;
 pub mod moved_copies;

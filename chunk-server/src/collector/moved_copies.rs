@@ -1,10 +1,10 @@
-//! Deletes copies of partitions that were moved to other disks. Nobody else does it: the leader condemns only
-//! what no file refers to, and these blocks are in use.
+//! Deletes the local replicas of partitions that have moved to other disks. Nothing else deletes them, because the
+//! leader condemns only unreferenced blocks, and these blocks are still in use.
 //!
-//! A copy goes when the partition is at rest and does not name the disk, and when a majority of its owners, and
-//! all that answer, have the block whole on stable storage. The judgement and the change of the index happen
-//! while the table cannot change ([`TableKeeper::while_newest`]): a partition may come back at any time, and then
-//! the copies here count again.
+//! A replica is deleted only if its partition is no longer moving and the disk is not one of its owners. In addition, a
+//! majority of the owners must confirm that they have an intact, durable replica, and no owner may deny it. The final
+//! ownership check and the index change happen while the partition table cannot change ([`TableKeeper::while_newest`]).
+//! This is necessary because a partition can move back at any time, after which the local replicas count again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,18 +25,18 @@ use crate::disk_set::DiskSet;
 use crate::re_replication::Traffic;
 use crate::report::TableKeeper;
 
-/// Blocks looked at, and asked about, at once.
+/// The number of blocks that are examined, and confirmed with their owners, at a time.
 const PAGE: usize = 1024;
-/// Pause between two pages: a slow walk.
+/// The delay between two pages, which keeps the scan slow.
 const PAGE_PAUSE: Duration = Duration::from_millis(20);
-/// All is looked at again after this, or soon after a new table.
+/// The interval between full scans. A new partition table triggers a scan earlier.
 const ROUND_INTERVAL: Duration = Duration::from_secs(600);
-/// The table is looked at this often.
+/// The interval at which the task checks for a new partition table.
 const TABLE_INTERVAL: Duration = Duration::from_secs(2);
-/// An owner has this long to answer.
+/// The timeout of a request to an owner.
 const ANSWER_BOUND: Duration = Duration::from_secs(5);
 
-/// The task that deletes them.
+/// The background task that deletes moved replicas.
 pub struct MovedCopies {
     transport: Arc<dyn Transport>,
     disks: Arc<DiskSet>,
@@ -46,7 +46,7 @@ pub struct MovedCopies {
 }
 
 impl MovedCopies {
-    /// Ready to [`MovedCopies::run`].
+    /// Creates the task. Start it with [`MovedCopies::run`].
     pub fn new(
         transport: Arc<dyn Transport>,
         disks: Arc<DiskSet>,
@@ -57,11 +57,11 @@ impl MovedCopies {
         Self { transport, disks, tables, traffic, generations }
     }
 
-    /// Looks for copies and deletes them for ever; ends when it is dropped.
+    /// Finds and deletes moved replicas until the future is dropped.
     pub async fn run(self) {
         loop {
             let table = self.tables.current();
-            // A cluster of an older feature level deletes nothing.
+            // A cluster at an older feature level deletes nothing.
             let is_collecting = self.generations.is_known();
             let mut waited = Duration::ZERO;
             if is_collecting && !table.rows.is_empty() {
@@ -77,7 +77,7 @@ impl MovedCopies {
         }
     }
 
-    /// Looks at all blocks once, as long as the table stays.
+    /// Scans all blocks once. The scan is cut short if the partition table changes.
     async fn round(&self, table: &Arc<PartitionTable>) {
         let disks: Vec<_> = self.disks.numbered().into_iter().map(|(disk, _)| disk).collect();
         for disk in disks {
@@ -125,7 +125,7 @@ impl MovedCopies {
         }
     }
 
-    /// Those of the blocks that enough owners have durably.
+    /// Returns those of the blocks that enough owners have stored durably.
     async fn held_by_owners(&self, table: &PartitionTable, blocks: Vec<BlockId>) -> Vec<BlockId> {
         let mut by_owner: BTreeMap<DiskId, Vec<BlockId>> = BTreeMap::new();
         for block in &blocks {
@@ -146,7 +146,7 @@ impl MovedCopies {
         blocks.into_iter().filter(is_safe).collect()
     }
 
-    /// What one owner says of the blocks; nothing if it does not answer.
+    /// Asks one owner which of the blocks it has. Returns an empty list if the owner does not respond.
     async fn held(&self, table: &PartitionTable, owner: DiskId, blocks: Vec<BlockId>) -> Vec<(BlockId, bool)> {
         let Some(location) = table.disks.get(&owner) else { return Vec::new() };
         let wanted = blocks.iter().map(|block| (*block, Generation(0))).collect();
@@ -167,20 +167,20 @@ impl MovedCopies {
     }
 }
 
-/// Whether a block's partition is at rest on other disks.
+/// Returns whether a block's partition is owned only by other disks and is not moving.
 fn is_moved(table: &PartitionTable, block: &BlockId, disk: DiskId) -> bool {
     table.row_of(block).is_some_and(|row| row.next.is_empty() && !row.current.is_empty() && !row.owns(disk))
 }
 
-/// The moved blocks of one page of the disk, and the last name of it unless it was the last page. None: the disk
-/// cannot be read.
+/// Returns the moved blocks in one page of the disk's inventory, and the ID after which the next page starts, if there
+/// is one. Returns `None` if the disk cannot be read.
 fn page(
     store: &DiskStore,
     disk: DiskId,
     table: &PartitionTable,
     after: Option<BlockId>,
 ) -> Option<(Vec<BlockId>, Option<BlockId>)> {
-    // One that has failed is opened again when nobody uses it any more.
+    // Stop scanning a failed disk, because it can be reopened only after all references to its store are dropped.
     let works = store.failure().is_none();
     let (records, is_end) = works.then(|| store.inventory(after.as_ref(), PAGE).ok())??;
     let last = records.last().map(|record| record.block).filter(|_| !is_end);

@@ -1,4 +1,4 @@
-//! Opens the data folder: locks it, formats it when it is empty, finds every disk that belongs to it.
+//! Opens the data directory (`DataFolder`): locks it, formats it if it is empty, and finds the disks that belong to it.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use super::lock::FolderLock;
 
 const IDENTITY_FILE: &str = "identity.toml";
 
-/// A data folder that this process has locked.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataFolder {
     incarnation: Incarnation,
@@ -24,29 +24,30 @@ pub struct DataFolder {
 /// A disk that belongs to this server.
 #[derive(Debug)]
 pub struct KnownDisk {
-    /// This formatting of the disk.
+    /// The UUID that the disk was given when it was formatted.
     pub uuid: DiskUuid,
     /// Its size when it was formatted, in bytes.
     pub capacity_bytes: u64,
-    /// Whether it is there.
+    /// Whether the disk is present.
     pub state: DiskState,
 }
 
-/// Whether a disk is there.
+/// Whether a disk is present.
 #[derive(Debug)]
 pub enum DiskState {
-    /// It is, and locked.
+    /// The disk is present, and this process has locked it.
     Present(DiskFolder),
-    /// It is not, or not as it should be; the text says more.
+    /// The disk is missing or unusable, for the given reason.
     Failed(String),
 }
 
 impl DataFolder {
-    /// Fails while [`Self::open`] would mistake encrypted storage for an empty directory. A formatted disk that is not
-    /// mounted is accepted: it may have died, it is never formatted again, and the other disks must serve.
+    /// Fails if [`Self::open`] would mistake locked encrypted storage for an empty directory. A formatted disk that is
+    /// not mounted is accepted, because it may have failed permanently and the other disks must still serve. Such a
+    /// disk is never formatted again.
     pub fn check_unlocked(data: &Path, disks: &[PathBuf]) -> Result<(), Locked> {
         locked_storage::check(data)?;
-        // `open` reports a file that cannot be read.
+        // If the file cannot be read, `open` will report the error.
         let Ok(identity) = IdentityFile::read(&data.join(IDENTITY_FILE)) else { return Ok(()) };
         let formatted = identity.map(|identity| identity.disks).unwrap_or_default();
         disks.iter().try_for_each(|disk| match formatted.iter().any(|line| line.path == *disk) {
@@ -55,8 +56,8 @@ impl DataFolder {
         })
     }
 
-    /// Opens `data` with the disk folders `disks` for the server `name` of `cluster`. An empty data
-    /// folder is formatted; so is a disk folder that was added to the configuration.
+    /// Opens the data directory `data` and the disk directories `disks` for the server `name` of `cluster`. It formats
+    /// the data directory if that is empty, and any disk directory that is new in the configuration.
     pub fn open(data: &Path, disks: &[PathBuf], cluster: ClusterId, name: &str) -> Result<Self, FolderError> {
         durable_file::create_private_folder(data)?;
         let lock = FolderLock::take(data)?;
@@ -77,7 +78,7 @@ impl DataFolder {
         for path in disks {
             let line = identity.disks.iter().find(|line| line.path == *path).cloned();
             known.push(match (Self::disk(&mut identity, path, is_new, &mut changed), line) {
-                // The other disks serve without it.
+                // Mark this disk as failed, so that the other disks can still serve.
                 (Err(error @ (FolderError::Io { .. } | FolderError::File(_))), Some(line)) => KnownDisk {
                     uuid: line.uuid,
                     capacity_bytes: line.capacity_bytes,
@@ -90,14 +91,14 @@ impl DataFolder {
         for (path, disk) in disks.iter().zip(&known) {
             let has_moved = |line: &DiskLine| line.uuid == disk.uuid && !disks.contains(&line.path);
             if let Some(index) = identity.disks.iter().position(has_moved) {
-                // It goes first, because a former disk may have had the same path.
+                // Put it first, because the entry of a former disk may have the same path.
                 let moved = DiskLine { path: path.clone(), ..identity.disks.remove(index) };
                 identity.disks.insert(0, moved);
                 changed = true;
             }
         }
         for line in identity.disks.iter().filter(|line| !known.iter().any(|disk| disk.uuid == line.uuid)) {
-            // It stays in the file, for the case that it comes back.
+            // The disk stays in the identity file in case it is configured again.
             tracing::warn!(
                 disk = %line.uuid,
                 last_at = %line.path.display(),
@@ -110,12 +111,12 @@ impl DataFolder {
         Ok(Self { incarnation: identity.incarnation, disks: known, _lock: lock })
     }
 
-    /// This life of the data folder.
+    /// Returns the incarnation, which identifies the data directory since it was last formatted.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// The disks of all configured folders, also where one is missing. The lock stays with the folder.
+    /// Takes the disks of all configured directories, including missing disks. The data directory stays locked.
     pub fn take_disks(&mut self) -> Vec<KnownDisk> {
         std::mem::take(&mut self.disks)
     }
@@ -131,8 +132,9 @@ impl DataFolder {
         Ok(IdentityFile { cluster, name: name.to_owned(), incarnation, disks: Vec::new() })
     }
 
-    /// Finds the disk of a configured folder. `is_new`: the data folder is being formatted, so that a
-    /// disk folder without blocks is a format that was interrupted.
+    /// Finds or formats the disk in a configured directory. `is_new` means that the data directory is being formatted.
+    /// In that case, a disk directory without blocks may be left over from an interrupted format, and is formatted
+    /// again.
     fn disk(
         identity: &mut IdentityFile,
         path: &Path,
@@ -153,7 +155,7 @@ impl DataFolder {
                 });
             }
         } else if let Some(line) = identity.disks.iter().find(|line| line.path == path) {
-            // Unmounted, or wiped: never made anew by itself.
+            // The disk is unmounted or was wiped. It is never reformatted automatically.
             let reason = format!(
                 "{} was disk {} and is not formatted: mount the disk. If it is lost, configure a new folder for its \
                  replacement",
@@ -267,7 +269,7 @@ mod tests {
             );
             assert!(matches!(folder.disks[0].state, DiskState::Present(_)));
             drop(folder);
-            // The empty folder of a missing mount is the same.
+            // An empty mount point must be treated like a missing directory.
             let _ = std::fs::create_dir(place.disk("b"));
         }
     }
@@ -279,7 +281,7 @@ mod tests {
         let file = place.disk("b").join("disk.toml");
         let good = std::fs::read(&file).unwrap();
         std::fs::remove_file(&file).unwrap();
-        // Reading it fails, and not because it is not there.
+        // Make reading the file fail with an error other than "not found".
         std::fs::create_dir(&file).unwrap();
         let folder = place.open(&["a", "b"]).unwrap();
         assert_eq!(uuids(&folder), disks);
@@ -328,7 +330,7 @@ mod tests {
     fn an_interrupted_format_is_begun_again() {
         let place = Place::new();
         drop(place.open(&["a"]).unwrap());
-        // The crash came before identity.toml was written.
+        // Simulate a crash before identity.toml was written.
         std::fs::remove_file(place.data().join("identity.toml")).unwrap();
         let folder = place.open(&["a"]).unwrap();
         assert!(matches!(folder.disks[0].state, DiskState::Present(_)));

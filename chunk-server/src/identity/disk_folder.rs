@@ -1,4 +1,5 @@
-//! A disk folder: `disk.toml` with its UUID, `segments/`, `index/`, and a lock.
+//! A disk directory (`DiskFolder`), which contains `disk.toml` with the disk's UUID, `segments/`, `index/` and a lock
+//! file.
 
 use std::path::{Path, PathBuf};
 
@@ -20,7 +21,7 @@ struct Text {
     incarnation: String,
 }
 
-/// Who a disk folder belongs to.
+/// The UUID of a disk, and the cluster and server incarnation that it belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DiskIdentity {
     pub(super) uuid: DiskUuid,
@@ -28,7 +29,7 @@ pub(super) struct DiskIdentity {
     pub(super) incarnation: Incarnation,
 }
 
-/// A disk folder that this process has locked.
+/// A disk directory that this process has locked.
 #[derive(Debug)]
 pub struct DiskFolder {
     path: PathBuf,
@@ -36,7 +37,7 @@ pub struct DiskFolder {
 }
 
 impl DiskFolder {
-    /// Locks an existing, formatted disk folder.
+    /// Locks an existing, formatted disk directory.
     pub(super) fn open(path: &Path) -> Result<Self, FolderError> {
         durable_file::create_private_folder(path)?;
         let folder = Self { path: path.to_path_buf(), _lock: FolderLock::take(path)? };
@@ -44,7 +45,7 @@ impl DiskFolder {
         Ok(folder)
     }
 
-    /// Formats an empty folder.
+    /// Formats an empty directory.
     pub(super) fn format(path: &Path, identity: &DiskIdentity) -> Result<Self, FolderError> {
         durable_file::create_private_folder(path)?;
         let folder = Self { path: path.to_path_buf(), _lock: FolderLock::take(path)? };
@@ -62,18 +63,18 @@ impl DiskFolder {
         Ok(folder)
     }
 
-    /// Where the segments are.
+    /// Returns the directory of the segments.
     pub fn segments(&self) -> PathBuf {
         self.path.join("segments")
     }
 
-    /// Where the index is.
+    /// Returns the directory of the index.
     pub fn index(&self) -> PathBuf {
         self.path.join("index")
     }
 }
 
-/// Whose disk this is; None if the folder is not formatted or not there.
+/// Reads the identity of a disk. Returns `None` if the directory is missing or not formatted.
 pub(super) fn identity_of(path: &Path) -> Result<Option<DiskIdentity>, FolderError> {
     let file = path.join("disk.toml");
     let text = match durable_file::read_settled_to_string(&file) {
@@ -94,7 +95,8 @@ pub(super) fn identity_of(path: &Path) -> Result<Option<DiskIdentity>, FolderErr
     }))
 }
 
-/// Whether a folder holds segments (or cannot be looked at, which must not be taken for empty).
+/// Returns whether a disk directory contains segments. An unreadable directory is an error, because it must not be
+/// mistaken for an empty one.
 pub(super) fn holds_segments(path: &Path) -> Result<bool, FolderError> {
     let segments = path.join("segments");
     match std::fs::read_dir(&segments) {

@@ -1,16 +1,16 @@
-//! `identity.toml` in the data folder: cluster, name, incarnation and the disks that belong to it.
-//! Written when the folder is formatted and when a disk is added, never otherwise.
+//! `identity.toml` in the data directory, which records the server's cluster, name, incarnation and disks. The file is
+//! written only when the directory is formatted, and when a disk is added or has moved to another path.
 //!
 //! ```toml
 //! version = 1
 //! cluster = "…"
 //! name = "chunk1"
 //! incarnation = "…"
-//! disks = 1                # so that a file that was cut off is noticed
+//! disks = 1                # the number of disks, to detect a truncated file
 //! [[disk]]
 //! uuid = "…"
-//! path = "/…"             # where it was when it was formatted
-//! capacity_bytes = 0       # its size then, for the time when it is not there
+//! path = "/…"             # the directory in which the disk was last seen
+//! capacity_bytes = 0       # its size when formatted, reported while the disk is missing
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -61,7 +61,7 @@ struct DiskText {
 }
 
 impl IdentityFile {
-    /// Reads the file; None if there is none.
+    /// Reads the file. Returns `None` if it does not exist.
     pub(super) fn read(path: &Path) -> Result<Option<Self>, FolderError> {
         let text = match durable_file::read_settled_to_string(path) {
             Ok(text) => text,

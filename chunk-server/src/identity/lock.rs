@@ -1,5 +1,5 @@
-//! A lock on a folder: a file `lock` in it under flock(2), so that it ends with the process, however
-//! that ends.
+//! Locks a directory by calling flock(2) on a file named `lock` in it. The kernel releases the lock when the process
+//! exits, even after a crash.
 
 use std::fs::{File, OpenOptions};
 use std::path::Path;
@@ -9,17 +9,17 @@ use rustix::fs::FlockOperation;
 
 use super::FolderError;
 
-/// A process that was just killed needs a moment to let go.
+/// How long to wait for the lock. A process that was just killed may take a moment to release it.
 const WAIT: Duration = Duration::from_millis(500);
-/// The lock is tried this often.
+/// The interval between attempts to take the lock.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Held until it is dropped.
+/// A directory lock, which is held until this value is dropped.
 #[derive(Debug)]
 pub(super) struct FolderLock(#[allow(dead_code, reason = "the descriptor holds the lock")] File);
 
 impl FolderLock {
-    /// Takes the lock of an existing folder, or says that another process has it.
+    /// Locks an existing directory. Fails if another process holds the lock.
     pub(super) fn take(folder: &Path) -> Result<Self, FolderError> {
         let path = folder.join("lock");
         let io = |error| FolderError::Io { action: "lock", path: path.clone(), error };

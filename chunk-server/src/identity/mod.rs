@@ -1,9 +1,10 @@
-//! The data folder of a chunk server and its disk folders: whose they are, and that no two processes
-//! use one. It formats what is empty, refuses what is broken, and never makes a disk anew that should
-//! be there: a wiped or unmounted disk must not count as holding what it held.
+//! Manages the data directory and the disk directories of a chunk server. This module checks which server they belong
+//! to, and ensures that only one process uses each of them. It formats empty directories and rejects corrupt ones. It
+//! never reformats a disk that should already exist, because the cluster would then assume that a wiped or unmounted
+//! disk still has its blocks.
 //!
-//! Durability: everything is written through `durable_file`; `identity.toml` is written last, so that
-//! an interrupted format is begun again.
+//! Durability: all files are written through `durable_file`. `identity.toml` is written last, so that an interrupted
+//! format starts over.
 
 pub mod data_folder;
 pub mod disk_folder;
@@ -16,29 +17,29 @@ use std::path::PathBuf;
 
 use cairn_common::durable_file::DurableFileError;
 
-/// A folder that cannot be used. Every text says what to do.
+/// The reason why a directory cannot be used. The messages tell the administrator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// Another process has the folder.
+    /// Another process has locked the directory.
     #[error("{path} is in use by another process; end that one first")]
     Locked {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
     /// The file system failed.
     #[error("cannot {action} {path}: {error}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         error: std::io::Error,
     },
     /// A durable write or read failed.
     #[error(transparent)]
     File(#[from] DurableFileError),
-    /// The identity file is there and cannot be understood.
+    /// An identity file is invalid, or is missing from a disk that contains blocks.
     #[error(
         "{path} is broken: {reason}. Restore the file from a backup. If it is lost, empty this server's data and disk \
          folders: the server starts as a new one, and the cluster copies its blocks again"
@@ -49,25 +50,25 @@ pub enum FolderError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The folder is somebody else's.
+    /// The directory belongs to another server or cluster.
     #[error("{path} belongs to {owner}, not to {expected}; check `data` and `disks` in the configuration")]
     Foreign {
-        /// The file that says so.
+        /// The identity file that names the owner.
         path: PathBuf,
-        /// Whose it is.
+        /// The owner according to that file.
         owner: String,
-        /// Who was started.
+        /// The server that is starting.
         expected: String,
     },
-    /// The data folder is empty and a disk folder is not.
+    /// The data directory has no identity, but a disk directory contains blocks.
     #[error(
         "{disk} holds blocks, but {data} has no identity: the data folder was lost or is not mounted. Give it back, or \
          empty {disk} to start as a new server"
     )]
     Orphaned {
-        /// The disk folder.
+        /// The disk directory.
         disk: PathBuf,
-        /// The data folder.
+        /// The data directory.
         data: PathBuf,
     },
 }

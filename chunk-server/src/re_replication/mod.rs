@@ -1,6 +1,6 @@
-//! Re-replication: pulls blocks that a disk of this server should hold from the servers that have them. Tasks
-//! come with the answers to heartbeats and are given again until they are reported as done, so none
-//! has to be kept. Gives way to users.
+//! Re-replication: fetches the blocks that a local disk is missing from servers that have them. The leader sends repair
+//! tasks in its heartbeat responses, and repeats each task until it is reported as done, so tasks need not be stored.
+//! Repair yields to client requests.
 
 mod pull;
 pub mod traffic;
@@ -24,21 +24,21 @@ use crate::collector::Generations;
 use crate::disk_set::DiskSet;
 use crate::report::TableKeeper;
 
-/// Blocks pulled at once.
+/// The maximum number of blocks that are fetched concurrently.
 const PARALLEL_PULLS: usize = 4;
-/// Tasks taken at once; the leader gives the others again.
+/// The maximum number of accepted tasks. Further tasks are ignored, and the leader sends them again later.
 const MAX_TASKS: usize = 4096;
-/// A task that failed is not tried again before this has passed: the leader gives it with every
-/// heartbeat.
+/// The minimum delay before a failed task is retried, no matter how soon the leader sends it again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// A block that nobody has is tried for ever: the log has one line in this time, with the number of all.
+/// The minimum interval between warnings about failed tasks. A block that no server has is retried forever, so each
+/// warning summarizes the failures since the last one.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The first failure of a task is remembered for this long. The leader repeats a task every few seconds.
 const FIRST_FAILURE_LIFETIME: Duration = Duration::from_secs(60);
 
-/// Carries repair tasks out.
+/// Runs repair tasks.
 pub struct Replicator {
     transport: Arc<dyn Transport>,
     disks: Arc<DiskSet>,
@@ -50,12 +50,12 @@ pub struct Replicator {
     failure_log: Mutex<FailureLog>,
 }
 
-/// Failures since the last line in the log.
+/// The failures since the last warning was logged.
 #[derive(Default)]
 struct FailureLog {
     last: Option<Instant>,
     failures: u64,
-    /// When tasks first failed. There are at most [`MAX_TASKS`].
+    /// The time of each task's first failure. The map has at most [`MAX_TASKS`] entries.
     first_failures: HashMap<(BlockId, DiskId), Instant>,
 }
 
@@ -78,7 +78,8 @@ impl FailureLog {
 }
 
 impl Replicator {
-    /// Pulls over this transport, placing and finding by these tables.
+    /// Creates a replicator that fetches blocks over `transport`, and uses `tables` to check ownership and locate the
+    /// sources.
     pub fn new(
         transport: Arc<dyn Transport>,
         disks: Arc<DiskSet>,
@@ -98,7 +99,7 @@ impl Replicator {
         })
     }
 
-    /// Takes tasks that are not under way already, as many as there is room for.
+    /// Starts the tasks that are not already in progress, up to the limit on accepted tasks.
     pub fn submit(self: &Arc<Self>, tasks: Vec<RepairTask>) {
         for task in tasks {
             let name = (task.block, task.disk);
@@ -118,7 +119,7 @@ impl Replicator {
         }
     }
 
-    /// True if the block is whole and durable now.
+    /// Runs a task, and returns true if the block is now intact and durable.
     async fn carry_out(&self, task: &RepairTask) -> bool {
         // The semaphore is never closed.
         let Ok(_turn) = self.turns.acquire().await else { return false };

@@ -1,5 +1,5 @@
-//! One repair task: look at what is here, ask the sources one after another, check the bytes against
-//! the block's name, store them.
+//! Runs one repair task. It checks the local replica, tries the sources in turn, verifies the data against the block
+//! hash, and stores it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,33 +16,34 @@ use super::Replicator;
 use crate::block_store::health_reports::BlockHealth;
 use crate::block_store::{DiskStore, PreparedBlock, ReadOutcome};
 
-/// One source has this long for a whole block.
+/// The timeout for fetching a whole block from one source.
 const SOURCE_BOUND: Duration = Duration::from_secs(10);
 
-/// A repair task that cannot be carried out now.
+/// The reason why a repair task cannot be completed now.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PullError {
     /// The task is for a disk that this server cannot use.
     #[error("disk {0} is not here, or failed")]
     NoDisk(DiskId),
-    /// The newest table known here does not give the partition to the disk.
+    /// According to this server's newest partition table, the disk does not own the partition.
     #[error("disk {0} does not own the partition")]
     NotOwner(DiskId),
-    /// No source gave the block's bytes.
+    /// No source returned the block.
     #[error("no source gave the block: {0}")]
     NoSource(String),
-    /// The disk did not take it.
+    /// The disk did not store the block.
     #[error("the disk did not store it: {0:?}")]
     NotStored(PutOutcome),
-    /// A thread of the runtime ended.
+    /// A blocking task of the runtime did not complete.
     #[error("the server is ending")]
     Ending,
 }
 
 impl Replicator {
-    /// Makes the block whole and durable on the disk. True if it had to be copied.
+    /// Ensures that the disk has an intact, durable replica of the block. Returns true if the block had to be copied.
     pub(super) async fn pull(&self, task: &RepairTask) -> Result<bool, PullError> {
-        // A copy that the disk does not own may be deleted at any time, so it must not count as repaired.
+        // A replica on a disk that does not own the partition may be deleted at any time, so it must not count as
+        // repaired.
         let table = self.tables.current();
         if table.row_of(&task.block).is_some_and(|row| !row.owns(task.disk)) {
             return Err(PullError::NotOwner(task.disk));
@@ -60,7 +61,7 @@ impl Replicator {
             match self.fetch(task.block, task.block.pool, *source).await {
                 Ok(prepared) => {
                     let prepared = prepared.stamped(self.generations.floor(), Generation(0));
-                    // An answer has no encoding in it: there is only one.
+                    // The response does not specify an encoding, because only one exists.
                     return match store.put(vec![prepared]).await.first() {
                         Some(PutOutcome::Durable) => {
                             store.health_reports().add(task.block, BlockHealth::Repaired);
@@ -76,7 +77,7 @@ impl Replicator {
         Err(PullError::NoSource(if tried.is_empty() { "none is named".to_owned() } else { tried.join("; ") }))
     }
 
-    /// The bytes of a block from a disk that has them in this pool, checked against its name.
+    /// Fetches a block's data from a disk that stores it in `pool`, and verifies it against the block hash.
     pub(crate) async fn fetch(&self, block: BlockId, pool: PoolId, disk: DiskId) -> Result<PreparedBlock, String> {
         let table = self.tables.current();
         let location = table.disks.get(&disk).ok_or("not in the partition table")?;
@@ -109,7 +110,7 @@ impl Replicator {
     }
 }
 
-/// Whether the block is here already, read and verified as a whole.
+/// Returns whether the disk already has the block, after reading and verifying all of it.
 async fn is_whole(store: Arc<DiskStore>, block: BlockId) -> Result<bool, PullError> {
     let look = move || store.has(&block) && matches!(store.read(&block, 0, u32::MAX), ReadOutcome::Found { .. });
     cairn_common::blocking::run(look).await.map_err(|_| PullError::Ending)

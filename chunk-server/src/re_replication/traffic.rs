@@ -1,18 +1,18 @@
-//! Counts users' requests under way, so that background work can give way to them.
+//! Counts the client requests in progress, so that background work can yield to them.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// Background work waits for a moment without users' requests, but no longer than this.
+/// The maximum time that background work waits until no client request is in progress.
 const MAX_YIELD: Duration = Duration::from_millis(50);
 
-/// The gauge, shared by the service and background work.
+/// The number of client requests in progress, which the service and the background tasks share.
 pub struct Traffic {
     requests: watch::Sender<usize>,
 }
 
-/// A user's request under way; ends when dropped.
+/// A guard that counts one client request until it is dropped.
 pub struct UserRequest<'a>(&'a Traffic);
 
 impl Default for Traffic {
@@ -28,10 +28,10 @@ impl Traffic {
         UserRequest(self)
     }
 
-    /// Waits for a moment without users' requests, at most [`MAX_YIELD`].
+    /// Waits until no client request is in progress, but at most for [`MAX_YIELD`].
     pub async fn quiet(&self) {
         let mut requests = self.requests.subscribe();
-        // Over the bound the work goes on all the same: repair must not starve.
+        // After the timeout, the work continues anyway, because repair must not starve.
         let _ = tokio::time::timeout(MAX_YIELD, requests.wait_for(|requests| *requests == 0)).await;
     }
 }

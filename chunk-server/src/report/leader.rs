@@ -1,4 +1,4 @@
-//! Requests to whichever metadata server leads. Every call is bounded.
+//! Sends requests to the current metadata leader. Every call has a timeout.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,21 +12,21 @@ use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlReque
 use cairn_common::protocol::{Service, ServiceError};
 use cairn_common::transport::{Transport, TransportError, request};
 
-/// Pause before another server is tried, when no leader was named.
+/// The delay before trying another server, if the last one did not name a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// No metadata leader took a request.
+/// The reason why no metadata leader accepted a request.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaderError {
-    /// None answered in time.
+    /// No leader responded in time.
     #[error("no metadata leader answered within {waited:?}; last tried: {tried}")]
     TimedOut {
-        /// How long.
+        /// How long the call waited.
         waited: Duration,
-        /// The last server and what it said.
+        /// The last server that was tried, and its error.
         tried: String,
     },
-    /// The leader refuses the request: trying again does not help.
+    /// The leader rejected the request, so retrying will not help.
     #[error("the metadata leader refuses: {0}")]
     Refused(TransportError),
     /// No addresses are configured.
@@ -34,25 +34,25 @@ pub enum LeaderError {
     NoServers,
 }
 
-/// The way to the metadata leader.
+/// A client for the metadata leader.
 pub struct MetadataLeader {
     transport: Arc<dyn Transport>,
     route: LeaderRoute,
 }
 
 impl MetadataLeader {
-    /// Knows the addresses of the metadata servers.
+    /// Creates a client for the given metadata servers.
     pub fn new(transport: Arc<dyn Transport>, servers: KnownServers) -> Result<Self, LeaderError> {
         let route = LeaderRoute::new(servers).ok_or(LeaderError::NoServers)?;
         Ok(Self { transport, route })
     }
 
-    /// The leader lists these as the metadata servers.
+    /// Updates the addresses of the metadata servers with a list from the leader.
     pub fn learn(&self, servers: &[SocketAddr]) {
         self.route.learn(servers);
     }
 
-    /// Asks the leader, trying all servers until `bound` is over.
+    /// Sends a request to the leader, trying the servers in turn until the timeout `bound` expires.
     pub async fn call(&self, message: &ChunkControlRequest, bound: Duration) -> Result<ChunkControlReply, LeaderError> {
         let began = Instant::now();
         let id = RequestId::random();

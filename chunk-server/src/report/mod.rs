@@ -1,5 +1,5 @@
-//! The conversation with the metadata leader: registration, heartbeats, the
-//! partition table, work for repair. It decides nothing about placement.
+//! Communicates with the metadata leader: registers the server, sends heartbeats, fetches the partition table, and
+//! receives repair tasks. This module makes no placement decisions.
 
 pub mod leader;
 pub mod reporter;

@@ -1,5 +1,6 @@
-//! Registers the server and sends heartbeats. Reports about blocks are repeated until a heartbeat with
-//! them was answered; a leader that does not know the server gets everything again.
+//! Registers the server and sends heartbeats. A block health report is repeated until the leader acknowledges a
+//! heartbeat that contains it. If the leader does not know the server, the server registers again and resends all
+//! damage reports.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,28 +22,30 @@ use crate::block_store::health_reports::{BlockHealth, HealthReportBatch};
 use crate::disk_set::{DiskSet, DiskSlot};
 use crate::re_replication::Replicator;
 
-/// Most reports about blocks in a heartbeat, of one disk and of all: with many disks, too, it must fit into a message.
+/// The maximum number of block health reports in a heartbeat, per disk and in total. The total limit ensures that the
+/// heartbeat of a server with many disks fits into one message.
 const REPORTS_PER_DISK: usize = 1024;
 const REPORTS_PER_HEARTBEAT: usize = 32_768;
-/// A registration or report waits no longer than this before it is made anew.
+/// The timeout of a registration or a heartbeat, after which a new one is sent.
 const REPORT_BOUND: Duration = Duration::from_secs(5);
 
-/// A disk that is being opened is left out of the reports for so long: it keeps its partitions and gets none. Then it
-/// counts as failed, and copies are made elsewhere, as for a server that is silent.
+/// How long a disk that is being opened is omitted from heartbeats. During that time, it keeps its partitions and gets
+/// no new ones. Afterwards it counts as failed, and its replicas are recreated elsewhere, as for an unresponsive
+/// server.
 const OPENING_PATIENCE: Duration = Duration::from_secs(600);
-/// A server that the leader refuses asks again after this: another one may have stopped.
+/// The delay before a rejected registration is retried. A conflicting server may have stopped by then.
 const REFUSED_PAUSE: Duration = Duration::from_secs(2);
 
-/// How the server introduces itself.
+/// The details with which the server registers.
 #[derive(Clone, Debug)]
 pub struct Introduction {
-    /// The incarnation of its data folder.
+    /// The incarnation of the server's data directory.
     pub incarnation: Incarnation,
-    /// Its name; the name in its certificate.
+    /// The server's name, as in its certificate.
     pub name: String,
-    /// Where others reach it.
+    /// The address at which clients and other servers reach the server.
     pub address: SocketAddr,
-    /// What fails together with it.
+    /// The server's failure domain.
     pub failure_domain: String,
 }
 
@@ -57,7 +60,7 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// Ready to [`Reporter::run`].
+    /// Creates the task. Start it with [`Reporter::run`].
     pub fn new(
         introduction: Introduction,
         leader: Arc<MetadataLeader>,
@@ -69,12 +72,13 @@ impl Reporter {
         Self { introduction, leader, disks, tables, replicator, registered }
     }
 
-    /// Turns true when the cluster has numbered the disks, and is false while registrations or heartbeats fail.
+    /// Returns a flag that becomes true once the cluster has assigned IDs to the disks. It is false while registrations
+    /// or heartbeats fail.
     pub fn registered(&self) -> watch::Receiver<bool> {
         self.registered.subscribe()
     }
 
-    /// Registers and reports for ever; ends when it is dropped.
+    /// Registers the server and sends heartbeats until the future is dropped.
     pub async fn run(self) {
         loop {
             let node = self.register().await;
@@ -120,13 +124,13 @@ impl Reporter {
         }
     }
 
-    /// Reports until the leader asks for a new registration.
+    /// Sends heartbeats until the server has to register again.
     async fn report_as(&self, node: ChunkNodeId) {
         let mut ticks = tokio::time::interval(CHUNK_HEARTBEAT_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            // A disk that hangs holds the heartbeat up, and with it nothing else: the server shows as down.
+            // A hung disk blocks only the heartbeat, so the leader sees the server as down.
             let (disks, incarnation) = (self.disks.clone(), self.introduction.incarnation);
             let table = self.tables.current();
             let gather = move || gather(&disks, node, incarnation, &table);
@@ -172,7 +176,7 @@ impl Reporter {
         disks.collect()
     }
 
-    /// Sends a report, to an older leader without the address.
+    /// Sends a heartbeat. For an older leader, it falls back to the message without the server's address.
     async fn send(&self, heartbeat: Heartbeat) -> Result<ChunkControlReply, LeaderError> {
         let (address, sync_micros) = (self.introduction.address, self.sync_micros());
         let report = ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat };
@@ -189,8 +193,9 @@ impl Reporter {
         }
     }
 
-    /// Whether the cluster looks for this server's disks at another address: a copy of it has registered while
-    /// the leader could not hear this one. An older leader does not say so.
+    /// Returns whether the partition table lists this server's disks at another address. That happens if a clone of the
+    /// server registered while the leader could not reach this one. An older leader does not report this situation
+    /// itself.
     fn is_elsewhere(&self) -> bool {
         let table = self.tables.current();
         let is_away = |disk: &DiskId| table.disks.get(disk).is_some_and(|at| at.address != self.introduction.address);
@@ -206,13 +211,14 @@ impl Reporter {
     }
 }
 
-/// The disks as they are introduced. Blocks on statfs.
+/// Returns the list of disks for a registration. Blocks on statfs.
 fn introduce(disks: &DiskSet) -> Vec<RegisteredDisk> {
     let disk = |slot: &DiskSlot| RegisteredDisk { uuid: slot.uuid, capacity_bytes: slot.report().capacity_bytes };
     disks.slots().iter().map(disk).collect()
 }
 
-/// The state of all disks, and the reports about blocks in it. Blocks on statfs.
+/// Builds a heartbeat with the state of all disks, and also returns the block health reports that it contains. Blocks
+/// on statfs.
 fn gather(
     disks: &DiskSet,
     node: ChunkNodeId,
@@ -249,7 +255,7 @@ fn gather(
             file_system: report.file_system,
             blocks: report.blocks,
             damaged_blocks: match slot.store().filter(|_| report.damaged_blocks > 0) {
-                // Copies that were moved away count for nothing.
+                // Damaged replicas do not count if their partition has moved to other disks.
                 Some(store) => store.damaged_blocks(|block| table.rows.is_empty() || table.owns(disk, block)),
                 None => report.damaged_blocks,
             },

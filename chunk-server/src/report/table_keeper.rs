@@ -1,5 +1,5 @@
-//! The partition table that this server has, and how it gets a newer one. A server without a table
-//! knows nothing and judges nothing.
+//! Caches the partition table, and fetches newer versions from the leader. A server that has no table yet makes no
+//! decisions about ownership.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,23 +15,23 @@ use tokio::sync::Mutex;
 
 use super::leader::{LeaderError, MetadataLeader};
 
-/// A request that was placed by a newer table waits for it this long.
+/// How long a request that refers to a newer table waits for that table to be fetched.
 const FETCH_BOUND: Duration = Duration::from_secs(1);
 
 /// Keeps the newest table.
 pub struct TableKeeper {
     leader: Arc<MetadataLeader>,
     cache: TableCache,
-    /// One fetch at a time; who waits looks again first.
+    /// Allows only one fetch at a time. A caller that had to wait first checks whether the table has arrived meanwhile.
     fetching: Mutex<()>,
     /// The newest epoch that the leader has announced.
     named: AtomicU64,
-    /// Held for writing while nothing newer may become known.
+    /// While this lock is held for writing, no newer table can be installed or announced.
     is_judging: RwLock<()>,
 }
 
 impl TableKeeper {
-    /// Knows no table yet.
+    /// Creates a keeper that has no table yet.
     pub fn new(leader: Arc<MetadataLeader>) -> Self {
         Self {
             leader,
@@ -42,12 +42,12 @@ impl TableKeeper {
         }
     }
 
-    /// The newest table known; without rows before the first one came.
+    /// Returns the newest known table. It has no rows until the first table has been fetched.
     pub fn current(&self) -> Arc<PartitionTable> {
         self.cache.current()
     }
 
-    /// Fetches a table that the leader has announced. Until it is here, [`Self::while_newest`] does nothing.
+    /// Fetches a table that the leader has announced. Until that table arrives, [`Self::while_newest`] does nothing.
     pub async fn announced(&self, epoch: TableEpoch) {
         if self.named.load(Ordering::SeqCst) < epoch.0 {
             let _waits_for_judgement = self.is_judging.read();
@@ -56,8 +56,8 @@ impl TableKeeper {
         self.at_least(epoch).await;
     }
 
-    /// A table that is no older than `epoch`, if it can be had soon; else the newest known. The epoch may be a client's
-    /// invention, so it is not remembered.
+    /// Returns a table with at least this epoch if one can be fetched quickly, and the newest known table otherwise.
+    /// The epoch is not remembered, because a client could have made it up.
     pub async fn at_least(&self, epoch: TableEpoch) -> Arc<PartitionTable> {
         if self.current().epoch < epoch {
             // The caller sees from the epoch whether the table has arrived.
@@ -66,8 +66,9 @@ impl TableKeeper {
         self.current()
     }
 
-    /// Does something that is right only by the newest table: none that is newer is used, or announced,
-    /// before it is done. None: there is a newer one than this server has.
+    /// Runs an action that is correct only with the newest table. No newer table is installed or announced until the
+    /// action has finished. Returns `None` without running it if the leader has announced a newer table than this
+    /// server has.
     pub fn while_newest<T>(&self, act: impl FnOnce(&PartitionTable) -> T) -> Option<T> {
         let _judging = self.is_judging.write();
         let table = self.current();
@@ -100,7 +101,7 @@ impl TableKeeper {
     }
 }
 
-/// Looking a block up divides by the number of rows, which must be a power of two.
+/// Returns whether a table is valid. Block lookups require the number of rows to be a power of two.
 fn usable(table: &PartitionTable) -> bool {
     table.rows.is_empty() || table.rows.len().is_power_of_two()
 }

@@ -1,5 +1,5 @@
-//! The one place that decides what a peer may ask of a chunk server, by its role and the access list. Whatever no rule
-//! permits is refused, and a new kind of request does not compile without a rule.
+//! Authorizes every request to a chunk server, based on the peer's role and the access list. A request is rejected
+//! unless a rule permits it, and a new kind of request does not compile until it has a rule.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,29 +16,29 @@ use cairn_common::transport::local::Attachment;
 enum Need {
     /// The role is enough.
     Nothing,
-    /// It is a registered chunk server.
+    /// The peer must be a registered chunk server.
     Registration,
-    /// It has any grant.
+    /// The peer must have a grant of any kind.
     Grant,
-    /// It has a grant that is not read-only.
+    /// The peer must have a grant that is not read-only.
     WriteGrant,
-    /// It may read and write every file.
+    /// The peer must be allowed to read and write every file.
     FullGrant,
 }
 
 impl Need {
-    /// Returns None if the role must never send this request.
+    /// Returns the requirement for a request, or `None` if the role must never send it.
     fn of(role: Role, request: &ChunkRequest) -> Option<Self> {
         let (mount, chunk, metadata) = match request {
             ChunkRequest::Get { .. } => (Some(Self::Grant), Some(Self::Registration), None),
-            // `local_attachment` has the rules of the two sockets.
+            // `local_attachment` applies the specific rules for the two local sockets.
             ChunkRequest::AttachLocal(_) => (Some(Self::Grant), None, None),
             ChunkRequest::Put { .. } | ChunkRequest::PutNewer { .. } | ChunkRequest::Fetch { .. } => {
                 (Some(Self::WriteGrant), None, None)
             }
             ChunkRequest::Has { .. } => (Some(Self::WriteGrant), Some(Self::Registration), None),
             ChunkRequest::Held { .. } => (Some(Self::WriteGrant), Some(Self::Registration), Some(Self::Nothing)),
-            // The name of a block opens it, so a mount must not learn names here.
+            // Knowing a block hash is enough to read the block, so a client must not be able to list hashes.
             ChunkRequest::List { .. } => (None, Some(Self::Registration), None),
             ChunkRequest::Identify
             | ChunkRequest::Collect { .. }
@@ -92,14 +92,15 @@ pub(super) async fn check(
     Err(ServiceError::Forbidden { reason })
 }
 
-/// Returns the attachment for a mount's local connection, or None if the mount must use the network.
+/// Returns the attachment for a client's local connection, or `None` if the client must use the network.
 pub(super) fn local_attachment(
     gate: Arc<Gate>,
     peer: Arc<PeerIdentity>,
     certificate: Arc<ShownCertificate>,
     connection: &LocalConnection,
 ) -> Option<Attachment> {
-    // A segment holds the blocks of all users, and root can reopen its descriptor for writing through /proc.
+    // Access to segment files requires a full grant. A segment contains the blocks of all users, and root can reopen
+    // its descriptor for writing through /proc.
     let need = if connection.for_files { Need::FullGrant } else { Need::WriteGrant };
     let is_permitted =
         move |list: &AccessList| list.admit(&certificate).is_ok() && need.is_met(list, &certificate.key.name);

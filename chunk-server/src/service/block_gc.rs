@@ -1,5 +1,5 @@
-//! Garbage collection's requests: how new replicas are, what a disk has, what is to be deleted. A server
-//! deletes nothing that the leader has not named.
+//! Handles the garbage collection requests, which query and raise the generations of replicas, list a disk's inventory,
+//! and delete replicas. These handlers delete only the blocks that the leader has listed.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::{ChunkService, ending};
 use crate::block_store::HeldRecord;
 use crate::disk_set::DiskSet;
 
-/// What the leader says with a `Collect`.
+/// The content of a `Collect` request from the leader.
 pub(super) struct Collection {
     pub(super) run: u64,
     pub(super) newest: Generation,
@@ -24,7 +24,8 @@ pub(super) struct Collection {
 }
 
 impl ChunkService {
-    /// Only what the disk owns counts: a copy that was moved away may be deleted at any time.
+    /// Raises and returns the generations of replicas. Only blocks that the disk owns are reported, because a replica
+    /// whose partition has moved away may be deleted at any time.
     pub(super) async fn held(
         &self,
         epoch: TableEpoch,
@@ -84,7 +85,7 @@ impl ChunkService {
     }
 }
 
-/// Deletes replicas, all disks at once. Blocks on IO.
+/// Deletes replicas on all disks in parallel. Blocks on I/O.
 fn delete(disks: &DiskSet, newest: Generation, deletes: &[DeleteReplicas]) -> Vec<bool> {
     for store in disks.slots().iter().filter_map(|slot| slot.store()) {
         if let Err(error) = store.set_base(newest) {
@@ -96,7 +97,7 @@ fn delete(disks: &DiskSet, newest: Generation, deletes: &[DeleteReplicas]) -> Ve
         by_disk.entry(wanted.disk).or_default().push((&wanted.blocks, wanted.condemned));
     }
     let delete_on = |disk: DiskId, deletes: &[(&[BlockId], Generation)]| {
-        // A disk without a base does not know how old its replicas are.
+        // Without a base generation, the disk cannot determine the age of its replicas.
         let Some(store) = disks.store(disk).filter(|store| store.has_base()) else { return false };
         let result = store.delete_all(deletes);
         if let Err(error) = &result {
@@ -110,7 +111,7 @@ fn delete(disks: &DiskSet, newest: Generation, deletes: &[DeleteReplicas]) -> Ve
     deletes.iter().map(|wanted| done.get(&wanted.disk).copied().unwrap_or(false)).collect()
 }
 
-/// What blocks take on each disk.
+/// Returns the space usage of each disk.
 fn space(disks: &DiskSet) -> Vec<DiskSpace> {
     let disks = disks.numbered().into_iter();
     let of_disk = disks.filter_map(|(disk, slot)| slot.store().map(|store| (disk, store.usage())));

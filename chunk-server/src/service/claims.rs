@@ -1,5 +1,5 @@
-//! Checks the generations and table epochs that a request names. Garbage collection depends on both, so only the metadata
-//! leader can introduce a new one.
+//! Validates the generations and partition table epochs in requests. Garbage collection depends on both, so only the
+//! metadata leader may introduce a new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,13 @@ use cairn_common::protocol::{Role, ServiceError};
 
 use super::ChunkService;
 
-/// How long a request waits for the leader to confirm a generation. A leader announces the newest one twice a second at
-/// least.
+/// How long a request waits for the leader to confirm a generation. The leader announces the newest generation at least
+/// twice per second.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ChunkService {
-    /// Succeeds if all these generations exist. A replica of a future generation would be spared by every delete.
+    /// Succeeds if all these generations exist. The check is needed because no delete could remove a replica with a
+    /// future generation.
     pub(super) async fn confirm_generations(
         &self,
         role: Role,
@@ -34,8 +35,8 @@ impl ChunkService {
         })
     }
 
-    /// Returns a table that is at least as new as the sender's. Without it, ownership cannot be checked, and a block that
-    /// was stored might be deleted as a moved copy.
+    /// Returns a partition table that is at least as new as the sender's. With an older table, the server could not
+    /// check ownership, and might later delete the stored block as a moved replica.
     pub(super) async fn confirm_table(&self, epoch: TableEpoch) -> Result<Arc<PartitionTable>, ServiceError> {
         let table = self.tables.at_least(epoch).await;
         if table.epoch < epoch { Err(ServiceError::StaleTable { have: table.epoch }) } else { Ok(table) }

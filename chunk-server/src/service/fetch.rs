@@ -1,6 +1,6 @@
-//! Fetch: stores a block that another owner has. A mount behind a thin link sends the bytes to one owner only, and asks the
-//! others to take them from there. The metadata leader has blocks taken from another pool in the same way. The outcome is
-//! worth as much as that of a put.
+//! Handles fetch requests, which store a block by copying it from another owner. A client with low bandwidth sends the
+//! data to only one owner, and asks the other owners to fetch it from there. The metadata leader uses the same
+//! mechanism to copy blocks from another pool. A successful fetch gives the same guarantees as a put.
 
 use std::sync::Arc;
 
@@ -13,22 +13,23 @@ use super::ChunkService;
 use super::put::owns;
 use crate::re_replication::Replicator;
 
-/// Where the bytes of a block are.
+/// The source of a block's data.
 #[derive(Clone, Copy)]
 pub(super) enum Source {
-    /// On this disk. `reserve`: they were acknowledged to a program.
+    /// The data is on this disk. `reserve` means that the write has been acknowledged to an application, so it may use
+    /// the write reserve.
     Owner { disk: DiskId, reserve: bool },
-    /// On the owners of the same bytes in this pool.
+    /// The data is on the disks that own the same hash in this pool.
     Pool(PoolId),
 }
 
 impl ChunkService {
-    /// Takes blocks from other servers with this.
+    /// Sets the replicator that fetches blocks from other servers.
     pub fn fetching_with(self, replicator: Arc<Replicator>) -> Self {
         Self { replicator: Some(replicator), ..self }
     }
 
-    /// Answers the outcome, and the generation of the replica.
+    /// Fetches and stores a block. Returns the outcome and the generation of the replica.
     pub(super) async fn fetch(
         &self,
         epoch: TableEpoch,

@@ -1,4 +1,5 @@
-//! Get: ranges of blocks with their proofs. What the block store could not verify is never sent.
+//! Handles get requests, which return ranges of blocks with their proofs. Data that fails verification in the block
+//! store is never sent.
 
 use std::sync::Arc;
 
@@ -58,8 +59,9 @@ fn read(
                 (outcome, found)
             }
             ReadOutcome::Missing => {
-                // Whoever asks, asks for what a file refers to: an owner should have it. If it has it already when
-                // the leader sends it to repair that, it says so.
+                // Peers request only blocks that a file references, so an owner should have the block and reports it as
+                // damaged. If the block has arrived by the time the leader orders a repair, the server reports it as
+                // repaired.
                 if matches!(role, Role::Mount | Role::Chunk) && owns(table, range) {
                     store.health_reports().add(range.block, BlockHealth::Damaged);
                 }
@@ -75,7 +77,7 @@ fn read(
     Answer::with_payload(&ChunkReply::Got(got), payload)
 }
 
-/// Whether the table says that the disk has the block (not only that it will).
+/// Returns whether the disk is a current owner of the block, as opposed to a future one.
 fn owns(table: &PartitionTable, range: &GetRange) -> bool {
     let has = |owners: &[DiskId]| owners.contains(&range.disk);
     table.row_of(&range.block).is_some_and(|row| has(&row.current))

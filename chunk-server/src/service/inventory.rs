@@ -1,4 +1,4 @@
-//! Has and list: what a disk holds, durable and whole as far as is known.
+//! Handles has and list requests, which report the blocks on a disk that are durable and not known to be damaged.
 
 use cairn_common::block::BlockId;
 use cairn_common::ids::{DiskId, PartitionId};
@@ -10,7 +10,7 @@ use cairn_common::transport::Answer;
 use super::{ChunkService, ending};
 
 impl ChunkService {
-    /// A disk that is not here has nothing.
+    /// Reports which of the blocks a disk has. An unknown or unavailable disk is treated as having none.
     pub(super) async fn has(&self, disk: DiskId, blocks: Vec<BlockId>) -> Result<Answer, ServiceError> {
         let held = match self.disks.store(disk) {
             None => vec![false; blocks.len()],
@@ -22,7 +22,8 @@ impl ChunkService {
         Answer::message(&ChunkReply::Has(held))
     }
 
-    /// Unlike `has` an error where the disk is not here: an empty list would say that nothing is left.
+    /// Lists the blocks of a partition. Unlike `has`, it fails if the disk is unavailable, because an empty list would
+    /// wrongly suggest that the partition has no more blocks.
     pub(super) async fn list(
         &self,
         disk: DiskId,

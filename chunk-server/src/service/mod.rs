@@ -1,5 +1,5 @@
-//! Answers requests of the service `Chunk`. Requests go service → block store → disk; what a request
-//! may ask for is bounded here, what it is answered is the block store's word.
+//! Handles the requests of the `Chunk` service. Requests pass from the service through the block store to a disk. This
+//! module enforces the limits on requests, and the block store determines their results.
 
 mod access;
 mod block_gc;
@@ -29,7 +29,7 @@ use crate::disk_set::DiskSet;
 use crate::re_replication::{Replicator, Traffic};
 use crate::report::TableKeeper;
 
-/// Requests that read from disks at once; others wait.
+/// The maximum number of requests that read from disks concurrently. Further requests wait.
 const PARALLEL_READS: usize = 128;
 
 /// The handler of the chunk server.
@@ -40,7 +40,7 @@ pub struct ChunkService {
     generations: Arc<Generations>,
     reads: Semaphore,
     replicator: Option<Arc<Replicator>>,
-    /// The incarnation of the data folder; None: the server does not say who it is.
+    /// The incarnation of the data directory. If it is `None`, the server rejects `Identify` requests.
     incarnation: Option<Incarnation>,
     gate: Arc<Gate>,
     local_connections: Arc<PendingConnections>,
@@ -74,12 +74,12 @@ impl ChunkService {
         Self { gate, ..self }
     }
 
-    /// Returns the local connections that mounts can attach through this service.
+    /// Returns the local connections that clients can attach through this service.
     pub fn local_connections(&self) -> Arc<PendingConnections> {
         self.local_connections.clone()
     }
 
-    /// Answers the metadata leader that this incarnation of a data folder is here.
+    /// Sets the incarnation of the data directory, with which the server identifies itself to the metadata leader.
     pub fn introduced_as(self, incarnation: Incarnation) -> Self {
         Self { incarnation: Some(incarnation), ..self }
     }
@@ -168,7 +168,7 @@ impl RequestHandler for ChunkService {
     }
 
     fn answer_bytes(&self, incoming: &Incoming) -> usize {
-        // What has a payload is a put.
+        // Only a put has a payload, so such a request need not be decoded here.
         let message = if incoming.payload.is_empty() { incoming.message().ok() } else { None };
         let Some(ChunkRequest::Get { ranges }) = message else { return 0 };
         let groups = |range: &GetRange| (range.length as usize).min(MAX_BLOCK_BYTES) + 2 * VERIFY_GROUP_BYTES;
@@ -185,7 +185,7 @@ fn check_count(count: usize) -> Result<(), ServiceError> {
     Ok(())
 }
 
-/// Work on a thread that may block failed.
+/// Converts the failure of a blocking task into a service error.
 fn ending(error: JoinError) -> ServiceError {
     ServiceError::Internal { reason: format!("a worker of the chunk server failed: {error}") }
 }

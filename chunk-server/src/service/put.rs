@@ -1,5 +1,5 @@
-//! Put: checks that the bytes are what they are called and that this server should have them, then
-//! hands them to the disks. Durability is the block store's: `Durable` is its word.
+//! Handles put requests. It checks that the disk owns each block and that the data matches the block hash, and then
+//! passes the blocks to the disks. The block store is responsible for durability, and only it reports `Durable`.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +16,12 @@ use futures::future::join_all;
 use super::{ChunkService, ending};
 use crate::block_store::PreparedBlock;
 
-/// Requests with no more bytes are hashed where they are; hopping to another thread costs more.
+/// A payload of up to this many bytes is hashed on the current thread, because switching threads would cost more.
 const HASH_INLINE_BYTES: usize = 64 << 10;
 
 impl ChunkService {
-    /// Stores blocks whose replicas must be `at_least` so new. Answers the outcome and generation of each.
+    /// Stores blocks, each with at least the corresponding generation in `at_least`. Returns the outcome and the
+    /// generation for each block.
     pub(super) async fn put(
         &self,
         epoch: TableEpoch,
@@ -80,7 +81,7 @@ impl ChunkService {
     }
 }
 
-/// The bytes of each block; the lengths must fill the payload exactly.
+/// Splits the payload into the data of the blocks. The blocks' lengths must add up to exactly the payload's length.
 fn cut(blocks: &[PutBlock], payload: &Bytes) -> Result<Vec<Bytes>, ServiceError> {
     let mut pieces = Vec::with_capacity(blocks.len());
     let mut at = 0;
@@ -103,7 +104,7 @@ fn cut(blocks: &[PutBlock], payload: &Bytes) -> Result<Vec<Bytes>, ServiceError>
     Ok(pieces)
 }
 
-/// Whether the disk should have the block by this table. A table that does not say has no objection.
+/// Returns whether the table allows the disk to store the block. A table without rows allows everything.
 pub(super) fn owns(table: &PartitionTable, disk: DiskId, block: &BlockId) -> bool {
     table.row_of(block).is_none_or(|row| row.owns(disk))
 }

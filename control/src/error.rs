@@ -471,7 +471,7 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// Adds the file and the verb to an IO error.
+/// Adds the file and the operation to an I/O error.
 pub(crate) trait FileContext<T> {
     /// Converts an I/O error into an error that names the operation and the file.
     fn doing(self, doing: &'static str, path: impl Into<PathBuf>) -> Result<T, ControlError>;

@@ -68,7 +68,7 @@ impl Setup {
 /// Writes the files, creates the directories and formats a metadata server, unless an earlier attempt has done that.
 pub(crate) fn install(machine: &Machine, pending: &mut Pending<Setup>) -> Result<Vec<OwnProgram>, ControlError> {
     let setup = pending.plan();
-    // A metadata server that may have run must never be formatted again under the same number.
+    // A metadata server that may have run must never be formatted again with the same node ID.
     if pending.is_installed() {
         return setup.load_programs(machine);
     }

@@ -46,8 +46,9 @@ pub(crate) enum SessionCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Forcibly end a client's session, which discards the writes that the client has not yet stored. The client is
-    /// notified at its next keep-alive. If it is unresponsive, the command may wait until its exclusive leases expire.
+    /// Forcibly end a client's session, which releases its locks and discards the writes that it has not yet stored.
+    /// The client is notified at its next keep-alive, and then opens a new session. If the client is unresponsive, the
+    /// command may wait until its exclusive leases expire.
     Evict {
         #[command(flatten)]
         target: Target,

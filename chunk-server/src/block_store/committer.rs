@@ -154,7 +154,7 @@ impl Committer {
             self.write_run(&mut writes[done..done + run]);
             done += run;
         }
-        // The leader must learn from the next report how much of the reserve is left.
+        // The next heartbeat must show the leader how much of the write reserve is left.
         self.update_space(room, 0);
         let has_raised = places.iter().flatten().any(|place| matches!(place, Place::Raised(_)));
         let is_raised = has_raised && self.shared.flush_index(Duration::ZERO).is_ok();

@@ -24,8 +24,8 @@ const PORTION_BYTES: u64 = 8 << 20;
 /// A segment is worth rewriting if it occupies at least 1/`LEAST_PART` of a full segment, and less than half of that is
 /// live.
 const LEAST_PART: u64 = 8;
-/// A segment is already rewritten when 1/`LEAST_DEAD_PART` of it is dead, if the disk has more dead bytes than free
-/// bytes and cannot rely on holes.
+/// If the disk has more dead bytes than free bytes and cannot rely on holes, a segment is rewritten as soon as
+/// 1/`LEAST_DEAD_PART` of it is dead.
 const LEAST_DEAD_PART: u64 = 8;
 
 /// Rewrites one segment at a time, and remembers its position in that segment.

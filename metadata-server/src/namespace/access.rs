@@ -1,4 +1,5 @@
-//! What certificates may do, whose sessions are, and where inodes lie. Reads only.
+//! Read-only queries for authorization: what certificates may do, which certificate owns a session, and where an inode
+//! is in the directory tree.
 
 use std::ops::ControlFlow;
 
@@ -17,10 +18,10 @@ use super::read::{self, Direction};
 use super::records::{self, Granted, Indexed, Opaque, Open, OrderedEntry, RevokedCertificates, Slot};
 use crate::storage::{ReadView, StorageError};
 
-/// Directories above one another that are climbed; what lies deeper lies in no granted folder.
+/// The maximum number of ancestors to visit. An inode that is nested deeper counts as outside every granted directory.
 pub(super) const MAX_DEPTH: usize = 65_536;
 
-/// Revoked certificates, and when that was said.
+/// Returns the certificate revocations, each with the time at which it was recorded.
 pub fn revocations(view: &dyn ReadView) -> Result<Vec<(Revocation, Timestamp)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::Revoked, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
@@ -33,12 +34,12 @@ pub fn revocations(view: &dyn ReadView) -> Result<Vec<(Revocation, Timestamp)>, 
     Ok(all)
 }
 
-/// Counts up with each revocation, and from feature level 6 on with each change of a key or a grant.
+/// Returns a counter that increases with each revocation and, from feature level 6, with each change of a key or grant.
 pub fn revocation_count(view: &dyn ReadView) -> Result<u64, StorageError> {
     read::counter(view, Counter::Revocations, 0)
 }
 
-/// What certificates were granted, by name, and when; None: nothing.
+/// Returns the recorded grants with their certificate names and times. A grant of `None` authorizes nothing.
 pub fn grants(view: &dyn ReadView) -> Result<Vec<(String, Option<Grant>, Timestamp)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::Granted, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
@@ -49,13 +50,14 @@ pub fn grants(view: &dyn ReadView) -> Result<Vec<(String, Option<Grant>, Timesta
     Ok(all)
 }
 
-/// What a certificate opens: everything, if nothing was said of it.
+/// Returns the grant of a certificate. A certificate without a recorded grant is authorized for everything.
 pub fn grant_of(view: &dyn ReadView, certificate: &str) -> Result<Option<Grant>, StorageError> {
     let granted = read::plain::<Granted>(view, &keys::granted(certificate))?;
     Ok(granted.map_or(Some(Grant::ALL), |granted| granted.grant))
 }
 
-/// The certificate that has opened a session; None: that was not recorded, or the session is gone.
+/// Returns the name of the certificate that opened a session, or `None` if it was not recorded or the session has
+/// ended.
 pub fn session_owner(view: &dyn ReadView, session: SessionId) -> Result<Option<String>, StorageError> {
     let owner = read::plain::<Opaque>(view, &keys::session_owner(session))?;
     owner.map(|Opaque(name)| text(&name)).transpose()
@@ -65,18 +67,18 @@ fn text(bytes: &[u8]) -> Result<String, StorageError> {
     String::from_utf8(bytes.to_vec()).map_err(|error| corrupt(format!("the name of a certificate: {error}")))
 }
 
-/// Whether `Action::IndexNames` has nothing to do any more.
+/// Returns whether `Action::IndexNames` has no work left.
 pub fn names_are_indexed(view: &dyn ReadView) -> Result<bool, StorageError> {
     Ok(read::plain::<Indexed>(view, &keys::indexed())?.is_none())
 }
 
-/// Counts up whenever something that stays may lie elsewhere.
+/// Returns a counter that increases whenever an inode that still exists may have left a directory.
 pub fn moves(view: &dyn ReadView) -> Result<u64, StorageError> {
     read::counter(view, Counter::Moves, 0)
 }
 
-/// Whether an inode is a folder or has a name in it or below. `is_known` may say it of directories that were looked at
-/// before.
+/// Returns whether an inode is the directory `folder` or has an entry in or below it. `is_known` may return true for
+/// directories that are already known to be within `folder`, which ends the search early.
 pub fn lies_within(
     view: &dyn ReadView,
     inode: InodeId,
@@ -119,7 +121,7 @@ fn climbs_to(
     Ok(false)
 }
 
-/// The first names of an inode: directory and place in it.
+/// Returns the first `most` directory entries of an inode, each as its directory and its cookie.
 pub(super) fn names_of(view: &dyn ReadView, inode: InodeId, most: usize) -> Result<Vec<(InodeId, u64)>, StorageError> {
     let mut names = Vec::new();
     read::scan(view, keys::names_of(inode), Direction::Forward, &mut |key, _| {
@@ -132,8 +134,8 @@ pub(super) fn names_of(view: &dyn ReadView, inode: InodeId, most: usize) -> Resu
     Ok(names)
 }
 
-/// A path of an inode from the root, bytes between slashes; empty for the root. None: it has no name, or names are not
-/// recorded yet.
+/// Returns an absolute path of an inode, which is empty for the root. Returns `None` if the inode has no directory
+/// entry, its entries are not indexed yet, or it is nested too deeply.
 pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, StorageError> {
     let (mut names, mut at) = (Vec::new(), inode);
     while at != InodeId::ROOT {
@@ -149,7 +151,8 @@ pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, S
     Ok(Some(names.into_iter().rev().flat_map(|name| [b"/", &name[..]].concat()).collect()))
 }
 
-/// What the rules of grants need to know about an inode, except where it is. None: it does not exist.
+/// Returns the facts about an inode that the grant rules need, except its location. Returns `None` if it does not
+/// exist.
 pub fn facts(view: &dyn ReadView, session: SessionId, id: InodeId) -> Result<Option<InodeFacts>, StorageError> {
     let Some(inode) = read::inode(view, id)? else { return Ok(None) };
     let mut facts = InodeFacts::of(inode.attributes(id));
@@ -165,22 +168,22 @@ pub fn facts(view: &dyn ReadView, session: SessionId, id: InodeId) -> Result<Opt
     Ok(Some(facts))
 }
 
-/// The inode of a name in a directory.
+/// Returns the inode that a name in a directory refers to.
 pub fn named_by(view: &dyn ReadView, parent: InodeId, name: &Name) -> Result<Option<InodeId>, StorageError> {
     Ok(read::entry(view, parent, name.as_bytes())?.map(|entry| entry.inode))
 }
 
-/// The largest inode number that was used or reserved.
+/// Returns the largest inode number that was used or reserved.
 pub fn last_inode(view: &dyn ReadView) -> Result<InodeId, StorageError> {
     read::counter(view, Counter::LastInode, InodeId::ROOT.0).map(InodeId)
 }
 
-/// The number of the newest session, which may have ended.
+/// Returns the ID of the newest session, which may have ended.
 pub fn last_session(view: &dyn ReadView) -> Result<SessionId, StorageError> {
     read::counter(view, Counter::LastSession, 0).map(SessionId)
 }
 
-/// Whether the slot of a change already has the result for its sequence number.
+/// Returns whether the slot of a mutation already holds the result for its sequence number.
 pub fn was_applied(view: &dyn ReadView, stamp: &Stamp) -> Result<bool, StorageError> {
     let slot = read::plain::<Slot>(view, &keys::slot(stamp.session, stamp.slot))?;
     Ok(slot.is_some_and(|slot| slot.sequence == stamp.sequence))

@@ -23,8 +23,8 @@ pub fn list(view: &dyn ReadView) -> Result<AccessList, StorageError> {
     Ok(AccessList::new(access::revocation_count(view)?, policy(view)?, entries.collect()))
 }
 
-/// Returns counters of which at least one changes whenever the list does. Below [`KEY_RECORDS_LEVEL`] there are none,
-/// because no counter covers grants.
+/// Returns counters of which at least one changes whenever the list changes. Returns `None` below
+/// [`KEY_RECORDS_LEVEL`], where no counter covers grants.
 pub fn change_counters(view: &dyn ReadView) -> Result<Option<[u64; 3]>, StorageError> {
     if feature_level::in_force(view)? < KEY_RECORDS_LEVEL {
         return Ok(None);

@@ -1,5 +1,5 @@
-//! What a command changes and shows, gathered while it is applied. All of it must have a mutation fence, so that nothing
-//! changes that some mount may still answer from memory.
+//! Collects the inodes that a command changes or returns while it is applied. Every existing inode that it changes must
+//! have a mutation fence, so that no client can still be serving that inode from its cache.
 
 use std::collections::BTreeSet;
 
@@ -9,29 +9,31 @@ use super::fault::Fault;
 use super::read;
 use crate::storage::{ReadView, StorageError};
 
-/// Inodes that a command changes or shows.
+/// The inodes that a command changes or returns.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AffectedInodes {
-    /// Their records are written or removed.
+    /// The inodes whose records are written or removed.
     pub(super) changed: BTreeSet<InodeId>,
-    /// The command creates them: nobody can know them.
+    /// The inodes that the command creates, which no client can have cached.
     pub(super) made: BTreeSet<InodeId>,
-    /// They have a mutation fence.
+    /// The inodes that have a mutation fence.
     pub(super) fenced: BTreeSet<InodeId>,
-    /// The result shows them.
+    /// The inodes that appear in the result.
     pub(super) shown: BTreeSet<InodeId>,
-    /// Files that have lost their last name.
+    /// The files that have lost their last link.
     pub(super) last_names: BTreeSet<InodeId>,
 }
 
 impl AffectedInodes {
-    /// Whether nobody else can hold a lease on the inode: the session may take the exclusive one.
+    /// Returns whether the session may take the exclusive lease on the inode, because no other session can hold a
+    /// lease.
     pub(crate) fn may_take(&self, inode: InodeId) -> bool {
         self.fenced.contains(&inode) || self.made.contains(&inode)
     }
 
-    /// Refuses inodes without a mutation fence, those that another session holds exclusively, and files that lose
-    /// their last name although nobody was `asked` who has them open.
+    /// Rejects the command if it changes an inode without a mutation fence, or affects one that another session holds
+    /// exclusively. Also rejects the removal of a file's last link unless the leader has `asked` which sessions have
+    /// the file open.
     pub(super) fn check(&self, view: &dyn ReadView, session: SessionId, asked: bool) -> Result<(), Fault> {
         let changes = || self.changed.iter().filter(|inode| !self.made.contains(inode)).copied();
         let mut refused: BTreeSet<InodeId> = changes().filter(|inode| !self.fenced.contains(inode)).collect();

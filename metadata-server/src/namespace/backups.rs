@@ -1,4 +1,4 @@
-//! Backups of the metadata, and the blocks that are kept for them. Reads only.
+//! Read-only queries about metadata backups and the blocks that are retained for them.
 
 use std::ops::ControlFlow;
 
@@ -12,17 +12,17 @@ use super::read::{self, Direction};
 use super::records::{self, Backup, KeptBlock};
 use crate::storage::{ReadView, StorageError};
 
-/// Stands for the end of a backup that is being taken.
+/// The placeholder for the last commit of a backup that is still being taken.
 pub(super) const NOT_YET: CommitSequence = CommitSequence(u64::MAX);
 
 impl Backup {
-    /// Whether it may name a block that files referred to for so long.
+    /// Returns whether the backup may reference a block, given the range of commits in which files referenced it.
     fn needs(&self, kept: &KeptBlock) -> bool {
         kept.from <= self.last && kept.to >= self.first
     }
 }
 
-/// Backups that blocks are kept for, oldest first.
+/// Returns the backups for which blocks are retained, oldest first.
 pub(super) fn records(view: &dyn ReadView) -> Result<Vec<(BackupId, Backup)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::Backup, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
@@ -32,25 +32,25 @@ pub(super) fn records(view: &dyn ReadView) -> Result<Vec<(BackupId, Backup)>, St
     Ok(all)
 }
 
-/// The same for people.
+/// Returns the status of each backup, for display.
 pub fn all(view: &dyn ReadView) -> Result<Vec<BackupStatus>, StorageError> {
     let status =
         |(backup, Backup { made, until, last, .. })| BackupStatus { backup, made, until, is_complete: last != NOT_YET };
     Ok(records(view)?.into_iter().map(status).collect())
 }
 
-/// How many blocks are kept for backups; files may refer to them, too.
+/// Returns the number of blocks that are retained for backups. Files may reference these blocks too.
 pub fn kept_blocks(view: &dyn ReadView) -> Result<u64, StorageError> {
     read::counter(view, Counter::KeptBlocks, 0)
 }
 
-/// Whether any of the backups needs a block.
+/// Returns whether any of the backups needs a block.
 pub(super) fn is_needed(backups: &[(BackupId, Backup)], kept: &KeptBlock) -> bool {
     backups.iter().any(|(_, backup)| backup.needs(kept))
 }
 
-/// Blocks that no backup needs any more, among the next `limit` that are kept, and the last of those; None: there are no
-/// more.
+/// Examines the next `limit` retained blocks and returns those that no backup needs any more. Also returns the last
+/// block examined, or `None` at the end of the table.
 pub fn released(
     view: &dyn ReadView,
     after: Option<BlockId>,
@@ -73,9 +73,10 @@ pub fn released(
     Ok((blocks, last.filter(|_| seen == limit)))
 }
 
-/// Records of the whole state from a key on, some more than `bytes`, and the key that follows; None at the end.
+/// Returns a page of the records of the whole state, starting at `from` and slightly larger than `bytes`. Also returns
+/// the next key, or `None` at the end.
 pub fn page(view: &dyn ReadView, from: &[u8], bytes: usize) -> Result<(Vec<Record>, Option<Vec<u8>>), StorageError> {
-    // What is before belongs to the engine.
+    // Lower keys belong to the storage engine.
     let from = from.max(&[Table::Cluster as u8]).to_vec();
     let (mut page, mut taken, mut next) = (Vec::new(), 0, None);
     read::scan(view, (from, vec![u8::MAX]), Direction::Forward, &mut |key, value| {

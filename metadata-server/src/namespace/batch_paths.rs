@@ -1,5 +1,5 @@
-//! Paths of inodes as they are between two operations of a batch: the stored names, with the changes of the earlier
-//! operations on top.
+//! Computes the paths of inodes between two operations of a batch, by overlaying the changes of the earlier operations
+//! on the stored directory entries.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use super::records::OrderedEntry;
 use super::{access, keys, read};
 use crate::storage::ReadView;
 
-/// The most bytes of names and slashes in a path. It also ends the search if a client's operations form a cycle.
+/// The maximum length of a path, in bytes. The limit also ends the search if a client's operations form a cycle.
 const MAX_PATH_BYTES: usize = 4096;
 
 /// A directory and a name in it.
 type Place = (InodeId, Bytes);
 
-/// A name that cannot be read counts as unknown, because a path is only a description.
+/// Resolves paths during a batch. An entry that cannot be read counts as unknown, because paths are only informational.
 pub struct BatchPaths<'v> {
     view: &'v dyn ReadView,
     operations: usize,
@@ -67,7 +67,8 @@ impl<'v> BatchPaths<'v> {
         self.path(inode, Vec::new())
     }
 
-    /// Climbs towards the root. If the path gets too long, or an inode has no known name, it starts with `inode N`.
+    /// Builds a path by walking towards the root. If the path gets too long or an inode has no known name, the path
+    /// starts with `inode N`.
     fn path(&mut self, mut at: InodeId, mut names: Vec<Bytes>) -> Vec<u8> {
         let mut length: usize = names.iter().map(|name| 1 + name.len()).sum();
         while at != InodeId::ROOT
@@ -111,7 +112,7 @@ impl<'v> BatchPaths<'v> {
             let (_, entry) = read::latest::<OrderedEntry>(self.view, &keys::entry_order(parent, cookie)).ok()??;
             Some((parent, Bytes::copy_from_slice(&entry.name)))
         };
-        // Each earlier operation removes at most one name of an inode, so one of these is left if any is.
+        // Each earlier operation removes at most one name of an inode, so if any name remains, one of these does.
         let names = || access::names_of(self.view, inode, self.operations).unwrap_or_default();
         self.places.entry(inode).or_insert_with(|| names().into_iter().filter_map(stored).collect())
     }

@@ -1,5 +1,5 @@
-//! What the service layer reads from the state besides the namespace: cluster, sessions, chunk
-//! servers, partition table, repair queue. Reads only.
+//! Read-only queries for the state outside the directory tree: the cluster record, sessions, chunk servers, the
+//! partition table and the repair queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,55 +23,55 @@ use super::records::{self, ChunkNode, Cluster, Disk, ReservedInodes, Session};
 use super::weights;
 use crate::storage::{ReadView, StorageError};
 
-/// What a cluster is for its whole life, and the feature level.
+/// The permanent parameters of a cluster, and its feature level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterRecord {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Partitions of the default pool, a power of two.
+    /// The number of partitions in the default pool, which is a power of two.
     pub partitions: u32,
-    /// Replicas of the default pool.
+    /// The replication factor of the default pool.
     pub replicas: u8,
-    /// Gates changes of what `apply` does.
+    /// The feature level, which gates changes to the behaviour of `apply`.
     pub feature_level: u32,
 }
 
 /// A session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionRecord {
-    /// Its id.
+    /// The ID of the session.
     pub session: SessionId,
-    /// Its fencing epoch.
+    /// The fencing epoch of the session.
     pub epoch: SessionEpoch,
-    /// Slots that it has.
+    /// The number of slots that the session has.
     pub slots: u16,
-    /// When it was opened (the leader's clock).
+    /// The time at which the session was opened, by the leader's clock.
     pub opened: Timestamp,
-    /// Host and mount point, for people.
+    /// The client's host and mount point, for display.
     pub client: String,
 }
 
 /// A chunk server as it last registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkServerRecord {
-    /// Its number.
+    /// The ID of the server.
     pub node: ChunkNodeId,
-    /// The incarnation of its data folder.
+    /// The incarnation of the server's data directory.
     pub incarnation: Incarnation,
-    /// Its name.
+    /// The name of the server.
     pub name: String,
-    /// Where it listens.
+    /// The address at which the server listens.
     pub address: SocketAddr,
-    /// Its failure domain.
+    /// The failure domain of the server.
     pub failure_domain: String,
-    /// Disks of its last registration, with their capacity in bytes.
+    /// The disks in the server's last registration, with their capacities in bytes.
     pub disks: Vec<(DiskId, DiskUuid, u64)>,
-    /// Those of which not all of the capacity counts in placement: how much does, in percent.
+    /// For each disk with a reduced weight, the percentage of its capacity that placement uses.
     pub weights: BTreeMap<DiskId, u32>,
 }
 
 impl ChunkServerRecord {
-    /// The weight in placement of a disk with that capacity; 0: it is drained.
+    /// Returns the placement weight of a disk with the given capacity. A weight of 0 means that the disk is drained.
     pub fn weight(&self, disk: DiskId, capacity: u64) -> u64 {
         match self.weights.get(&disk) {
             None => capacity.max(1),
@@ -81,7 +81,7 @@ impl ChunkServerRecord {
     }
 }
 
-/// The cluster, or None before `Initialize`.
+/// Returns the cluster record, or `None` before `Initialize`.
 pub fn cluster(view: &dyn ReadView) -> Result<Option<ClusterRecord>, StorageError> {
     let cluster = read::plain::<Cluster>(view, &keys::cluster())?;
     Ok(cluster.map(|Cluster { cluster, partitions, replicas, feature_level }| ClusterRecord {
@@ -92,13 +92,13 @@ pub fn cluster(view: &dyn ReadView) -> Result<Option<ClusterRecord>, StorageErro
     }))
 }
 
-/// Whether the root is the only inode.
+/// Returns whether the root is the only inode.
 pub fn has_only_the_root(view: &dyn ReadView) -> Result<bool, StorageError> {
     Ok(inodes(view)? <= 1)
 }
 
-/// The whole partition table. A pool has no rows until every one was installed
-/// once. Decodes all rows: keep the result until [`table_epoch`] changes.
+/// Returns the whole partition table. A pool has no rows until each of its rows has been installed once. This decodes
+/// all rows, so cache the result until [`table_epoch`] changes.
 pub fn partition_table(view: &dyn ReadView) -> Result<PartitionTable, StorageError> {
     let cluster = read::plain::<Cluster>(view, &keys::cluster())?;
     let partitions = cluster.as_ref().map_or(0, |cluster| cluster.partitions);
@@ -147,12 +147,12 @@ fn known_disk(view: &dyn ReadView, disk: DiskId) -> Result<Disk, StorageError> {
     read::plain(view, &keys::disk(disk))?.ok_or_else(|| corrupt(format!("disk {disk} is named and not known")))
 }
 
-/// The epoch of the partition table; 0 before anything was installed.
+/// Returns the epoch of the partition table, which is 0 before any rows are installed.
 pub fn table_epoch(view: &dyn ReadView) -> Result<TableEpoch, StorageError> {
     read::counter(view, Counter::TableEpoch, 0).map(TableEpoch)
 }
 
-/// All chunk servers that ever registered and were not removed, by number; a wiped one comes again with a new number.
+/// Returns all chunk servers that have registered and were not removed, by ID. A wiped server reappears with a new ID.
 pub fn chunk_servers(view: &dyn ReadView) -> Result<Vec<ChunkServerRecord>, StorageError> {
     let mut nodes = Vec::new();
     read::scan(view, keys::table_range(Table::ChunkNode, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
@@ -196,7 +196,7 @@ fn session_record(session: SessionId, record: Session) -> SessionRecord {
     SessionRecord { session, epoch, slots, opened, client }
 }
 
-/// All sessions, by number.
+/// Returns all sessions, ordered by ID.
 pub fn sessions(view: &dyn ReadView) -> Result<Vec<SessionRecord>, StorageError> {
     let mut sessions = Vec::new();
     read::scan(view, keys::table_range(Table::Session, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
@@ -209,16 +209,16 @@ pub fn sessions(view: &dyn ReadView) -> Result<Vec<SessionRecord>, StorageError>
     Ok(sessions)
 }
 
-/// One session, or None if it was ended.
+/// Returns one session, or `None` if it has ended.
 pub fn session(view: &dyn ReadView, session: SessionId) -> Result<Option<SessionRecord>, StorageError> {
     Ok(read::plain(view, &keys::session(session))?.map(|record| session_record(session, record)))
 }
 
-/// How many files a session has open. Scans them: for status, not for a request path.
+/// Returns the number of files that a session has open. This scans them all, so do not use it on a request path.
 pub fn open_files(view: &dyn ReadView, session: SessionId) -> Result<u64, StorageError> {
     let mut count = 0;
     read::scan(view, keys::session_opens(session), Direction::Forward, &mut |key, _| {
-        // The list also has the directories and files that the session only holds a lease on.
+        // The list also contains the directories and files on which the session only holds a lease.
         let open = read::plain::<records::Open>(view, &keys::open(listed_inode(key)?, session))?;
         count += u64::from(open.is_some());
         Ok(ControlFlow::Continue(()))
@@ -235,13 +235,13 @@ fn listed_inode(key: &[u8]) -> Result<InodeId, StorageError> {
     Ok(inode)
 }
 
-/// The session that holds a file exclusively.
+/// Returns the session that holds the exclusive lease on a file.
 pub fn exclusive_holder(view: &dyn ReadView, inode: InodeId) -> Result<Option<SessionId>, StorageError> {
     read::exclusive_holder(view, inode)
 }
 
-/// Files that a session holds exclusively, by number, at most `limit`. Looks at all that it has open:
-/// for people, not for a request path.
+/// Returns up to `limit` inodes on which a session holds the exclusive lease, ordered by number. This scans everything
+/// that the session has open, so it is meant for status reports and not for a request path.
 pub fn held_exclusively(view: &dyn ReadView, session: SessionId, limit: usize) -> Result<Vec<InodeId>, StorageError> {
     let mut held = Vec::new();
     read::scan(view, keys::session_opens(session), Direction::Forward, &mut |key, _| {
@@ -254,7 +254,7 @@ pub fn held_exclusively(view: &dyn ReadView, session: SessionId, limit: usize) -
     Ok(held)
 }
 
-/// A directory that a session holds exclusively and that `is_wanted` accepts.
+/// Returns a directory that is delegated to the session and that `is_wanted` accepts.
 pub fn held_directory(
     view: &dyn ReadView,
     session: SessionId,
@@ -268,8 +268,8 @@ pub fn held_directory(
     Ok(None)
 }
 
-/// The session that has reserved the number of an inode, and has not told of an inode with it. Looks at all sessions: for
-/// numbers that nobody has told of, which programs ask for rarely.
+/// Returns the session that has reserved an inode number and has not yet reported an inode with that number. This scans
+/// all sessions, which is acceptable because applications rarely ask for an unreported inode.
 pub fn reserved_by(view: &dyn ReadView, inode: InodeId) -> Result<Option<SessionId>, StorageError> {
     let mut found = None;
     read::scan(view, keys::table_range(Table::ReservedInodes, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
@@ -284,12 +284,12 @@ pub fn reserved_by(view: &dyn ReadView, inode: InodeId) -> Result<Option<Session
     Ok(found)
 }
 
-/// The commit that last changed a versioned record: what a view shows.
+/// Returns the last commit that changed a versioned record, which identifies the state that the view shows.
 pub fn commit_sequence(view: &dyn ReadView) -> Result<CommitSequence, StorageError> {
     read::counter(view, Counter::CommitSequence, 0).map(CommitSequence)
 }
 
-/// Replicas that repair must make, in key order, behind `after`.
+/// Returns up to `limit` replicas that repair must create, in key order, starting after `after`.
 pub fn repair_queue(
     view: &dyn ReadView,
     after: Option<(BlockId, DiskId)>,
@@ -312,22 +312,22 @@ pub fn repair_queue(
     Ok(queue)
 }
 
-/// Inodes of the file system, the root included.
+/// Returns the number of inodes in the file system, including the root.
 pub fn inodes(view: &dyn ReadView) -> Result<u64, StorageError> {
     read::counter(view, Counter::Inodes, 0)
 }
 
-/// Blocks that lack at least one replica.
+/// Returns the number of blocks that lack at least one replica.
 pub fn under_replicated_blocks(view: &dyn ReadView) -> Result<u64, StorageError> {
     read::counter(view, Counter::UnderReplicatedBlocks, 0)
 }
 
-/// Whether `Action::CollectGarbage` has work: propose it until this is false.
+/// Returns whether `Action::CollectGarbage` has work to do. The leader proposes that action until this is false.
 pub fn has_garbage(view: &dyn ReadView) -> Result<bool, StorageError> {
     read::any(view, keys::table_range(Table::Garbage, VOLUME))
 }
 
-/// The first `limit` files that `Action::CollectGarbage` will work on, deleted or not.
+/// Returns the first `limit` files that `Action::CollectGarbage` will process, whether or not they are deleted.
 pub fn files_with_garbage(view: &dyn ReadView, limit: usize) -> Result<Vec<InodeId>, StorageError> {
     let mut files = Vec::new();
     read::scan(view, keys::table_range(Table::Garbage, VOLUME), Direction::Forward, &mut |key, _| {
@@ -337,12 +337,12 @@ pub fn files_with_garbage(view: &dyn ReadView, limit: usize) -> Result<Vec<Inode
     Ok(files)
 }
 
-/// Whether extents of a file still wait to be collected.
+/// Returns whether a file has extents that are waiting for garbage collection.
 pub fn file_has_garbage(view: &dyn ReadView, file: InodeId) -> Result<bool, StorageError> {
     Ok(view.get(&keys::garbage(file))?.is_some())
 }
 
-/// The folder pools that there are. Without any, every block is where it belongs.
+/// Returns the existing directory pools. If there are none, every block is already in the right pool.
 pub fn pools(view: &dyn ReadView) -> Result<Vec<PoolId>, StorageError> {
     let bits = read::counter(view, Counter::FolderPools, 0)?;
     Ok((1..=MAX_REPLICAS).filter(|replicas| bits >> replicas & 1 == 1).map(PoolId::with_replicas).collect())

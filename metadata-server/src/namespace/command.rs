@@ -1,8 +1,8 @@
-//! What a Raft entry carries: a batch of commands. `apply(state, command) -> outcome` is pure: time,
-//! ids and random choices are made by the leader and travel in the command.
+//! The commands that Raft entries carry in batches. `apply(state, command) -> outcome` is a pure function: the leader
+//! determines times, IDs and random choices and puts them in the command.
 //!
-//! Entries stay in logs and are applied by servers of the next version: variants and fields are
-//! only appended, and what `apply` does with an old one changes only behind a feature level.
+//! Entries remain in logs and are applied by servers of the next release. Variants and fields are therefore only ever
+//! appended, and the way `apply` handles an existing one changes only behind a feature level.
 
 use std::collections::BTreeSet;
 
@@ -26,289 +26,292 @@ use serde::{Deserialize, Serialize};
 /// One command of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The leader's hybrid clock when it took the command in; grows from command to command.
+    /// The time on the leader's hybrid clock when it accepted the command. It increases with every command.
     pub time: Timestamp,
-    /// Traces the request that caused it.
+    /// The ID of the request that caused the command, for tracing.
     pub request: RequestId,
-    /// What to do.
+    /// The action to perform.
     pub action: Action,
 }
 
 /// What a command does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
-    /// Makes the root directory and the counters of a new cluster; nothing if they are there.
-    /// Outcome: `Done`.
+    /// Creates the root directory and the counters of a new cluster, unless they exist. Outcome: `Done`.
     Initialize {
         /// The cluster.
         cluster: ClusterId,
-        /// Partitions of the default pool, a power of two.
+        /// The number of partitions in the default pool, which must be a power of two.
         partitions: u32,
-        /// Replicas of the default pool.
+        /// The replication factor of the default pool.
         replicas: u8,
     },
-    /// A new session. Outcome: `Session`.
+    /// Opens a new session. Outcome: `Session`.
     OpenSession {
-        /// Host and mount point, for people.
+        /// The client's host and mount point, for display.
         client: String,
-        /// Slots that it gets.
+        /// The number of slots that the session receives.
         slots: u16,
     },
-    /// Ends a session (closed, expired or evicted): its locks, opens, slots and record go, and files that
-    /// only it kept. Outcome: `Done`, also if it is gone already.
+    /// Ends a session that was closed, has expired or was evicted. Removes its locks, open references, slots and
+    /// record, and the unlinked files that only this session kept open. Outcome: `Done`, even if the session has
+    /// already ended.
     EndSession {
         /// The session.
         session: SessionId,
     },
-    /// A mount's change, exactly once. Outcome: `Mutated`, `Fenced`, `BadSequence` or `OutsideFence`.
+    /// Applies a client's mutation exactly once. Outcome: `Mutated`, `Fenced`, `BadSequence` or `OutsideFence`.
     Mutate {
-        /// Who, and which slot.
+        /// The session, slot and sequence number that identify the mutation.
         stamp: Stamp,
-        /// What.
+        /// The mutation to apply.
         mutation: Mutation,
-        /// Inodes with a mutation fence: the leader has recalled every lease on them and grants none.
+        /// The inodes with a mutation fence. The leader has recalled every lease on them and issues no new ones.
         pinned: Vec<InodeId>,
-        /// Sessions that have the file open whose last name goes, one reader each; None if nobody was
-        /// asked, and then no file may lose its last name.
+        /// If the mutation removes the last link of a file, the sessions that have the file open. Each counts as one
+        /// reader. `None` means that the leader did not ask the sessions, so no file may lose its last link.
         keep_open: Option<Vec<SessionId>>,
-        /// Names that must not stand for other directories than these: else the result is `Stale`.
+        /// The directories that the client expects certain names to refer to. A mismatch gives the result `Stale`.
         taken_for: Vec<TakenFor>,
     },
-    /// Makes a chunk server known or updates its address, name, domain, disks. Outcome: `Registered`.
+    /// Registers a chunk server, or updates its address, name, failure domain and disks. Outcome: `Registered`.
     RegisterChunkServer(Registration),
-    /// Replaces rows of the partition table if it still has the epoch; the epoch grows by one.
-    /// Outcome: `TableInstalled`.
+    /// Replaces rows of the partition table and increments its epoch, if the epoch is still `base`. Outcome:
+    /// `TableInstalled`.
     InstallRows {
         /// The epoch that the leader computed the rows from.
         base: TableEpoch,
-        /// Rows that change.
+        /// The rows that change.
         rows: Vec<(PartitionId, PartitionRow)>,
     },
-    /// Replicas that are missing or damaged: work for repair. Outcome: `Done`.
+    /// Adds missing or damaged replicas to the repair queue. Outcome: `Done`.
     RecordDamage {
         /// Blocks and the disks that lack them.
         damaged: Vec<(BlockId, DiskId)>,
     },
-    /// Replicas that are whole again. Outcome: `Done`.
+    /// Removes repaired replicas from the repair queue. Outcome: `Done`.
     RecordRepair {
         /// Blocks and the disks that have them again.
         repaired: Vec<(BlockId, DiskId)>,
     },
-    /// Gives out a metadata node id that was never given. Outcome: `MetadataNode`.
+    /// Allocates a metadata node ID that has never been used. Outcome: `MetadataNode`.
     AllocateMetadataNode,
     /// Raises the feature level (never lowers it). Outcome: `Done`.
     RaiseFeatureLevel {
         /// The new level.
         level: u32,
     },
-    /// Removes extents that no file shows any more (of deleted and truncated files that had too
-    /// many to remove at once). Proposed while `cluster::has_garbage`. Outcome: `Done`.
+    /// Removes extents that are no longer part of any file. They belong to deleted or truncated files that had too many
+    /// extents to remove at once. The leader proposes this while `cluster::has_garbage` is true. Outcome: `Done`.
     CollectGarbage {
-        /// Most records to remove.
+        /// The maximum number of records to remove.
         limit: u32,
     },
-    // From here on: feature level 3. Below it these change nothing.
-    /// Condemns these blocks, unless a file refers to them. Outcome: `Condemned`.
+    // The following actions require feature level 3. Below that level they change nothing.
+    /// Condemns (marks for deletion) each of these blocks that no file references. Outcome: `Condemned`.
     CondemnBlocks {
         /// The blocks.
         blocks: Vec<BlockId>,
     },
-    /// Forgets the blocks that were condemned in a generation: older replicas are gone, or count as gone.
-    /// Outcome: `Done`.
+    /// Removes the records of the blocks that were condemned in a generation, once their older replicas are deleted or
+    /// count as deleted. Outcome: `Done`.
     CloseCondemned {
         /// The generation.
         generation: Generation,
     },
-    /// Replicas that are whole again, and how new they are: too old ones stay in the queue. Outcome: `Done`.
+    /// Removes repaired replicas from the repair queue, except those whose generation is too old. Outcome: `Done`.
     RecordRepaired {
         /// Blocks, the disks that have them again, and the generations of the replicas.
         repaired: Vec<(BlockId, DiskId, Generation)>,
     },
-    // From here on: feature level 4. Below it these change nothing, but for the session.
-    /// An `OpenSession` that says whose it is.
+    // The following actions require feature level 4. Below that level they change nothing, except that `OpenSessionOf`
+    // still opens a session.
+    /// Opens a session like `OpenSession`, and records the certificate that owns it.
     OpenSessionOf {
         /// As in `OpenSession`.
         client: String,
         /// As in `OpenSession`.
         slots: u16,
-        /// Name in the mount's certificate.
+        /// The name in the client's certificate.
         certificate: String,
     },
-    /// Refuses certificates. Outcome: `Done`.
+    /// Revokes certificates. Outcome: `Done`.
     Revoke(Revocation),
-    /// Says what a mount's certificate opens. Outcome: `Done`.
+    /// Sets what a client's certificate authorizes. Outcome: `Done`.
     Grant {
-        /// Its name.
+        /// The name in the certificate.
         certificate: String,
-        /// None: nothing.
+        /// The grant. `None` authorizes nothing.
         grant: Option<Grant>,
     },
-    /// Records which names inodes have, for names that are older than the feature level. Proposed until
-    /// `access::names_are_indexed`. Outcome: `Done`.
+    /// Adds the directory entries that predate this feature level to the index from inodes to their entries. The leader
+    /// proposes this until `access::names_are_indexed` is true. Outcome: `Done`.
     IndexNames {
-        /// Most names.
+        /// The maximum number of entries to index.
         limit: u32,
     },
-    // From here on: feature level 5. Below it these change nothing.
-    /// Says how much of the capacity of a chunk server or disk counts in placement. Outcome: `Done`.
+    // The following actions require feature level 5. Below that level they change nothing.
+    /// Sets the share of the capacity of a chunk server or disk that placement uses. Outcome: `Done`.
     SetWeight {
-        /// Which one.
+        /// The chunk server or disk.
         of: Weighed,
-        /// In percent.
+        /// The share, in percent.
         percent: u32,
-        /// Partitions that it has, for people who watch them leave.
+        /// The number of partitions that the server or disk has now, which is used to show the progress of draining.
         partitions: u32,
     },
-    /// Removes a chunk server for good if the partition table, which names none of its disks, still has the epoch; the
-    /// epoch grows by one. Outcome: `TableInstalled`.
+    /// Removes a chunk server permanently and increments the epoch of the partition table. The epoch must still be
+    /// `base`, and that table must not contain any of the server's disks. Outcome: `TableInstalled`.
     RemoveChunkServer {
-        /// The epoch that the leader looked at.
+        /// The epoch of the table that the leader checked.
         base: TableEpoch,
-        /// Its name.
+        /// The name of the server.
         name: String,
-        /// Its number, and those of its former lives.
+        /// The IDs of the server's current and earlier incarnations.
         nodes: Vec<ChunkNodeId>,
     },
-    /// Makes a token with which machines join, or removes it. Outcome: `Done`.
+    /// Creates or removes a token with which machines join the cluster. Outcome: `Done`.
     PutToken {
         /// The token.
         token: TokenId,
-        /// None: it is removed.
+        /// The terms of the token. `None` removes the token.
         terms: Option<TokenTerms>,
     },
-    /// A machine joins. Outcome: `Done`, or `Fenced` if the token cannot be used any more.
+    /// Uses a token for a joining machine. Outcome: `Done`, or `Fenced` if the token can no longer be used.
     UseToken {
         /// The token.
         token: TokenId,
-        /// Names in the certificates of its mounts, which get what the token grants.
+        /// The names in the machine's client certificates, which receive the token's grant.
         mounts: Vec<String>,
     },
-    /// From here on no block that files refer to goes, until the backup is forgotten. Outcome: `Backup`.
+    /// Begins a backup. Every block that files reference is retained until the backup is forgotten. Outcome: `Backup`.
     BeginBackup {
-        /// Blocks are kept until then.
+        /// The time until which the blocks are retained.
         until: Timestamp,
     },
-    /// A backup has nothing that is written from here on. Outcome: `Done`, or `Fenced` if it is forgotten already.
+    /// Ends a backup, which therefore contains nothing that is written later. Outcome: `Done`, or `Fenced` if the
+    /// backup has already been forgotten.
     EndBackup {
         /// The backup.
         backup: BackupId,
     },
-    /// The blocks of a backup may go. Outcome: `Done`.
+    /// Forgets a backup, so that its blocks may be deleted. Outcome: `Done`.
     ForgetBackup {
         /// The backup.
         backup: BackupId,
     },
-    /// Gives up blocks, unless a backup needs them. Outcome: `Done`.
+    /// Releases each of these retained blocks that no backup needs. Outcome: `Done`.
     ReleaseBlocks {
         /// The blocks.
         blocks: Vec<BlockId>,
     },
-    /// Says how many replicas the files in and below a folder have. Outcome: `Done`.
+    /// Sets the replication factor of the files in and below a directory. Outcome: `Done`.
     SetReplicas {
-        /// The folder.
+        /// The directory.
         folder: InodeId,
-        /// None: as many as the folder above.
+        /// The replication factor. `None` inherits it from the parent directory.
         replicas: Option<u8>,
     },
-    /// Queues the next entries of directories that wait for their conversion. Outcome: `Done`.
+    /// Queues the next entries of the directories that are waiting for conversion. Outcome: `Done`.
     WalkFolders,
-    /// Takes the conversion of files further. Outcome: `Done`.
+    /// Advances the conversion of files to the pools of their directories. Outcome: `Done`.
     ConvertFiles {
         /// The files.
         files: Vec<InodeId>,
-        /// Bytes of theirs that are in their own pools now.
+        /// The blocks of these files that are now stored in the target pools.
         stored: ConvertedBlocks,
     },
-    /// Takes a folder pool out of the partition table, unless it is in use. Outcome: `Done`.
+    /// Removes a directory pool from the partition table, unless it is in use. Outcome: `Done`.
     RemovePool {
         /// The pool.
         pool: PoolId,
     },
-    // From here on: feature level 6. Below it these change nothing.
+    // The following actions require feature level 6. Below that level they change nothing.
     /// Records keys. Outcome: `Done`; `BadSequence` if the access list has changed; `Fenced` if the token cannot be used.
     RecordKeys {
-        /// The number of changes of the access list when the leader checked the keys.
+        /// The change count of the access list at the time when the leader checked the keys.
         base: u64,
-        /// The keys. One that was revoked stays revoked.
+        /// The keys. A key that was revoked stays revoked.
         keys: Vec<NamedKey>,
-        /// The token with which they join, as in `UseToken`. Earlier keys of their names are then revoked.
+        /// The join token, as in `UseToken`. If it is set, earlier keys with the same names are revoked.
         token: Option<TokenId>,
     },
-    /// Stops admitting certificates of the joining authority at their first use. Outcome: `Done`.
+    /// Stops admitting certificates from the joining CA on first use. Outcome: `Done`.
     RequireKeyRecords,
 }
 
-/// Blocks that all of their owners have on stable storage.
+/// Blocks that are on stable storage on all of their owners.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConvertedBlocks {
     /// The blocks.
     pub blocks: BTreeSet<BlockId>,
-    /// The table that names these owners.
+    /// The epoch of the partition table that lists these owners.
     pub table: TableEpoch,
-    /// No replica is older.
+    /// The lower bound on the generations of the replicas.
     pub generation: Generation,
 }
 
 impl Action {
-    /// Does nothing. When it is applied, every command that was proposed before it is applied, too, or never will be.
+    /// Returns an action that does nothing. Once it is applied, every command that was proposed before it has either
+    /// been applied or never will be.
     pub fn barrier() -> Self {
         Self::CollectGarbage { limit: 0 }
     }
 }
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It was done.
+    /// The command was applied.
     Done,
-    /// A new session.
+    /// A session was opened.
     Session {
-        /// Its id.
+        /// The ID of the session.
         session: SessionId,
-        /// Its epoch.
+        /// The epoch of the session.
         epoch: SessionEpoch,
     },
-    /// A change was made or has failed, now or earlier (remembered from the slot).
+    /// The mutation succeeded or failed, either now or in an earlier attempt whose result the slot recorded.
     Mutated {
-        /// Its result.
+        /// The result of the mutation.
         result: Result<MutationResult, FsError>,
-        /// Inodes whose records it wrote or removed, ascending.
+        /// The inodes whose records the mutation wrote or removed, in ascending order.
         changed: Vec<InodeId>,
-        /// It was made earlier: others may have changed all of that since.
+        /// Whether the result is from an earlier attempt. Other sessions may have changed the inodes since then.
         remembered: bool,
     },
-    /// The session, the token or the backup is gone, or another; nothing changed.
+    /// The session, token or backup no longer exists or does not match. Nothing changed.
     Fenced,
-    /// The slot's sequence is neither the last nor the next, or the access list has changed; nothing changed.
+    /// The sequence number is neither the slot's last nor its next, or the access list has changed. Nothing changed.
     BadSequence,
-    /// Numbers of a chunk server and its disks, in the order of the registration.
+    /// The IDs of a chunk server and its disks, in the order of the registration.
     Registered {
         /// The server.
         node: ChunkNodeId,
-        /// Its disks.
+        /// The disks of the server.
         disks: Vec<DiskId>,
     },
-    /// The table's epoch now, and whether the rows went in.
+    /// The result of a change to the partition table.
     TableInstalled {
-        /// Epoch in force.
+        /// The current epoch of the table.
         epoch: TableEpoch,
-        /// False: the base was old, nothing changed.
+        /// Whether the change was made. It is false if the base epoch was outdated.
         installed: bool,
     },
-    /// A metadata node id.
+    /// A newly allocated metadata node ID.
     MetadataNode(MetadataNodeId),
-    /// The mutation would have affected inodes that have no mutation fence, or that another session holds
-    /// exclusively, or would have taken a file's last name although the leader has not asked who has it open. Nothing
-    /// changed, the slot neither.
+    /// The mutation would have affected inodes that have no mutation fence or that another session holds exclusively,
+    /// or it would have removed a file's last link before the leader asked which sessions have the file open. Nothing
+    /// changed, not even the slot.
     OutsideFence {
-        /// These inodes, ascending.
+        /// The inodes concerned, in ascending order.
         inodes: Vec<InodeId>,
     },
     /// Blocks that were condemned together.
     Condemned {
-        /// Their generation; None if there were none.
+        /// The generation of the blocks, or `None` if no block was condemned.
         generation: Option<Generation>,
-        /// How many.
+        /// The number of condemned blocks.
         blocks: u32,
     },
     /// A backup has begun.

@@ -1,4 +1,5 @@
-//! Condemned blocks, and how new the replicas must be that count. Reads only.
+//! Read-only queries about condemned blocks (blocks marked for deletion) and the generation that a replica needs in
+//! order to be safe from deletion.
 
 use std::ops::ControlFlow;
 
@@ -11,10 +12,10 @@ use super::records::{Number, Repair};
 use crate::block_gc::{Verdict, Watermark, may_refer};
 use crate::storage::{ReadView, StorageError};
 
-/// The generation of replicas from before anything was condemned.
+/// The generation of replicas that were written before any block was condemned.
 const FIRST: u64 = 1;
 
-/// The newest generation, and the floor.
+/// Returns the newest generation and the generation floor.
 pub fn watermark(view: &dyn ReadView) -> Result<Watermark, StorageError> {
     Ok(Watermark {
         generation: Generation(read::counter(view, Counter::Generation, FIRST)?),
@@ -22,19 +23,19 @@ pub fn watermark(view: &dyn ReadView) -> Result<Watermark, StorageError> {
     })
 }
 
-/// The generation below which replicas of a block may be deleted, or may have been.
+/// Returns the generation below which replicas of a block may be deleted or may already have been deleted.
 pub(crate) fn oldest_that_stays(view: &dyn ReadView, block: &BlockId) -> Result<Generation, StorageError> {
     let floor = read::counter(view, Counter::GenerationFloor, FIRST)?;
     Ok(Generation(recorded(view, block)?.map_or(floor, |condemned| condemned.0.max(floor))))
 }
 
-/// The generation in which a block was condemned last, until that is forgotten.
+/// Returns the generation in which a block was last condemned, if that record still exists.
 pub(crate) fn recorded(view: &dyn ReadView, block: &BlockId) -> Result<Option<Generation>, StorageError> {
     Ok(read::plain::<Number>(view, &keys::condemned(block))?.map(|generation| Generation(generation.0)))
 }
 
-/// Whether a commit may refer to a block whose oldest replica that counts has the generation `put`. To be asked before
-/// the commit changes anything: it may replace the only extent that refers to the block.
+/// Decides whether a commit may reference a block. `put` is the generation of the oldest replica that the commit relies
+/// on. Call this before the commit changes anything, because it may replace the only extent that references the block.
 pub(crate) fn judge(
     view: &dyn ReadView,
     watermark: &Watermark,
@@ -48,7 +49,7 @@ pub(crate) fn judge(
     Ok(may_refer(watermark, recorded(view, block)?, is_referenced, put))
 }
 
-/// Blocks that have lost a reference since they were last named in `Action::CondemnBlocks`, behind `after`.
+/// Returns the blocks after `after` that have lost a reference since they were last passed to `Action::CondemnBlocks`.
 pub fn unreferenced(view: &dyn ReadView, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, StorageError> {
     let (mut from, to) = keys::table_range(Table::Unreferenced, CLUSTER_WIDE);
     if let Some(block) = after {
@@ -64,22 +65,22 @@ pub fn unreferenced(view: &dyn ReadView, after: Option<BlockId>, limit: usize) -
     Ok(blocks)
 }
 
-/// Whether the block is condemned, also if a file refers to it again.
+/// Returns whether the block is condemned, even if a file references it again.
 pub fn is_condemned(view: &dyn ReadView, block: &BlockId) -> Result<bool, StorageError> {
     Ok(recorded(view, block)?.is_some())
 }
 
-/// Whether the block is condemned, and no file refers to it again.
+/// Returns whether the block is condemned and no file references it again.
 pub fn is_deleted(view: &dyn ReadView, block: &BlockId) -> Result<bool, StorageError> {
     Ok(is_condemned(view, block)? && !is_referenced(view, block)?)
 }
 
-/// Whether a file refers to the block.
+/// Returns whether a file references the block.
 pub fn is_referenced(view: &dyn ReadView, block: &BlockId) -> Result<bool, StorageError> {
     read::any(view, keys::backrefs_of(block))
 }
 
-/// Generations whose blocks are not forgotten, oldest first, from `from` on; at most `limit`.
+/// Returns up to `limit` generations, starting at `from`, that still have records of condemned blocks, oldest first.
 pub fn open_batches(view: &dyn ReadView, from: Generation, limit: usize) -> Result<Vec<Generation>, StorageError> {
     let mut batches: Vec<Generation> = Vec::new();
     let (_, end) = keys::table_range(Table::CondemnedBatch, CLUSTER_WIDE);
@@ -98,7 +99,7 @@ pub fn open_batches(view: &dyn ReadView, from: Generation, limit: usize) -> Resu
     Ok(batches)
 }
 
-/// The blocks that were condemned in a generation.
+/// Returns the blocks that were condemned in a generation.
 pub fn blocks_of_batch(view: &dyn ReadView, generation: Generation) -> Result<Vec<BlockId>, StorageError> {
     let mut blocks = Vec::new();
     read::scan(view, keys::condemned_batch(generation), Direction::Forward, &mut |key, _| {
@@ -111,7 +112,7 @@ pub fn blocks_of_batch(view: &dyn ReadView, generation: Generation) -> Result<Ve
     Ok(blocks)
 }
 
-/// How new a replica must be for repair to be over; None if it is not in the queue.
+/// Returns the generation that a replica needs to complete its repair, or `None` if it is not in the repair queue.
 pub fn wanted(view: &dyn ReadView, block: &BlockId, disk: DiskId) -> Result<Option<Generation>, StorageError> {
     Ok(read::plain::<Repair>(view, &keys::repair(block, disk))?.map(|entry| entry.wanted))
 }

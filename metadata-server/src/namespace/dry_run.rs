@@ -1,4 +1,4 @@
-//! Carries out the operations of a batch on a copy of the state, to see what each one will find.
+//! Performs the operations of a batch on a temporary copy of the state, to find the state that each operation will see.
 
 use cairn_common::ids::SessionId;
 use cairn_common::protocol::metadata::LoggedOperation;
@@ -21,12 +21,12 @@ impl<'v> DryRun<'v> {
         Self { tx: Transaction::new(view), session }
     }
 
-    /// The state after the operations so far.
+    /// Returns the state after the operations performed so far.
     pub fn view(&self) -> &dyn ReadView {
         &self.tx
     }
 
-    /// Carries out an operation. One that fails changes nothing.
+    /// Performs an operation. An operation that fails changes nothing.
     pub fn perform(&mut self, operation: &LoggedOperation) -> Result<(), StorageError> {
         let mut state = State::new(&mut self.tx, Default::default(), tunables().removals_per_command)?;
         match state.atomically(|own| ops::perform(own, self.session, &operation.mutation, operation.inode, None)) {

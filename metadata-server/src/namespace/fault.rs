@@ -1,26 +1,26 @@
-//! Why an operation stopped: an answer for the program that asked, or a failure of the server.
+//! The reasons why an operation stops: an error for the application, a missing mutation fence, or a server failure.
 
 use cairn_common::ids::InodeId;
 use cairn_common::protocol::FsError;
 
 use crate::storage::StorageError;
 
-/// An operation was not carried out; nothing of it is kept.
+/// The reason why an operation was not performed. None of its changes are kept.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Fault {
-    /// The operation's answer is an error.
+    /// The operation returns an error to the application.
     #[error(transparent)]
     Fs(#[from] FsError),
-    /// The command may not touch these inodes as it came.
+    /// The command, as it was proposed, may not affect these inodes.
     #[error("outside of the mutation fence: {0:?}")]
     OutsideFence(Vec<InodeId>),
-    /// The server must stop.
+    /// The storage failed or is corrupt, and the server must stop.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
 impl Fault {
-    /// Parts the program's answer from the server's failure. For reads, which need no mutation fence.
+    /// Separates the application's result from a server failure. This is for reads, which need no mutation fence.
     pub(crate) fn split<T>(result: Result<T, Self>) -> Result<Result<T, FsError>, StorageError> {
         match result {
             Ok(value) => Ok(Ok(value)),
@@ -31,7 +31,7 @@ impl Fault {
     }
 }
 
-/// A contradiction in the state.
+/// Returns the error for an inconsistency in the state.
 pub(crate) fn corrupt(what: impl Into<String>) -> StorageError {
     StorageError::Corrupt(what.into())
 }

@@ -1,5 +1,5 @@
-//! The extent map of a file, with its back-references. A stored extent belongs to the file unless
-//! the inode's trim hides it; extents that belong to it never overlap and end within its size.
+//! The extent map of a file, with its back-references. A stored extent is part of the file unless the inode's trim (a
+//! pending truncation) hides it. The visible extents never overlap and never extend beyond the file size.
 
 use std::ops::ControlFlow;
 
@@ -16,7 +16,7 @@ use super::records::{self, Garbage, Inode, Marker, StoredExtent, Trim};
 use super::state::State;
 use crate::storage::{ReadView, StorageError};
 
-/// Offset of an extent's key.
+/// Returns the offset in an extent's key.
 pub(crate) fn offset_of(key: &[u8]) -> Result<u64, StorageError> {
     let mut fields = KeyFields::of(key);
     fields.u64()?;
@@ -25,7 +25,7 @@ pub(crate) fn offset_of(key: &[u8]) -> Result<u64, StorageError> {
     Ok(offset)
 }
 
-/// Visits the file's extents that touch `[from, to)`, whole and ascending, until `Break`.
+/// Visits the file's extents that overlap `[from, to)`, unclipped and in ascending order, until the visitor breaks.
 pub(crate) fn visit(
     view: &dyn ReadView,
     id: InodeId,
@@ -50,7 +50,8 @@ pub(crate) fn visit(
         if !inode.shows(offset, sequence) {
             return Ok(ControlFlow::Continue(()));
         }
-        // Where one begins at `from`, none before reaches into the range. To look back costs as much as all else.
+        // If an extent begins at `from`, no earlier extent reaches into the range. Skip the backward scan in that case,
+        // because it costs as much as the rest of the lookup.
         if std::mem::take(&mut is_first) && offset > from && visit_before(visit)?.is_break() {
             return Ok(ControlFlow::Break(()));
         }
@@ -62,7 +63,7 @@ pub(crate) fn visit(
     Ok(())
 }
 
-/// The file's last extent that begins below an offset.
+/// Returns the file's last extent that begins before an offset.
 fn before(view: &dyn ReadView, id: InodeId, inode: &Inode, offset: u64) -> Result<Option<Extent>, StorageError> {
     let mut found = None;
     let range = (keys::extent(id, 0), keys::extent(id, offset));
@@ -78,7 +79,7 @@ fn before(view: &dyn ReadView, id: InodeId, inode: &Inode, offset: u64) -> Resul
     Ok(found)
 }
 
-/// The file's extents that touch `[from, to)`.
+/// Returns the file's extents that overlap `[from, to)`.
 pub(crate) fn touching(
     view: &dyn ReadView,
     id: InodeId,
@@ -108,7 +109,7 @@ pub(crate) fn remove(
     Ok(())
 }
 
-/// Removes a stored extent and its back-reference, of a file that is gone.
+/// Removes a stored extent and its back-reference without updating an inode, for example because the file is deleted.
 pub(crate) fn forget(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) -> Result<(), StorageError> {
     let key = keys::extent(id, extent.offset);
     if let ExtentContent::Block(reference) = &extent.content {
@@ -120,7 +121,7 @@ pub(crate) fn forget(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) ->
             kept_blocks::keep(state, &reference.block, made)?;
         }
         state.delete(keys::backref(&reference.block, id, extent.offset));
-        // Others may refer to it. Whoever condemns it looks.
+        // Other files may still reference the block. The command that condemns it checks this.
         if state.is_at_level(BLOCK_GC_LEVEL)? {
             state.put(keys::unreferenced(&reference.block), &Marker);
         }
@@ -129,10 +130,10 @@ pub(crate) fn forget(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) ->
     Ok(())
 }
 
-/// Stores an extent where the file has none. The caller stores the inode. `NoSpace` if more would be counted than
-/// there are numbers for: extents that a truncate has cut count until they are collected.
+/// Stores an extent in a range where the file has none. The caller stores the inode. Returns `NoSpace` if the count of
+/// allocated bytes would overflow. Truncated extents remain in that count until they are collected.
 fn insert(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, extent: &Extent) -> Result<(), Fault> {
-    // A hidden extent may still be stored under the key: its back-reference must go with it.
+    // A hidden extent may still be stored under the same key. Its back-reference must be removed with it.
     if inode.trim.is_some()
         && let Some((_, hidden)) = read::latest::<StoredExtent>(state.view(), &keys::extent(id, extent.offset))?
     {
@@ -151,7 +152,7 @@ fn store(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) {
     }
 }
 
-/// Lets an extent of the file find its bytes elsewhere. The inode stays as it is.
+/// Points an extent of the file at another block with the same bytes. The inode does not change.
 pub(crate) fn refer_to(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -163,16 +164,16 @@ pub(crate) fn refer_to(
     Ok(())
 }
 
-/// Puts an extent over whatever the file has there. The caller stores the inode.
+/// Writes an extent over the file's existing contents in that range. The caller stores the inode.
 pub(crate) fn replace(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, extent: &Extent) -> Result<(), Fault> {
     let (from, to) = (extent.offset, extent.end());
-    // Nothing that the file shows lies behind its end: an append need not look.
+    // No visible extent lies beyond the end of the file, so an append needs no lookup.
     let old = if from < inode.size { touching(state.view(), id, inode, (from, to))? } else { Vec::new() };
     take_out(state, id, inode, &old, (from, to))?;
     insert(state, id, inode, extent)
 }
 
-/// Takes `[from, to)` out of these extents, which touch it; what lies outside stays.
+/// Removes `[from, to)` from these extents, which overlap it, and keeps their parts outside the range.
 fn take_out(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -189,8 +190,8 @@ fn take_out(
     Ok(())
 }
 
-/// Cuts everything behind `size`. Many extents are only hidden, and become garbage. The caller
-/// stores the inode with the new size.
+/// Removes everything beyond `size`. If there are many extents, they are only hidden and left to garbage collection.
+/// The caller stores the inode with the new size.
 pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, size: u64) -> Result<(), Fault> {
     if inode.allocated == 0 {
         return Ok(());
@@ -203,12 +204,12 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
         insert(state, id, inode, &kept)?;
     }
     let most = match inode.trim {
-        // The older trim lies behind this one: the newer says all.
+        // The new trim starts no later than the old one, so it covers the old one completely.
         Some(trim) if size <= trim.from => {
             hide(state, id, inode, size);
             return Ok(());
         }
-        // One trim is all that an inode can have, so the few extents written since then go at once.
+        // An inode can have only one trim, so remove the few extents written since the old trim immediately.
         Some(_) => usize::MAX,
         None => state.removals_left,
     };
@@ -234,8 +235,8 @@ fn hide(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, from: u64) {
     state.put(keys::garbage(id), &Garbage { cursor: from });
 }
 
-/// Makes `[from, to)` a hole, as far as at most `most` extents reach; answers how far that is. The caller
-/// stores the inode.
+/// Punches a hole in `[from, to)`, processing at most `most` extents, and returns the offset that it reached. The
+/// caller stores the inode.
 pub(crate) fn clear(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -248,8 +249,8 @@ pub(crate) fn clear(
     Ok(to)
 }
 
-/// Allocates the holes in `[from, to)`, as far as at most `most` extents reach; answers how far that is.
-/// The caller stores the inode.
+/// Allocates the holes in `[from, to)`, processing at most `most` extents, and returns the offset that it reached. The
+/// caller stores the inode.
 pub(crate) fn fill(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -270,7 +271,7 @@ pub(crate) fn fill(
     Ok(to)
 }
 
-/// The first `most` extents that touch `[from, to)`, and the end of the range that these are all of.
+/// Returns the first `most` extents that overlap `[from, to)`, and the offset up to which this list is complete.
 pub(crate) fn some_touching(
     view: &dyn ReadView,
     id: InodeId,

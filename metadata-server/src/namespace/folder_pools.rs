@@ -1,4 +1,4 @@
-//! Which pool the blocks of a file belong to, and which files may have blocks of another one. Reads only.
+//! Read-only queries for the pool in which a file's blocks belong, and for files that may have blocks in another pool.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -13,10 +13,10 @@ use super::records::{self, Cluster, Number};
 use super::{access, file_map};
 use crate::storage::{ReadView, StorageError};
 
-/// Names of a file that have a say: each commit looks at them.
+/// The maximum number of a file's hard links that determine its pool. Every commit examines them.
 const NAMES_MAX: usize = 64;
 
-/// Folders with a number of replicas of their own.
+/// Returns the directories that have their own replication factor.
 pub fn folders(view: &dyn ReadView) -> Result<Vec<(InodeId, u8)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::FolderReplicas, VOLUME), Direction::Forward, &mut |key, value| {
@@ -26,12 +26,12 @@ pub fn folders(view: &dyn ReadView) -> Result<Vec<(InodeId, u8)>, StorageError> 
     Ok(all)
 }
 
-/// The number of one folder, if it has its own.
+/// Returns a directory's own replication factor, if it has one.
 pub(super) fn own_replicas(view: &dyn ReadView, folder: InodeId) -> Result<Option<u8>, StorageError> {
     Ok(read::plain::<Number>(view, &keys::folder_replicas(folder))?.map(|replicas| replicas.0 as u8))
 }
 
-/// The number of the nearest folder that has one, from this one upwards.
+/// Returns the replication factor of this directory or of its nearest ancestor that has one.
 fn inherited(view: &dyn ReadView, mut folder: InodeId) -> Result<Option<u8>, StorageError> {
     for _ in 0..access::MAX_DEPTH {
         let own = own_replicas(view, folder)?;
@@ -43,8 +43,8 @@ fn inherited(view: &dyn ReadView, mut folder: InodeId) -> Result<Option<u8>, Sto
     Ok(None)
 }
 
-/// The pool of a file, or of the files in a directory; of several names the one with the most replicas counts. None: it
-/// lies nowhere.
+/// Returns the pool of a file, or of the files in a directory. For a file with several hard links, the highest
+/// replication factor applies. Returns `None` if the inode is not in any directory.
 pub fn pool_of(view: &dyn ReadView, id: InodeId) -> Result<Option<PoolId>, StorageError> {
     let (Some(inode), Some(cluster)) = (read::inode(view, id)?, read::plain::<Cluster>(view, &keys::cluster())?) else {
         return Ok(None);
@@ -61,7 +61,7 @@ pub fn pool_of(view: &dyn ReadView, id: InodeId) -> Result<Option<PoolId>, Stora
         .map(|replicas| if replicas == cluster.replicas { PoolId::DEFAULT } else { PoolId::with_replicas(replicas) }))
 }
 
-/// Whether no folder asks for a pool, and nothing is left to be done with blocks of it.
+/// Returns whether no directory requires the pool and none of its blocks is referenced or awaits deletion or repair.
 pub fn is_unused(view: &dyn ReadView, pool: PoolId) -> Result<bool, StorageError> {
     if folders(view)?.iter().any(|(_, replicas)| pool.replicas() == Some(*replicas)) {
         return Ok(false);
@@ -74,12 +74,12 @@ pub fn is_unused(view: &dyn ReadView, pool: PoolId) -> Result<bool, StorageError
     Ok(true)
 }
 
-/// Whether anything waits for its conversion.
+/// Returns whether any file or directory is waiting for conversion.
 pub fn is_converting(view: &dyn ReadView) -> Result<bool, StorageError> {
     read::any(view, keys::table_range(Table::Conversion, VOLUME))
 }
 
-/// Directories or files that wait for it, by number, from one on.
+/// Returns up to `most` directories or files that are waiting for conversion, in inode order starting at `from`.
 pub fn queued(
     view: &dyn ReadView,
     directories: bool,
@@ -96,16 +96,17 @@ pub fn queued(
     Ok(inodes)
 }
 
-/// Where the blocks of a file are to be.
+/// The pool in which the blocks of a file belong.
 pub(super) struct Target {
     pub(super) pool: PoolId,
-    /// Blocks of these stay where they are, too.
+    /// Further pools whose blocks need not be converted.
     tolerated: BTreeSet<PoolId>,
 }
 
 impl Target {
-    /// Nobody knows which folder an open file without a name was in. Its blocks stay as long as any folder asks for their
-    /// pool; then they go to that of the root. None: there is no cluster.
+    /// Returns the target of a file, or `None` if the cluster is not initialized. The former directory of an open,
+    /// unlinked file is unknown. Its blocks stay in their pool as long as any directory requires that pool, and then
+    /// move to the pool of the root.
     pub(super) fn of(view: &dyn ReadView, id: InodeId) -> Result<Option<Self>, StorageError> {
         if let Some(pool) = pool_of(view, id)? {
             return Ok(Some(Self { pool, tolerated: BTreeSet::new() }));
@@ -115,7 +116,7 @@ impl Target {
         Ok(pool_of(view, InodeId::ROOT)?.map(|pool| Self { pool, tolerated }))
     }
 
-    /// The pool of an extent's block, if that is not to be there.
+    /// Returns the pool of an extent's block if that is the wrong pool.
     pub(super) fn wrong_pool(&self, extent: &Extent) -> Option<PoolId> {
         let ExtentContent::Block(reference) = &extent.content else { return None };
         Some(reference.block.pool).filter(|pool| *pool != self.pool && !self.tolerated.contains(pool))
@@ -124,15 +125,16 @@ impl Target {
 
 /// The next step of a file's conversion.
 pub struct Misplaced {
-    /// Where its blocks belong.
+    /// The pool in which the file's blocks belong.
     pub pool: PoolId,
-    /// Extents whose blocks are elsewhere.
+    /// The extents whose blocks are in another pool.
     pub extents: Vec<Extent>,
-    /// From this offset on the file was not looked at.
+    /// The offset from which the file has not been examined yet.
     pub rest: Option<u64>,
 }
 
-/// Looks at extents of a queued file, as many as are left of a step. None: there is nothing to do for the file.
+/// Examines up to `left` extents of a queued file and subtracts their number from `left`. Returns `None` if there is
+/// nothing to do for the file.
 pub fn misplaced(view: &dyn ReadView, id: InodeId, left: &mut usize) -> Result<Option<Misplaced>, StorageError> {
     let from = read::plain::<Number>(view, &keys::conversion(false, id))?;
     let (Some(Number(from)), Some(inode), Some(target)) = (from, read::inode(view, id)?, Target::of(view, id)?) else {

@@ -1,5 +1,6 @@
-//! Keeps blocks for backups of the metadata: each reference that a file loses, and that a backup may have, becomes one of
-//! the backups. So whatever counts references counts theirs, too: collection, repair, moves.
+//! Retains blocks for metadata backups. When a file drops a block reference that a backup may contain, the reference is
+//! transferred to the backups. Everything that counts references (garbage collection, repair and partition moves)
+//! therefore also counts those of the backups.
 
 use cairn_common::block::BlockId;
 use cairn_common::ids::CommitSequence;
@@ -11,7 +12,7 @@ use super::records::{KeptBlock, Marker};
 use super::state::State;
 use crate::storage::StorageError;
 
-/// A file loses a reference to a block, which was written by the command `made`.
+/// Retains a block when a file drops a reference to it. `made` is the command that wrote the reference.
 pub(crate) fn keep(state: &mut State<'_, '_>, block: &BlockId, made: CommitSequence) -> Result<(), StorageError> {
     let key = keys::kept_block(block);
     let from = match read::plain::<KeptBlock>(state.view(), &key)? {
@@ -27,7 +28,7 @@ pub(crate) fn keep(state: &mut State<'_, '_>, block: &BlockId, made: CommitSeque
     Ok(())
 }
 
-/// Gives up blocks that no backup needs.
+/// Releases each of these blocks that no backup needs.
 pub(crate) fn release(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<(), StorageError> {
     let backups = records(state.view())?;
     for block in blocks {

@@ -1,8 +1,8 @@
-//! Keys of the state machine: `{table u8}{volume u32}` and then the table's own fields, all
-//! big-endian and hand-coded, so that the order of bytes is the order that scans need. Formats are
-//! for ever: `tests/golden_keys.rs` holds their bytes, and a table byte is never given a second meaning.
+//! The keys of the state machine. A key is `{table u8}{volume u32}` followed by the table's own fields. All fields are
+//! big-endian and encoded by hand, so that byte order is the order that scans need. The formats are permanent:
+//! `tests/golden_keys.rs` fixes their bytes, and a table byte is never reused with another meaning.
 //!
-//! Tables of the cluster (not of one volume) have volume 0. Table 0x00 belongs to the storage engine.
+//! Cluster-wide tables use volume 0. Table 0x00 belongs to the storage engine.
 
 use cairn_common::block::{BlockHash, BlockId};
 use cairn_common::ids::{
@@ -18,28 +18,28 @@ use crate::storage::StorageError;
 
 /// The volume of tables that belong to the whole cluster.
 pub(crate) const CLUSTER_WIDE: VolumeId = VolumeId(0);
-/// The only volume today.
+/// The only volume that currently exists.
 pub(crate) const VOLUME: VolumeId = VolumeId::DEFAULT;
-/// Stands where a reference is no file's.
+/// The inode number in a back-reference that does not belong to a file.
 pub(crate) const NO_INODE: InodeId = InodeId(0);
-/// Roles in the order of their bytes in keys, from 1.
+/// The roles in the order of their key bytes, which start at 1.
 pub(crate) const ROLES: [Role; 4] = [Role::Metadata, Role::Chunk, Role::Mount, Role::Admin];
-/// Rows of the partition table in one value.
+/// The number of partition table rows that are stored in one value.
 pub(crate) const ROWS_PER_CHUNK: u32 = 256;
 
-/// First byte of a key.
+/// The table that a key belongs to, which is the first byte of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Table {
     /// Cluster-wide: the cluster record.
     Cluster = 0x01,
-    /// `{counter u8}` → number; of the cluster or of a volume.
+    /// `{counter u8}` → value. A counter is either cluster-wide or belongs to a volume.
     Counter = 0x02,
     /// `{inode}` → inode.
     Inode = 0x10,
     /// `{parent}{name}` → entry.
     Entry = 0x11,
-    /// `{parent}{cookie u64}` → the same entries in the order of their making.
+    /// `{parent}{cookie u64}` → the same entries, in order of creation.
     EntryOrder = 0x12,
     /// `{inode}{offset}` → extent.
     Extent = 0x13,
@@ -47,72 +47,72 @@ pub(crate) enum Table {
     Xattr = 0x14,
     /// `{inode}` → target.
     Symlink = 0x15,
-    /// `{inode}{session}` → how often the session has the file open.
+    /// `{inode}{session}` → the number of times that the session has the file open.
     Open = 0x16,
-    /// `{session}{inode}`: the same, to end a session without a scan of all files.
+    /// `{session}{inode}`: the reverse index of `Open`, so that ending a session needs no scan of all files.
     SessionOpen = 0x17,
-    /// `{inode}`: files without a name that opens keep.
+    /// `{inode}`: unlinked files that are kept because they are open.
     Orphan = 0x18,
-    /// `{inode}` → how far the removal of its dead extents has come.
+    /// `{inode}` → the progress of removing the inode's dead extents.
     Garbage = 0x19,
-    /// `{inode}` → the session that holds the file exclusively; it has the file open for writing. Directories
-    /// are held without being open.
+    /// `{inode}` → the session that holds the exclusive lease. That session normally has the file open for writing, but
+    /// directories, and files taken with `Mutation::Hold`, are held without being open.
     Exclusive = 0x1a,
     /// `{inode}{session}{kind u8}{owner u64}{start u64}` → lock.
     Lock = 0x1b,
-    /// `{session}{inode}` → how many locks the session has on the file.
+    /// `{session}{inode}` → the number of locks that the session has on the file.
     SessionLock = 0x1c,
-    /// `{inode}{parent}{cookie u64}`: the names of an inode.
+    /// `{inode}{parent}{cookie u64}`: the directory entries of an inode.
     Name = 0x1d,
-    /// How far `Name` has come where it is filled later.
+    /// The progress of filling `Name` in a cluster that is older than that table.
     Indexed = 0x1e,
-    /// `{inode}` → replicas of the files in and below a directory.
+    /// `{inode}` → the replication factor of the files in and below a directory.
     FolderReplicas = 0x1f,
-    /// Cluster-wide: `{pool u16}{hash}{volume}{inode}{offset}`: which extents use a block.
+    /// Cluster-wide: `{pool u16}{hash}{volume}{inode}{offset}`: the extents that reference a block.
     Backref = 0x20,
-    /// Cluster-wide: `{pool u16}{hash}{disk u32}`: replicas that repair must make.
+    /// Cluster-wide: `{pool u16}{hash}{disk u32}`: the replicas that repair must create.
     Repair = 0x21,
-    /// Cluster-wide: `{pool u16}{hash}`: blocks that have lost a reference since somebody looked.
+    /// Cluster-wide: `{pool u16}{hash}`: blocks that have lost a reference since garbage collection last checked them.
     Unreferenced = 0x22,
-    /// Cluster-wide: `{pool u16}{hash}` → generation: replicas that are older will be deleted.
+    /// Cluster-wide: `{pool u16}{hash}` → generation. Older replicas of the block will be deleted.
     Condemned = 0x23,
     /// Cluster-wide: `{generation u64}{pool u16}{hash}`: the blocks that one command has condemned.
     CondemnedBatch = 0x24,
     /// Cluster-wide: `{backup u64}` → backup of the metadata.
     Backup = 0x25,
-    /// Cluster-wide: `{pool u16}{hash}` → since when and until when files have referred to a block that backups need.
+    /// Cluster-wide: `{pool u16}{hash}` → the range of commits in which files referenced a block that backups need.
     KeptBlock = 0x26,
-    /// `{is directory u8}{inode}` → from which offset or cookie on it may have blocks of another pool than it should.
+    /// `{is directory u8}{inode}` → the offset or cookie from which the inode may contain blocks in the wrong pool.
     Conversion = 0x27,
     /// Cluster-wide: `{session}` → session.
     Session = 0x30,
     /// Cluster-wide: `{session}{slot u16}` → last sequence and outcome.
     Slot = 0x31,
-    /// Cluster-wide: `{session}` → how many locks the session has.
+    /// Cluster-wide: `{session}` → the number of locks that the session has.
     LockCount = 0x32,
-    /// Cluster-wide: `{session}` → name of the certificate that has opened it.
+    /// Cluster-wide: `{session}` → the name of the certificate that opened the session.
     SessionOwner = 0x33,
-    /// Cluster-wide: `{session}` → inode numbers that it has reserved.
+    /// Cluster-wide: `{session}` → the inode numbers that the session has reserved.
     ReservedInodes = 0x34,
     /// Cluster-wide: `{node u32}` → chunk server.
     ChunkNode = 0x40,
-    /// Cluster-wide: `{incarnation u128}` → number of the chunk server.
+    /// Cluster-wide: `{incarnation u128}` → the ID of the chunk server.
     ChunkNodeByIncarnation = 0x41,
     /// Cluster-wide: `{disk u32}` → disk.
     Disk = 0x42,
-    /// Cluster-wide: `{uuid u128}` → number of the disk.
+    /// Cluster-wide: `{uuid u128}` → the ID of the disk.
     DiskByUuid = 0x43,
     /// Cluster-wide: `{pool u16}{chunk u32}` → 256 rows of the partition table.
     PartitionRows = 0x44,
-    /// Cluster-wide: `{1 u8}{name}` of a chunk server or `{2 u8}{disk u32}` → how much of its capacity counts.
+    /// Cluster-wide: `{1 u8}{name}` for a chunk server or `{2 u8}{disk u32}` for a disk → its placement weight.
     Weight = 0x45,
-    /// Cluster-wide: `{node u32}`: chunk servers that were removed for good.
+    /// Cluster-wide: `{node u32}`: chunk servers that were removed permanently.
     RemovedChunkNode = 0x46,
-    /// Cluster-wide: `{role u8}{name}` → certificates that are refused.
+    /// Cluster-wide: `{role u8}{name}` → the revoked certificates.
     Revoked = 0x50,
-    /// Cluster-wide: `{name}` → what the certificate of a mount opens.
+    /// Cluster-wide: `{name}` → what a client's certificate authorizes.
     Granted = 0x51,
-    /// Cluster-wide: `{token u128}` → what machines may join with it.
+    /// Cluster-wide: `{token u128}` → the terms under which machines may join with the token.
     Token = 0x52,
     /// Cluster-wide: `{role u8}{length u8}{name}{key u128}` → whether the key is admitted.
     Key = 0x53,
@@ -166,45 +166,46 @@ impl Table {
     ];
 }
 
-/// Numbers that are counted in the state.
+/// The counters that are stored in the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Counter {
     /// Sequence of the last command that changed a versioned record.
     CommitSequence = 1,
-    /// The last inode number given out (of a volume).
+    /// The last inode number that was allocated in a volume.
     LastInode = 2,
-    /// Inodes in use (of a volume).
+    /// The number of inodes in use in a volume.
     Inodes = 3,
-    /// The last session given out.
+    /// The last session ID that was allocated.
     LastSession = 4,
-    /// The last chunk server number given out.
+    /// The last chunk server ID that was allocated.
     LastChunkNode = 5,
-    /// The last disk number given out.
+    /// The last disk ID that was allocated.
     LastDisk = 6,
-    /// The last metadata node id given out.
+    /// The last metadata node ID that was allocated.
     LastMetadataNode = 7,
     /// Epoch of the partition table.
     TableEpoch = 8,
-    /// Blocks with at least one row in `Repair`.
+    /// The number of blocks with at least one row in `Repair`.
     UnderReplicatedBlocks = 9,
-    /// The newest generation of replicas: grows with every command that condemns blocks.
+    /// The newest generation of replicas. It increases with every command that condemns blocks.
     Generation = 10,
     /// Replicas below this generation may have been deleted without a record of it.
     GenerationFloor = 11,
-    /// Grows whenever something that stays may lie elsewhere (of a volume).
+    /// Increases whenever an inode of the volume may have left a directory while it continues to exist.
     Moves = 12,
-    /// Grows with every revocation, and from feature level 6 on with every change of a key or a grant.
+    /// Increases with every revocation and, from feature level 6, with every change of a key or a grant.
     Revocations = 13,
-    /// The last backup number given out.
+    /// The last backup ID that was allocated.
     LastBackup = 14,
-    /// Blocks that backups may need were referred to by files since before this sequence; 0: there are no backups.
+    /// The last commit sequence that any backup covers, or 0 if there are no backups. No backup contains a block
+    /// reference that was written later.
     NewestBackup = 15,
-    /// Blocks in `KeptBlock`.
+    /// The number of blocks in `KeptBlock`.
     KeptBlocks = 16,
-    /// The folder pools that there are: bit N for the one with N replicas.
+    /// A bit set of the existing directory pools. Bit N represents the pool with replication factor N.
     FolderPools = 17,
-    /// It is 1 while keys of machines that joined before feature level 6 are recorded at their first use.
+    /// Set to 1 while the keys of machines that joined before feature level 6 are recorded on first use.
     AdmitsFirstUse = 18,
 }
 
@@ -218,7 +219,7 @@ fn key(table: Table, volume: VolumeId, fields: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// The smallest key behind all keys that begin with `prefix`.
+/// Returns the smallest key that sorts after all keys that begin with `prefix`.
 pub(crate) fn end_of(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -227,16 +228,16 @@ pub(crate) fn end_of(prefix: &[u8]) -> Vec<u8> {
             return end;
         }
     }
-    // No table byte is 0xff, so a prefix that begins with one always has an end.
+    // No table byte is 0xff, so this is not reached for a prefix that begins with a table byte.
     vec![u8::MAX]
 }
 
-/// The range of all keys of a table in a volume.
+/// Returns the range of all keys of a table in a volume.
 pub(crate) fn table_range(table: Table, volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(table, volume, &[]))
 }
 
-/// The range of all keys with a prefix.
+/// Returns the range of all keys with a prefix.
 pub(crate) fn prefix_range(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     let end = end_of(&prefix);
     (prefix, end)
@@ -284,7 +285,7 @@ pub(crate) fn extent(inode: InodeId, offset: u64) -> Vec<u8> {
     key(Table::Extent, VOLUME, &[&inode.0.to_be_bytes(), &offset.to_be_bytes()])
 }
 
-/// All extents of a file.
+/// Returns the key range of a file's extents.
 pub(crate) fn extents(inode: InodeId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Extent, VOLUME, &[&inode.0.to_be_bytes()]))
 }
@@ -293,7 +294,7 @@ pub(crate) fn xattr(inode: InodeId, name: &[u8]) -> Vec<u8> {
     key(Table::Xattr, VOLUME, &[&inode.0.to_be_bytes(), name])
 }
 
-/// All extended attributes of an inode.
+/// Returns the key range of an inode's extended attributes.
 pub(crate) fn xattrs(inode: InodeId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Xattr, VOLUME, &[&inode.0.to_be_bytes()]))
 }
@@ -306,7 +307,7 @@ pub(crate) fn open(inode: InodeId, session: SessionId) -> Vec<u8> {
     key(Table::Open, VOLUME, &[&inode.0.to_be_bytes(), &session.0.to_be_bytes()])
 }
 
-/// All sessions that have a file open.
+/// Returns the key range of the sessions that have a file open.
 pub(crate) fn opens(inode: InodeId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Open, VOLUME, &[&inode.0.to_be_bytes()]))
 }
@@ -315,7 +316,7 @@ pub(crate) fn session_open(session: SessionId, inode: InodeId) -> Vec<u8> {
     key(Table::SessionOpen, VOLUME, &[&session.0.to_be_bytes(), &inode.0.to_be_bytes()])
 }
 
-/// All files that a session has open.
+/// Returns the key range of the inodes that a session has open or holds exclusively.
 pub(crate) fn session_opens(session: SessionId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::SessionOpen, VOLUME, &[&session.0.to_be_bytes()]))
 }
@@ -346,12 +347,12 @@ pub(crate) fn lock(inode: InodeId, session: SessionId, owner: LockOwner, start: 
     )
 }
 
-/// All locks of a file.
+/// Returns the key range of all locks on a file.
 pub(crate) fn locks(inode: InodeId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Lock, VOLUME, &[&inode.0.to_be_bytes()]))
 }
 
-/// All locks of a session on a file.
+/// Returns the key range of a session's locks on a file.
 pub(crate) fn locks_of_session(inode: InodeId, session: SessionId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Lock, VOLUME, &[&inode.0.to_be_bytes(), &session.0.to_be_bytes()]))
 }
@@ -369,7 +370,7 @@ pub(crate) fn session_lock(session: SessionId, inode: InodeId) -> Vec<u8> {
     key(Table::SessionLock, VOLUME, &[&session.0.to_be_bytes(), &inode.0.to_be_bytes()])
 }
 
-/// All files on which a session has locks.
+/// Returns the key range of the files on which a session has locks.
 pub(crate) fn session_locks(session: SessionId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::SessionLock, VOLUME, &[&session.0.to_be_bytes()]))
 }
@@ -382,7 +383,7 @@ pub(crate) fn name(inode: InodeId, parent: InodeId, cookie: u64) -> Vec<u8> {
     key(Table::Name, VOLUME, &[&inode.0.to_be_bytes(), &parent.0.to_be_bytes(), &cookie.to_be_bytes()])
 }
 
-/// All names of an inode.
+/// Returns the key range of an inode's directory entries.
 pub(crate) fn names_of(inode: InodeId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Name, VOLUME, &[&inode.0.to_be_bytes()]))
 }
@@ -405,12 +406,12 @@ pub(crate) fn backref(block: &BlockId, inode: InodeId, offset: u64) -> Vec<u8> {
     )
 }
 
-/// All references to a block.
+/// Returns the key range of all references to a block.
 pub(crate) fn backrefs_of(block: &BlockId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Backref, CLUSTER_WIDE, &[&block.pool.0.to_be_bytes(), &block.hash.0]))
 }
 
-/// The reference of all backups together to a block. No file has the inode number 0.
+/// Returns the key of the one reference to a block that all backups share. It uses inode number 0, which no file has.
 pub(crate) fn backups_reference(block: &BlockId) -> Vec<u8> {
     backref(block, NO_INODE, 0)
 }
@@ -435,7 +436,7 @@ pub(crate) fn condemned_in(generation: Generation, block: &BlockId) -> Vec<u8> {
     key(Table::CondemnedBatch, CLUSTER_WIDE, &[&generation.0.to_be_bytes(), &block.pool.0.to_be_bytes(), &block.hash.0])
 }
 
-/// All blocks that one command has condemned.
+/// Returns the key range of the blocks that one command has condemned.
 pub(crate) fn condemned_batch(generation: Generation) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::CondemnedBatch, CLUSTER_WIDE, &[&generation.0.to_be_bytes()]))
 }
@@ -444,7 +445,7 @@ pub(crate) fn repair(block: &BlockId, disk: DiskId) -> Vec<u8> {
     key(Table::Repair, CLUSTER_WIDE, &[&block.pool.0.to_be_bytes(), &block.hash.0, &disk.0.to_be_bytes()])
 }
 
-/// All replicas that a block lacks.
+/// Returns the key range of a block's missing replicas.
 pub(crate) fn repairs_of(block: &BlockId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Repair, CLUSTER_WIDE, &[&block.pool.0.to_be_bytes(), &block.hash.0]))
 }
@@ -469,7 +470,7 @@ pub(crate) fn recorded_key(named: &NamedKey) -> Vec<u8> {
     [&recorded_keys_of(named.role, &named.name).0[..], &named.key.0.to_be_bytes()].concat()
 }
 
-/// All recorded keys of a role and a name. A name has at most 63 bytes.
+/// Returns the range of the recorded keys for a role and a name. A name has at most 63 bytes.
 pub(crate) fn recorded_keys_of(role: Role, name: &str) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Key, CLUSTER_WIDE, &[&[role_byte(role), name.len() as u8], name.as_bytes()]))
 }
@@ -490,7 +491,7 @@ pub(crate) fn slot(session: SessionId, slot: SlotId) -> Vec<u8> {
     key(Table::Slot, CLUSTER_WIDE, &[&session.0.to_be_bytes(), &slot.0.to_be_bytes()])
 }
 
-/// All slots of a session.
+/// Returns the key range of a session's slots.
 pub(crate) fn slots(session: SessionId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Slot, CLUSTER_WIDE, &[&session.0.to_be_bytes()]))
 }
@@ -515,7 +516,7 @@ pub(crate) fn partition_rows(pool: PoolId, chunk: u32) -> Vec<u8> {
     key(Table::PartitionRows, CLUSTER_WIDE, &[&pool.0.to_be_bytes(), &chunk.to_be_bytes()])
 }
 
-/// The keys of a pool, in a table whose keys begin with one.
+/// Returns the key range of a pool, in a table whose keys begin with the pool.
 pub(crate) fn of_pool(table: Table, pool: PoolId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(table, CLUSTER_WIDE, &[&pool.0.to_be_bytes()]))
 }
@@ -543,14 +544,14 @@ pub(crate) fn removed_chunk_node(node: ChunkNodeId) -> Vec<u8> {
     key(Table::RemovedChunkNode, CLUSTER_WIDE, &[&node.0.to_be_bytes()])
 }
 
-/// Takes the fields of a key apart, behind its table and volume.
+/// Parses the fields of a key that follow its table and volume.
 pub(crate) struct KeyFields<'k> {
     key: &'k [u8],
     at: usize,
 }
 
 impl<'k> KeyFields<'k> {
-    /// Begins behind table and volume.
+    /// Starts parsing after the table and the volume.
     pub(crate) fn of(key: &'k [u8]) -> Self {
         Self { key, at: 5 }
     }
@@ -565,7 +566,7 @@ impl<'k> KeyFields<'k> {
         StorageError::Corrupt(format!("key {:02x?} is too short or too long", self.key))
     }
 
-    /// The kind and number of an owner of locks.
+    /// Reads the kind and ID of a lock owner.
     pub(crate) fn lock_owner(&mut self) -> Result<LockOwner, StorageError> {
         let [byte] = self.take()?;
         let kinds = [LockKind::Posix, LockKind::Ofd, LockKind::Flock, LockKind::Unseen];
@@ -610,12 +611,12 @@ impl<'k> KeyFields<'k> {
         Ok(BlockId { pool: PoolId(self.u16()?), hash: BlockHash(self.take()?) })
     }
 
-    /// The rest of the key: a name.
+    /// Returns the rest of the key, which is a name.
     pub(crate) fn rest(self) -> &'k [u8] {
         self.key.get(self.at..).unwrap_or_default()
     }
 
-    /// Nothing may be left.
+    /// Checks that the whole key has been parsed.
     pub(crate) fn end(self) -> Result<(), StorageError> {
         if self.at == self.key.len() { Ok(()) } else { Err(self.corrupt()) }
     }

@@ -1,4 +1,4 @@
-//! Reads of the locks of a file. The work grows with the locks that the file has, which are bounded.
+//! Read-only queries about file locks. Their cost grows with the number of locks on the file, which is limited.
 
 use std::ops::ControlFlow;
 
@@ -10,17 +10,17 @@ use super::read::{self, Direction};
 use super::records::{self, Lock};
 use crate::storage::{ReadView, StorageError};
 
-/// All locks of a file, of one owner after the other.
+/// Returns all locks on a file, grouped by owner.
 pub fn held(view: &dyn ReadView, inode: InodeId) -> Result<Vec<HeldLock>, StorageError> {
     scan(view, keys::locks(inode))
 }
 
-/// Those of one session.
+/// Returns the locks that one session has on a file.
 pub(crate) fn held_by(view: &dyn ReadView, inode: InodeId, session: SessionId) -> Result<Vec<HeldLock>, StorageError> {
     scan(view, keys::locks_of_session(inode, session))
 }
 
-/// Locks of all files, at most `limit`. Not for a request path.
+/// Returns up to `limit` locks across all files. Do not use this on a request path.
 pub fn all(view: &dyn ReadView, limit: usize) -> Result<Vec<(InodeId, HeldLock)>, StorageError> {
     let mut found = Vec::new();
     read::scan(view, keys::table_range(Table::Lock, VOLUME), Direction::Forward, &mut |key, value| {
@@ -33,7 +33,7 @@ pub fn all(view: &dyn ReadView, limit: usize) -> Result<Vec<(InodeId, HeldLock)>
     Ok(found)
 }
 
-/// The lock with the lowest start that is in the way of what a session could ask for.
+/// Returns the lock with the lowest start offset among those that conflict with a session's lock request.
 pub(crate) fn in_the_way(
     view: &dyn ReadView,
     session: SessionId,

@@ -1,4 +1,4 @@
-//! What the repair queue has, block by block: which disks lack a replica. Reads only.
+//! Read-only queries that list, for each block in the repair queue, the disks that lack a replica.
 
 use std::ops::{ControlFlow, Range};
 
@@ -10,10 +10,10 @@ use super::partition_blocks::first_block;
 use super::read::{self, Direction};
 use crate::storage::{ReadView, StorageError};
 
-/// Gets a block and all disks that lack it.
+/// A visitor that receives a block and all disks that lack it.
 pub type Visit<'v> = &'v mut dyn FnMut(BlockId, &[DiskId]) -> ControlFlow<()>;
 
-/// Visits the queued blocks of partitions of one pool, in order, until it breaks.
+/// Visits the queued blocks in a range of partitions of one pool, in order, until the visitor breaks.
 pub fn in_partitions(
     view: &dyn ReadView,
     range: Range<u32>,

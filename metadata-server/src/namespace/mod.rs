@@ -1,8 +1,8 @@
-//! The pure state machine: `apply` changes, `answer` reads. One file an operation.
+//! The deterministic state machine. `apply` changes the state and `answer` reads it. Each operation has its own file.
 //!
-//! Nothing in here uses tokio, a clock, randomness, hash-map order or any IO but [`ReadView`] and
-//! [`Transaction`]: the same commands give the same bytes on every server. It promises nothing
-//! about durability: the engine takes a transaction in together with the applied index.
+//! Nothing in this module uses tokio, a clock, randomness, hash map order, or any I/O other than [`ReadView`] and
+//! [`Transaction`], so the same commands produce the same bytes on every server. The module provides no durability
+//! itself. The engine commits each transaction together with the applied index.
 
 pub mod access;
 pub mod access_list;
@@ -47,8 +47,8 @@ use command::{Action, Command, Outcome};
 use ops::Conditions;
 use state::State;
 
-/// Carries a command out: what changes goes into `tx`. An error means that the state contradicts
-/// itself or the engine failed; the server must stop and must not use `tx`.
+/// Applies a command and writes its changes to `tx`. An error means that the state is inconsistent or the engine
+/// failed. The server must then stop and must not use `tx`.
 pub fn apply(tx: &mut Transaction<'_>, command: &Command) -> Result<Outcome, StorageError> {
     apply_within(tx, command, tunables().removals_per_command)
 }
@@ -104,13 +104,13 @@ fn apply_within(tx: &mut Transaction<'_>, command: &Command, max_removals: usize
     }
 }
 
-/// Whether there is such an inode.
+/// Returns whether the inode exists.
 pub fn exists(view: &dyn ReadView, inode: InodeId) -> Result<bool, StorageError> {
     Ok(view.get(&keys::inode(inode))?.is_some())
 }
 
-/// Answers a read from one view. The outer error is the server's, the inner one the program's.
-/// `Statfs` has inodes only: the service adds the bytes that chunk servers report.
+/// Executes a query on one view. The outer error is a server failure, and the inner error is for the application. The
+/// result of `Statfs` covers only inodes, and the service adds the byte counts that the chunk servers report.
 pub fn answer(view: &dyn ReadView, query: &Query) -> Result<Result<QueryResult, FsError>, StorageError> {
     queries::answer(view, query)
 }

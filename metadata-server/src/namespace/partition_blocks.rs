@@ -1,4 +1,4 @@
-//! Which blocks of a partition files refer to: a range of the back-references. Reads only.
+//! Read-only queries for the referenced blocks of a partition, which form one range of the back-reference table.
 
 use std::ops::{ControlFlow, Range};
 
@@ -9,11 +9,11 @@ use super::keys::{self, KeyFields};
 use super::read::{self, Direction};
 use crate::storage::{ReadView, StorageError};
 
-/// References of one block that are passed over one by one; behind so many the scan jumps.
+/// The number of references to one block that a scan steps over before it seeks to the next block.
 const PASSED_OVER: usize = 16;
 
-/// Blocks that files refer to and that fall into the partition, in order, behind
-/// `after`; at most `limit`. `partitions` is the number that the cluster has.
+/// Returns up to `limit` referenced blocks of the partition, in order, starting after `after`. `partitions` is the
+/// cluster's partition count.
 pub fn blocks_of_partition(
     view: &dyn ReadView,
     partition: PartitionId,
@@ -24,7 +24,7 @@ pub fn blocks_of_partition(
     blocks_of_partitions(view, partition.0..partition.0 + 1, partitions, after, limit)
 }
 
-/// The same for several partitions of a pool that follow each other.
+/// Returns the same for a range of consecutive partitions of one pool.
 pub fn blocks_of_partitions(
     view: &dyn ReadView,
     range: Range<u32>,
@@ -64,7 +64,7 @@ pub fn blocks_of_partitions(
     }
 }
 
-/// Up to `limit` files that refer to a block, by number. There are none if only backups do.
+/// Returns up to `limit` files that reference a block, in inode order. The list is empty if only backups reference it.
 pub fn users_of(view: &dyn ReadView, block: &BlockId, limit: usize) -> Result<Vec<InodeId>, StorageError> {
     let mut users: Vec<InodeId> = Vec::new();
     read::scan(view, (before(block), behind(block)), Direction::Forward, &mut |key, _| {
@@ -83,7 +83,7 @@ pub fn users_of(view: &dyn ReadView, block: &BlockId, limit: usize) -> Result<Ve
     Ok(users)
 }
 
-/// The smallest name that falls into a partition; behind the last one of a pool, the smallest that is not of the pool.
+/// Returns the smallest block ID in a partition. Past a pool's last partition, returns the first ID of the next pool.
 pub fn first_block(partition: PartitionId, partitions: u32) -> BlockId {
     let (pool, mut hash) = (partition.pool(), [0; 32]);
     let count = pool.partitions(partitions).len() as u32;
@@ -95,12 +95,12 @@ pub fn first_block(partition: PartitionId, partitions: u32) -> BlockId {
     BlockId { pool, hash: BlockHash(hash) }
 }
 
-/// A key not behind any reference of the block, and behind all of smaller blocks.
+/// Returns the smallest possible key of a reference to the block.
 fn before(block: &BlockId) -> Vec<u8> {
     keys::backref(block, keys::NO_INODE, 0)
 }
 
-/// A key behind all references of the block.
+/// Returns a key that sorts after all references to the block.
 fn behind(block: &BlockId) -> Vec<u8> {
     keys::end_of(&keys::backref(block, InodeId(u64::MAX), u64::MAX))
 }
@@ -147,7 +147,7 @@ mod tests {
         let block = |lead: u8| BlockId { pool: PoolId::DEFAULT, hash: BlockHash([lead; 32]) };
         let mut references = BTreeMap::new();
         for lead in [0, 1, 63, 64, 65, 127, 128, 254, 255] {
-            // Some are referred to once, some often enough for the scan to jump.
+            // Some blocks are referenced once, and others often enough to make the scan seek.
             for inode in 1..=1 + u64::from(lead) {
                 references.insert(keys::backref(&block(lead), InodeId(inode), inode * 4096), ());
             }

@@ -1,5 +1,5 @@
-//! Paths of inodes: the state leads from names to inodes only, so all names are looked at, a part at a time. For
-//! administrators, never on a request path.
+//! Finds the paths of inodes by scanning all directory entries, one page at a time. This is for administrative commands
+//! and must never run on a request path.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -13,19 +13,19 @@ use super::read::{self, Direction};
 use super::records::{self, Entry};
 use crate::storage::{ReadView, StorageError};
 
-/// Deeper directories are shown from there on only.
+/// The maximum number of directories in a path. The top of a deeper path is omitted.
 const DEPTH_MAX: usize = 256;
 
-/// Paths that a part of all names gives.
+/// The paths that were found in one page of directory entries.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Paths {
     /// The wanted inodes, each with a path from the root.
     pub found: Vec<(InodeId, Vec<u8>)>,
-    /// The last name that was looked at; None: there are no more.
+    /// The last entry that was examined, or `None` if there are no more.
     pub next: Option<(InodeId, Name)>,
 }
 
-/// Looks at `most` names behind `after`.
+/// Examines up to `most` entries after `after`, and returns the paths of those that refer to a wanted inode.
 pub fn paths_of(
     view: &dyn ReadView,
     wanted: &BTreeSet<InodeId>,
@@ -67,7 +67,7 @@ pub fn paths_of(
     Ok(Paths { found, next: next.transpose()? })
 }
 
-/// Path of a directory; empty for the root. Looks at all names of each directory above it.
+/// Returns the path of a directory, which is empty for the root. This scans the entries of every ancestor.
 fn path_of_directory(view: &dyn ReadView, directory: InodeId) -> Result<Vec<u8>, StorageError> {
     let (mut names, mut at): (Vec<Vec<u8>>, InodeId) = (Vec::new(), directory);
     while at != InodeId::ROOT && names.len() < DEPTH_MAX {

@@ -1,6 +1,6 @@
-//! Which inodes a mutation will affect, as far as the state shows it now. The leader gives them a mutation fence before it
-//! proposes the mutation. The plan may be wrong: `apply` refuses a mutation that affects more
-//! (`Outcome::OutsideFence`), and an inode too many costs a needless recall.
+//! Predicts from the current state which inodes a mutation will affect. The leader sets a mutation fence on them before
+//! it proposes the mutation. The plan may be wrong. If it misses an inode, `apply` rejects the mutation
+//! (`Outcome::OutsideFence`), and an extra inode only costs an unnecessary lease recall.
 
 use std::collections::BTreeMap;
 
@@ -18,25 +18,26 @@ use crate::storage::{ReadView, StorageError};
 pub struct AffectedInode {
     /// The inode.
     pub inode: InodeId,
-    /// It changes; else the answer only shows it.
+    /// Whether the inode changes. Otherwise it only appears in the response.
     pub change: bool,
-    /// The sender wants the exclusive lease, and gets it if the inode has a mutation fence.
+    /// Whether the client requests the exclusive lease, which it receives if the inode has a mutation fence.
     pub take: bool,
-    /// It is a file whose last name goes.
+    /// Whether the inode is a file that loses its last link.
     pub last_name: bool,
-    /// Who holds it exclusively now.
+    /// The session that currently holds the exclusive lease.
     pub exclusive: Option<SessionId>,
 }
 
-/// What a mutation will affect; nothing for one that needs no fence, or that will fail.
+/// Returns the inodes that a mutation will affect. It may omit inodes if the mutation needs no fence or will fail.
 pub fn plan(view: &dyn ReadView, mutation: &Mutation) -> Result<Vec<AffectedInode>, StorageError> {
     let mut plan = Plan { view, affected: Vec::new(), known: BTreeMap::new(), is_batch: false };
     match mutation {
-        // Who holds the file exclusively may keep locks on it to itself.
+        // The holder of the exclusive lease may have locks on the file that it has not reported.
         Mutation::SetLock { lock, .. } => plan.show(lock.inode, false)?,
         _ if ops::needs_mutation_fence(mutation) => {
             plan.mutation(mutation)?;
-            // A name may only seem to be there, or not: who holds the directory exclusively knows.
+            // The stored entries may be outdated, because only the holder of a directory delegation knows the current
+            // ones.
             for directory in directories(mutation).into_iter().flatten() {
                 if !plan.known.contains_key(&directory) {
                     plan.show(directory, false)?;
@@ -48,7 +49,7 @@ pub fn plan(view: &dyn ReadView, mutation: &Mutation) -> Result<Vec<AffectedInod
     Ok(plan.affected)
 }
 
-/// The directories whose names a mutation is about.
+/// Returns the directories whose entries a mutation concerns.
 pub(super) fn directories(mutation: &Mutation) -> [Option<InodeId>; 2] {
     match mutation {
         Mutation::Create { parent, .. }
@@ -60,7 +61,7 @@ pub(super) fn directories(mutation: &Mutation) -> [Option<InodeId>; 2] {
     }
 }
 
-/// Whether a mutation affects anything that mounts may have leases on; one that gives back does not.
+/// Returns whether a mutation affects anything on which clients may hold leases. A release, for example, does not.
 pub fn needs_mutation_fence(mutation: &Mutation) -> bool {
     ops::needs_mutation_fence(mutation)
 }
@@ -68,9 +69,9 @@ pub fn needs_mutation_fence(mutation: &Mutation) -> bool {
 struct Plan<'v> {
     view: &'v dyn ReadView,
     affected: Vec<AffectedInode>,
-    /// Places among `affected` of what changes; None: nobody can know of it.
+    /// The index in `affected` of each inode that changes. `None` marks a new inode, which no other client can know.
     known: BTreeMap<InodeId, Option<usize>>,
-    /// What gets a name may lose it again.
+    /// Whether the mutation is a batch, in which a renamed file may lose its new name again.
     is_batch: bool,
 }
 
@@ -119,7 +120,7 @@ impl Plan<'_> {
                     self.change(*new_parent, false)?;
                 }
             }
-            // Nobody can know of it.
+            // These mutations affect nothing that another client can have cached.
             Mutation::CreateUnnamed { .. }
             | Mutation::Release { .. }
             | Mutation::GiveUpExclusive { .. }
@@ -132,7 +133,7 @@ impl Plan<'_> {
                 self.known.extend(operations.iter().filter_map(|operation| Some((operation.inode?, None))));
                 for operation in operations {
                     match &operation.mutation {
-                        // The name is free, or the mount is wrong.
+                        // The name is unused, unless the client is wrong.
                         Mutation::Create { parent, .. } => self.change(*parent, false)?,
                         Mutation::Release { opens } => {
                             for (inode, _) in opens {
@@ -160,8 +161,8 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// A file without a name goes with the last open. While others have it open nothing changes, and a fence would wait
-    /// for them, who may wait for this batch.
+    /// Plans the release of an open file. An unlinked file is deleted on its last close. While other sessions have it
+    /// open, nothing changes, and a fence would wait for those sessions, which may in turn be waiting for this batch.
     fn close(&mut self, inode: InodeId) -> Result<(), StorageError> {
         let has_name = read::inode(self.view, inode)?.is_none_or(|inode| inode.links > 0);
         let is_open_elsewhere = || Ok(read::keys_of(self.view, keys::opens(inode))?.len() > 1);
@@ -177,7 +178,8 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// What a name stands for changes, and (`removed`) may lose the name; whether the name is there.
+    /// Plans a change to the inode that a name refers to, and returns whether the name exists. `removed` means that the
+    /// inode may lose the name.
     fn name(&mut self, parent: InodeId, name: &Name, removed: bool) -> Result<bool, StorageError> {
         let Some(entry) = read::entry(self.view, parent, name.as_bytes())? else { return Ok(false) };
         let is_file = entry.kind == NodeKind::File;

@@ -1,5 +1,5 @@
-//! Reads of records. Versioned ones are read through [`latest`] only: with snapshots it will look
-//! for the newest version that is not newer than the snapshot, and nothing else has to change.
+//! Reads records. Versioned records are read only through [`latest`]. To support file system snapshots, only that
+//! function will have to change, so that it finds the newest version that is not newer than the snapshot.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use super::keys::{self, Counter};
 use super::records::{self, Entry, Inode, Number, Record, Versioned};
 use crate::storage::{ReadView, StorageError};
 
-/// The newest version of a versioned record, and the command that wrote it.
+/// Returns the newest version of a versioned record, and the commit sequence of the command that wrote it.
 pub(crate) fn latest<R: Versioned>(
     view: &dyn ReadView,
     key: &[u8],
@@ -19,43 +19,43 @@ pub(crate) fn latest<R: Versioned>(
     view.get(key)?.map(|value| records::decode_versioned(&value)).transpose()
 }
 
-/// A record without versions.
+/// Returns an unversioned record.
 pub(crate) fn plain<R: Record>(view: &dyn ReadView, key: &[u8]) -> Result<Option<R>, StorageError> {
     view.get(key)?.map(|value| records::decode(&value)).transpose()
 }
 
-/// A counter; `initial` before it was ever written.
+/// Returns the value of a counter, or `initial` if it has never been written.
 pub(crate) fn counter(view: &dyn ReadView, counter: Counter, initial: u64) -> Result<u64, StorageError> {
     Ok(plain::<Number>(view, &keys::counter(counter))?.map_or(initial, |number| number.0))
 }
 
-/// An inode, if it is there.
+/// Returns an inode, if it exists.
 pub(crate) fn inode(view: &dyn ReadView, inode: InodeId) -> Result<Option<Inode>, StorageError> {
     Ok(latest(view, &keys::inode(inode))?.map(|(_, inode)| inode))
 }
 
-/// The inode that an entry or another record names, which must be there.
+/// Returns an inode that an entry or another record references. If it is missing, the state is corrupt.
 pub(crate) fn named_inode(view: &dyn ReadView, id: InodeId) -> Result<Inode, StorageError> {
     inode(view, id)?.ok_or_else(|| corrupt(format!("inode {id} is named and not there")))
 }
 
-/// An inode that a request names: `Stale` if it is gone.
+/// Returns an inode that a request specifies. Fails with `Stale` if it no longer exists.
 pub(crate) fn requested_inode(view: &dyn ReadView, id: InodeId) -> Result<Inode, Fault> {
     Ok(inode(view, id)?.ok_or(FsError::Stale)?)
 }
 
-/// A directory that a request names: `NotFound`, `NotDirectory`.
+/// Returns a directory that a request specifies. Fails with `NotFound` or `NotDirectory`.
 pub(crate) fn directory(view: &dyn ReadView, id: InodeId) -> Result<Inode, Fault> {
     let inode = inode(view, id)?.ok_or(FsError::NotFound)?;
     if inode.is_directory() { Ok(inode) } else { Err(FsError::NotDirectory.into()) }
 }
 
-/// A regular file that a request names: `Stale`, `IsDirectory`, `Invalid`.
+/// Returns a regular file that a request specifies. Fails with `Stale`, `IsDirectory` or `Invalid`.
 pub(crate) fn file(view: &dyn ReadView, id: InodeId) -> Result<Inode, Fault> {
     regular(requested_inode(view, id)?)
 }
 
-/// The inode, if it is a regular file: `IsDirectory`, `Invalid`.
+/// Returns the inode if it is a regular file. Otherwise fails with `IsDirectory` or `Invalid`.
 pub(crate) fn regular(inode: Inode) -> Result<Inode, Fault> {
     if inode.is_file() {
         Ok(inode)
@@ -66,27 +66,27 @@ pub(crate) fn regular(inode: Inode) -> Result<Inode, Fault> {
     }
 }
 
-/// The session that holds a file exclusively.
+/// Returns the session that holds the exclusive lease on an inode.
 pub(crate) fn exclusive_holder(view: &dyn ReadView, id: InodeId) -> Result<Option<SessionId>, StorageError> {
     Ok(plain::<Number>(view, &keys::exclusive(id))?.map(|session| SessionId(session.0)))
 }
 
-/// The entry of a name, if it is there.
+/// Returns the directory entry for a name, if it exists.
 pub(crate) fn entry(view: &dyn ReadView, parent: InodeId, name: &[u8]) -> Result<Option<Entry>, StorageError> {
     Ok(latest(view, &keys::entry(parent, name))?.map(|(_, entry)| entry))
 }
 
-/// Which way a scan goes.
+/// The direction of a scan.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
     Forward,
     Reverse,
 }
 
-/// Looks at a key and its value, and says whether to go on.
+/// A visitor that receives a key and its value, and returns whether the scan should continue.
 pub(crate) type Visitor<'v> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StorageError> + 'v;
 
-/// Visits a range until the visitor answers `Break`, or fails.
+/// Visits a range until the visitor returns `Break` or an error.
 pub(crate) fn scan(
     view: &dyn ReadView,
     (from, to): (Vec<u8>, Vec<u8>),
@@ -108,7 +108,7 @@ pub(crate) fn scan(
     failure.map_or(Ok(()), Err)
 }
 
-/// Whether a range has any key.
+/// Returns whether a range contains any key.
 pub(crate) fn any(view: &dyn ReadView, range: (Vec<u8>, Vec<u8>)) -> Result<bool, StorageError> {
     let mut found = false;
     scan(view, range, Direction::Forward, &mut |_, _| {
@@ -118,7 +118,7 @@ pub(crate) fn any(view: &dyn ReadView, range: (Vec<u8>, Vec<u8>)) -> Result<bool
     Ok(found)
 }
 
-/// All keys of a range that is known to be short.
+/// Returns all keys in a range. Use this only for ranges that are known to be short.
 pub(crate) fn keys_of(view: &dyn ReadView, range: (Vec<u8>, Vec<u8>)) -> Result<Vec<Vec<u8>>, StorageError> {
     let mut found = Vec::new();
     scan(view, range, Direction::Forward, &mut |key, _| {

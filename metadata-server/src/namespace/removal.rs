@@ -1,6 +1,5 @@
-//! Removal of an inode that nothing names and nobody has open. What a file with very many extents
-//! leaves behind becomes garbage, which `CollectGarbage` removes in bounded steps: inode numbers
-//! are never used again, so nobody sees it.
+//! Removes inodes that have no directory entry and are not open. If a file has very many extents, they become garbage,
+//! which `CollectGarbage` removes in bounded steps. Inode numbers are never reused, so the garbage is never visible.
 
 use std::ops::ControlFlow;
 
@@ -15,7 +14,7 @@ use super::records::{self, Garbage, Inode, StoredExtent};
 use super::state::State;
 use crate::storage::StorageError;
 
-/// Removes an inode with everything that hangs on it; its last name is gone already, and nobody has it open.
+/// Removes an inode and all records that belong to it. Its last entry must be gone, and it must not be open.
 pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: Inode) -> Result<(), StorageError> {
     state.delete_inode(id);
     state.count_down(Counter::Inodes)?;
@@ -54,7 +53,7 @@ pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: In
 
 type Stored = (Extent, cairn_common::ids::CommitSequence);
 
-/// Up to `limit` stored extents from an offset on, hidden ones too, and whether these are all.
+/// Returns up to `limit` stored extents from an offset on, including hidden ones, and whether the list is complete.
 fn stored(state: &State<'_, '_>, id: InodeId, from: u64, limit: usize) -> Result<(Vec<Stored>, bool), StorageError> {
     let (mut found, mut all) = (Vec::new(), true);
     let (_, end) = keys::extents(id);
@@ -70,7 +69,7 @@ fn stored(state: &State<'_, '_>, id: InodeId, from: u64, limit: usize) -> Result
     Ok((found, all))
 }
 
-/// Looks at no more than `limit` extents of garbage and removes those that no file shows.
+/// Examines at most `limit` extents of the files that have garbage, and removes those that are no longer visible.
 pub(crate) fn collect(state: &mut State<'_, '_>, limit: usize) -> Result<(), StorageError> {
     let mut left = limit;
     while left > 0 {

@@ -1,4 +1,4 @@
-//! The state of a backup becomes the beginning of a new group.
+//! Turns the state from a backup into the initial state of a new group.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::identity::AccessList;
@@ -13,13 +13,13 @@ use super::state::State;
 use super::{backups, cluster, ops, read, tokens};
 use crate::storage::{StorageError, Transaction};
 
-/// The most numbers that one group may have given out.
+/// The maximum number of IDs of one kind that one group is assumed to have allocated.
 const GIVEN_SINCE: u64 = 1 << 32;
-/// The same for servers and disks, whose numbers have fewer bits.
+/// The same limit for servers and disks, whose IDs have fewer bits.
 const SERVERS_SINCE: u64 = 10_000;
 
-/// Nobody has anything open any more, and no number is given out that somebody may have got after the backup. Answers a
-/// number for the first member. `lineages` is the number of groups that have run since the backup was made.
+/// Ends all sessions and advances the counters past every ID that may have been allocated after the backup. Returns a
+/// node ID for the first member. `lineages` is the number of groups that have run since the backup was made.
 pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp, lineages: u64) -> Result<MetadataNodeId, StorageError> {
     let state = &mut State::new(tx, now, tunables().removals_per_command)?;
     for session in cluster::sessions(state.view())? {
@@ -28,7 +28,7 @@ pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp, lineages: u64) -> Re
     for backup in backups::all(state.view())?.into_iter().filter(|backup| !backup.is_complete) {
         ops::end_backup(state, backup.backup)?;
     }
-    // They may have been used up or removed since.
+    // Remove all tokens, because they may have been used up or removed after the backup.
     for (token, _) in tokens::all(state.view())? {
         state.delete(keys::token(token));
     }
@@ -46,7 +46,7 @@ pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp, lineages: u64) -> Re
         let last = read::counter(state.view(), counter, 0)?;
         state.set_counter(counter, last.saturating_add(given.saturating_mul(lineages)));
     }
-    // Blocks may have been condemned since, and their replicas deleted.
+    // Blocks may have been condemned after the backup, and their replicas deleted.
     let Generation(newest) = watermark(state.view())?.generation;
     for counter in [Counter::Generation, Counter::GenerationFloor] {
         state.set_counter(counter, newest.saturating_add(GIVEN_SINCE.saturating_mul(lineages)));

@@ -1,5 +1,5 @@
-//! The state while one command changes it: a transaction with the command's time and sequence.
-//! Everything that changes goes through here, so that versioned records always carry the sequence.
+//! The state while one command changes it: a transaction together with the command's time and commit sequence. All
+//! changes pass through this type, so that versioned records always carry the sequence.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::{CommitSequence, InodeId};
@@ -13,22 +13,22 @@ use super::read;
 use super::records::{self, Cluster, Inode, Number, Record, Versioned};
 use crate::storage::{ReadView, StorageError, Transaction};
 
-/// One command at work.
+/// The context of the command that is being applied.
 pub(crate) struct State<'t, 'base> {
     tx: &'t mut Transaction<'base>,
     /// The command's time.
     pub(crate) time: Timestamp,
     /// The command's commit sequence.
     pub(crate) sequence: CommitSequence,
-    /// Extents that the command may still remove; what is beyond becomes garbage.
+    /// The number of extents that the command may still remove. Any further extents become garbage.
     pub(crate) removals_left: usize,
-    /// What it changes and shows.
+    /// The inodes that the command changes or returns.
     pub(crate) affected: AffectedInodes,
-    /// The cluster's record, once it was needed.
+    /// The cluster record, cached on first use.
     cluster: Option<Cluster>,
-    /// What [`Self::newest_backup`] has found.
+    /// The cached result of [`Self::newest_backup`].
     newest_backup: Option<CommitSequence>,
-    /// The command has changed something that carries its sequence.
+    /// Whether the command has written a versioned record, and has therefore used its sequence number.
     is_numbered: bool,
 }
 
@@ -51,14 +51,14 @@ impl<'t, 'base> State<'t, 'base> {
         })
     }
 
-    /// The ctime of an inode that this command changes and that was changed at `before`. Mounts order what they
-    /// are told of an inode by it, so it never becomes an earlier one, also when time returns to the truth
-    /// after it was led ahead.
+    /// Returns the new ctime of an inode that this command changes and whose previous ctime is `before`. Clients order
+    /// the updates of an inode by ctime, so it never decreases, even when cluster time is corrected after running
+    /// ahead.
     pub(crate) fn changed_at(&self, before: Timestamp) -> Timestamp {
         name_rules::changed_at(self.time, before)
     }
 
-    /// Does something whose changes are kept only if it succeeds.
+    /// Runs `work` and keeps its changes only if it succeeds.
     pub(crate) fn atomically<T>(
         &mut self,
         work: impl FnOnce(&mut State<'_, '_>) -> Result<T, Fault>,
@@ -85,7 +85,7 @@ impl<'t, 'base> State<'t, 'base> {
         result
     }
 
-    /// The cluster's record; None before the cluster is made.
+    /// Returns the cluster record, or `None` before the cluster is initialized.
     pub(crate) fn cluster(&mut self) -> Result<Option<Cluster>, StorageError> {
         if self.cluster.is_none() {
             self.cluster = read::plain(self.view(), &keys::cluster())?;
@@ -98,12 +98,12 @@ impl<'t, 'base> State<'t, 'base> {
         self.cluster = Some(cluster);
     }
 
-    /// Whether the cluster is at this feature level or a newer one.
+    /// Returns whether the cluster is at this feature level or a newer one.
     pub(crate) fn is_at_level(&mut self, level: u32) -> Result<bool, StorageError> {
         Ok(self.cluster()?.map_or(FIRST_FEATURE_LEVEL, |cluster| cluster.feature_level) >= level)
     }
 
-    /// A backup may have what was written up to this command; 0: there are none.
+    /// Returns the last command whose writes a backup may contain, or 0 if there are no backups.
     pub(crate) fn newest_backup(&mut self) -> Result<CommitSequence, StorageError> {
         let newest = match self.newest_backup {
             Some(newest) => newest,
@@ -118,7 +118,7 @@ impl<'t, 'base> State<'t, 'base> {
         self.newest_backup = Some(newest);
     }
 
-    /// To read from: sees what this command has changed.
+    /// Returns a view that includes the changes of this command.
     pub(crate) fn view(&self) -> &dyn ReadView {
         self.tx
     }
@@ -143,8 +143,8 @@ impl<'t, 'base> State<'t, 'base> {
         self.put_versioned(keys::inode(id), inode);
     }
 
-    /// An inode of which nothing but the access time is another: no mount has to hear of that, so it is not
-    /// among what the command has changed.
+    /// Stores an inode whose only change is its access time. No client needs to be notified of that, so the inode does
+    /// not count as changed by the command.
     pub(crate) fn put_access_time(&mut self, id: InodeId, inode: &Inode) {
         self.put_versioned(keys::inode(id), inode);
     }
@@ -154,12 +154,12 @@ impl<'t, 'base> State<'t, 'base> {
         self.delete(keys::inode(id));
     }
 
-    /// Gives a counter another value.
+    /// Sets a counter.
     pub(crate) fn set_counter(&mut self, counter: Counter, value: u64) {
         self.put(keys::counter(counter), &Number(value));
     }
 
-    /// Counts one up and gives the new number: an id that was never given before.
+    /// Increments a counter and returns the new value, which can serve as an unused ID.
     pub(crate) fn next(&mut self, counter: Counter, initial: u64) -> Result<u64, StorageError> {
         let next = read::counter(self.view(), counter, initial)?
             .checked_add(1)
@@ -168,7 +168,7 @@ impl<'t, 'base> State<'t, 'base> {
         Ok(next)
     }
 
-    /// Counts one down.
+    /// Decrements a counter.
     pub(crate) fn count_down(&mut self, counter: Counter) -> Result<(), StorageError> {
         let next = read::counter(self.view(), counter, 0)?
             .checked_sub(1)

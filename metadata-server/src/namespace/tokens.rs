@@ -1,4 +1,4 @@
-//! Tokens with which machines join. Reads only.
+//! Read-only queries for the tokens with which machines join the cluster.
 
 use std::ops::ControlFlow;
 
@@ -10,7 +10,7 @@ use super::read::{self, Direction};
 use super::records::{self, Token};
 use crate::storage::{ReadView, StorageError};
 
-/// All tokens, also those whose time is over.
+/// Returns all tokens, including expired ones.
 pub fn all(view: &dyn ReadView) -> Result<Vec<(TokenId, TokenTerms)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::Token, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
@@ -21,7 +21,7 @@ pub fn all(view: &dyn ReadView) -> Result<Vec<(TokenId, TokenTerms)>, StorageErr
     Ok(all)
 }
 
-/// What a token is for.
+/// Returns the terms of a token.
 pub fn terms(view: &dyn ReadView, token: TokenId) -> Result<Option<TokenTerms>, StorageError> {
     Ok(read::plain::<Token>(view, &keys::token(token))?.map(|Token(terms)| terms))
 }

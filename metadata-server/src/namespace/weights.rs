@@ -1,4 +1,4 @@
-//! Which chunk servers and disks count for less than they have, and which were removed. Reads only.
+//! Read-only queries for the placement weights of chunk servers and disks, and for removed chunk servers.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,8 @@ use super::read::{self, Direction};
 use super::records::{self, Marker, Number, Weight};
 use crate::storage::{ReadView, StorageError};
 
-/// Whatever does not count in full: which part, in percent, and how many partitions it had when that was said.
+/// Returns each server and disk with a reduced weight, with that weight in percent and the number of partitions that it
+/// had when the weight was set.
 pub fn weights(view: &dyn ReadView) -> Result<Vec<(Weighed, u32, u32)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::Weight, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
@@ -35,19 +36,19 @@ pub fn weights(view: &dyn ReadView) -> Result<Vec<(Weighed, u32, u32)>, StorageE
     Ok(all)
 }
 
-/// The part of the capacity that counts, in percent.
+/// Returns the percentage of the capacity that placement uses.
 pub fn weight_of(view: &dyn ReadView, of: &Weighed) -> Result<u32, StorageError> {
     Ok(read::plain::<Weight>(view, &keys::weight(of))?.map_or(FULL_WEIGHT, |weight| weight.percent))
 }
 
-/// Whether a chunk server with this data folder was removed for good.
+/// Returns whether the chunk server with this incarnation was removed permanently.
 pub fn was_removed(view: &dyn ReadView, incarnation: Incarnation) -> Result<bool, StorageError> {
     let known = read::plain::<Number>(view, &keys::chunk_node_by_incarnation(incarnation))?;
     let node = known.and_then(|Number(number)| u32::try_from(number).ok());
     node.map_or(Ok(false), |node| is_removed(view, ChunkNodeId(node)))
 }
 
-/// The same by number.
+/// Returns whether the chunk server with this ID was removed permanently.
 pub(super) fn is_removed(view: &dyn ReadView, node: ChunkNodeId) -> Result<bool, StorageError> {
     Ok(read::plain::<Marker>(view, &keys::removed_chunk_node(node))?.is_some())
 }

@@ -1,4 +1,4 @@
-//! Decides whether this member takes part in a working group: it leads a majority, or it is in contact with a leader and
+//! Decides whether this member is part of a working group: it leads a majority, or it is in contact with a leader and
 //! has applied what that leader has committed.
 
 use std::time::Duration;

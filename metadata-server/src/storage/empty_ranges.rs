@@ -26,7 +26,7 @@ struct Empty {
 pub(super) struct Split {
     /// The keys before the empty range.
     pub(super) near: ScanRange,
-    /// The keys after it.
+    /// The keys after the empty range.
     pub(super) far: ScanRange,
 }
 
@@ -35,8 +35,8 @@ impl EmptyRanges {
         Self { ranges: BTreeMap::new(), capacity, insertions: 0 }
     }
 
-    /// Splits a range, which must not be empty, at the first empty range that the scan reaches. If that one was not yet
-    /// empty in `version`, it is part of [`Split::near`].
+    /// Splits a scan range at the first cached range that the scan reaches. The scan range must not be empty. If the
+    /// cached range was not yet empty in `version`, it becomes part of [`Split::near`].
     pub(super) fn split(&self, range: &ScanRange, version: u64) -> Option<Split> {
         let (from, to) = (&range.from[..], &range.to[..]);
         let (start, empty) = if range.reverse {
@@ -64,7 +64,7 @@ impl EmptyRanges {
         self.store(from, to, since);
     }
 
-    /// Takes a key out of the range that contains it, if there is one.
+    /// Removes a key from the range that contains it, if there is one.
     pub(super) fn exclude(&mut self, key: &[u8]) {
         let Some(start) = self.containing(key).map(|(start, _)| start.clone()) else { return };
         let Some(Empty { to, since, .. }) = self.ranges.remove(&start) else { return };
@@ -94,7 +94,7 @@ impl EmptyRanges {
 mod tests {
     use super::*;
 
-    /// What a scan of all keys reads before the first empty range, and what is left after it.
+    /// Returns the bounds of a full scan before and after the first empty range.
     fn split(ranges: &EmptyRanges, reverse: bool, version: u64) -> Option<[Vec<u8>; 4]> {
         let Split { near, far } = ranges.split(&ScanRange::new(&[0], &[255], reverse), version)?;
         Some([near.from, near.to, far.from, far.to])

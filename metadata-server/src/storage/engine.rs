@@ -1,8 +1,7 @@
-//! [`StorageEngine`]: what the state machine adapter needs of an engine. An engine takes in the
-//! changes of applied entries together with a mark that says how far they go. Nothing is on stable
-//! storage before [`StorageEngine::flush`] (or a flush of the engine's own) says so: after a crash
-//! the engine holds a prefix of what was committed to it, and its mark tells which one; the Raft log
-//! supplies the rest.
+//! [`StorageEngine`] is the interface that the state machine adapter requires of an engine. An engine commits the
+//! changes of applied entries together with a mark, which records the log position that they reach. Changes are on
+//! stable storage only after [`StorageEngine::flush`] or an automatic flush by the engine. After a crash, the engine
+//! contains a prefix of its commits, which the mark identifies, and the rest is replayed from the Raft log.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,43 +17,43 @@ pub const RESERVED_TABLE: u8 = 0x00;
 /// Changes of a transaction: puts (`Some`) and deletes (`None`).
 pub type Changes = BTreeMap<Bytes, Option<Bytes>>;
 
-/// How far the state goes.
+/// The log position up to which entries have been applied to the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
     /// Index of the last entry that is part of the state.
     pub index: u64,
-    /// What the caller wants back with it (Raft log id and membership); opaque to the engine.
+    /// Data that the caller stores with the mark (the Raft log ID and the membership). It is opaque to the engine.
     pub detail: Bytes,
 }
 
 /// An ordered key-value engine below the state machine.
 pub trait StorageEngine: Send + Sync + 'static {
-    /// A consistent view of what is committed now. It stays valid if the engine is replaced.
+    /// Returns a consistent view of the committed data. The view stays valid even if the engine is replaced.
     fn view(&self) -> Box<dyn ReadView + Send + Sync>;
 
-    /// Takes in changes and their mark, all or nothing. They are visible on return, but not on
-    /// stable storage. A key with [`RESERVED_TABLE`] is refused.
+    /// Commits changes and their mark atomically. On return they are visible but not yet on stable storage. A key that
+    /// begins with [`RESERVED_TABLE`] is rejected.
     fn commit(&self, changes: Changes, mark: &Mark) -> Result<(), StorageError>;
 
-    /// The mark of the last commit; None for an engine that never took one.
+    /// Returns the mark of the last commit, or `None` if there has been no commit.
     fn mark(&self) -> Option<Mark>;
 
-    /// Brings all that is committed now to stable storage. Returns the index that a crash cannot take
-    /// back any more. Blocks for the duration of the IO.
+    /// Writes all committed data to stable storage, and returns the index up to which the state survives a crash.
+    /// Blocks for the duration of the I/O.
     fn flush(&self) -> Result<u64, StorageError>;
 
-    /// The index that the last flush reported, or the one found when the engine was opened.
+    /// Returns the index that the last flush reported, or the index that was found when the engine was opened.
     fn durable_index(&self) -> u64;
 
-    /// Writes what is committed now as a complete, durable copy into a folder that does not exist
-    /// yet; flushes as a side effect. Returns the mark of the copy.
+    /// Writes a complete, durable copy of the committed data to a directory that does not exist yet, and returns the
+    /// mark of the copy. This also flushes the engine.
     fn checkpoint(&self, folder: &Path) -> Result<Option<Mark>, StorageError>;
 
-    /// The engine's files will never be opened again: they are removed when the last view is gone.
+    /// Marks the engine's files as obsolete. They are removed when the last view is dropped.
     fn retire(&self);
 }
 
-/// Opens an engine in a folder, made if absent.
+/// Opens an engine in a directory, which is created if it does not exist.
 pub type OpenEngine = Arc<dyn Fn(&Path) -> Result<Arc<dyn StorageEngine>, StorageError> + Send + Sync>;
 
 /// The key of the mark.
@@ -62,7 +61,7 @@ pub(super) const MARK_KEY: &[u8] = &[RESERVED_TABLE, b'm'];
 const MARK_VERSION: u8 = 1;
 
 impl Mark {
-    /// Version byte, index (big-endian), detail.
+    /// Encodes the mark as a version byte, the big-endian index and the detail.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(9 + self.detail.len());
         out.put_u8(MARK_VERSION);
@@ -82,7 +81,7 @@ impl Mark {
 }
 
 pub(super) fn refuse_reserved(changes: &Changes) -> Result<(), StorageError> {
-    // Keys are sorted: a reserved or empty one comes first.
+    // The keys are sorted, so a reserved or empty key would come first.
     match changes.keys().next() {
         Some(key) if key.first().is_none_or(|table| *table == RESERVED_TABLE) => {
             Err(StorageError::Corrupt(format!("the state machine writes to a reserved key {key:02x?}")))

@@ -1,6 +1,6 @@
-//! An in-memory engine for tests and simulation, with the crash semantics of the real one: what was
-//! not flushed is gone after [`MemoryEngine::crash`]. A checkpoint is one file. Not for production:
-//! the state is cloned at every flush.
+//! An in-memory engine for tests and simulation, with the crash semantics of the real engine: [`MemoryEngine::crash`]
+//! discards everything that was not flushed. A checkpoint is a single file. This engine is not for production, because
+//! it clones the state at every flush.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -22,7 +22,7 @@ struct State {
     mark: Option<Mark>,
 }
 
-/// The engine. Clones of the handle share one state.
+/// The in-memory engine, with its current state and the state at its last flush.
 #[derive(Default)]
 pub struct MemoryEngine {
     now: Mutex<State>,
@@ -32,12 +32,12 @@ pub struct MemoryEngine {
 const CHECKPOINT_FILE: &str = "memory.state";
 
 impl MemoryEngine {
-    /// An empty engine.
+    /// Creates an empty engine.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Reads a checkpoint; empty if the folder has none.
+    /// Loads a checkpoint, or creates an empty engine if the directory has none.
     pub fn open(folder: &Path) -> Result<Self, StorageError> {
         let bytes = match durable_file::read(&folder.join(CHECKPOINT_FILE)) {
             Ok(bytes) => bytes,
@@ -62,7 +62,7 @@ impl MemoryEngine {
         Ok(Self { now: Mutex::new(state.clone()), flushed: Mutex::new(state) })
     }
 
-    /// Power loss: falls back to the last flush.
+    /// Simulates a power loss by reverting to the last flush.
     pub fn crash(&self) {
         *self.now.lock() = self.flushed.lock().clone();
     }
@@ -129,7 +129,7 @@ pub struct MemoryView {
 }
 
 impl MemoryView {
-    /// A view of this map.
+    /// Creates a view of this map.
     pub fn new(map: BTreeMap<Bytes, Bytes>) -> Self {
         Self { map: Arc::new(map) }
     }

@@ -1,7 +1,6 @@
-//! Ordered keys and values below the state machine. [`ReadView`] is what the namespace reads;
-//! [`Transaction`] gathers what an entry changes, and a [`StorageEngine`] ([`rocksdb_engine`], or
-//! [`memory`] in tests and simulation) takes it in at once together with the applied index. Scans jump over
-//! deleted keys (`skipping_scan`).
+//! The ordered key-value store below the state machine. The namespace reads through [`ReadView`] and collects its
+//! changes in a [`Transaction`]. A [`StorageEngine`] ([`rocksdb_engine`], or [`memory`] in tests and simulation)
+//! commits the changes atomically together with the applied index. Scans skip over deleted keys (`skipping_scan`).
 
 mod empty_ranges;
 pub mod engine;

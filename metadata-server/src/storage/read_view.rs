@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-/// The storage engine failed, or holds what it must not hold. The server that meets it stops
-/// serving: nothing is guessed.
+/// The storage engine failed or contains invalid data. A server that encounters this error stops serving and does not
+/// try to continue.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The engine reports an error.
@@ -14,25 +14,25 @@ pub enum StorageError {
     /// A record cannot be decoded, or contradicts another.
     #[error("corrupt record: {0}")]
     Corrupt(String),
-    /// A newer program has used this state.
+    /// A newer release has used this state.
     #[error(
         "the cluster is at feature level {level}, this program knows {newest} at most: \
          start the program that was used last, or a newer one"
     )]
     TooNew {
-        /// The cluster's level.
+        /// The feature level of the cluster.
         level: u32,
-        /// The newest level of this program.
+        /// The newest feature level that this release supports.
         newest: u32,
     },
 }
 
-/// Sees keys and values in order, until it breaks.
+/// A visitor that receives keys and values in order, until it returns `Break`.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// Reads at one point in time.
+/// Read access to the data at one point in time.
 pub trait ReadView {
-    /// The value of a key.
+    /// Returns the value of a key.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
     /// Visits keys of `[from, to)` in order until the visitor breaks.

@@ -1,7 +1,8 @@
-//! The real engine: RocksDB. Its write-ahead log is off: the Raft log is the log, and the mark in
-//! every batch tells how far the state goes. A batch lies in one memtable and memtables are flushed
-//! in order, so a crash leaves a prefix of the batches. Only [`StorageEngine::flush`], a checkpoint
-//! and RocksDB's own flushes (each syncs its table file and the manifest) make state durable.
+//! The production engine, based on RocksDB. Its write-ahead log is disabled, because the Raft log serves that purpose
+//! and the mark in every batch records the applied position. A batch is always in a single memtable and memtables are
+//! flushed in order, so a crash leaves a prefix of the batches. The state becomes durable only through
+//! [`StorageEngine::flush`], a checkpoint, or RocksDB's own flushes, each of which syncs its table file and the
+//! manifest.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -25,27 +26,28 @@ use super::shared_empty_ranges::SharedEmptyRanges;
 use super::skipping_scan::{self, Pass, Tombstoned};
 use super::{ReadView, StorageError, Visit};
 
-/// Memtable size, in bytes: as much as a restart has to replay at most from the Raft log, roughly.
+/// The size of a memtable, in bytes. This is roughly the most that a restart has to replay from the Raft log.
 const WRITE_BUFFER_BYTES: usize = 64 << 20;
-/// Size of the level that flushes are merged into, in bytes. Each flush has keys of every kind, so a merge rewrites all of
-/// that level; and as they come every 10 s, they are far smaller than the default of 256 MiB is meant for.
+/// The size of the level into which flushes are merged, in bytes. Each flush contains keys of every kind, so a merge
+/// rewrites that whole level. Flushes happen every 10 s and are far smaller than the default of 256 MiB assumes.
 const BASE_LEVEL_BYTES: u64 = 32 << 20;
-/// Size of its table files, in bytes; each deeper level has twice that. A compaction rewrites only those that it overlaps.
+/// The size of the table files in that level, in bytes. It doubles with each deeper level. A compaction rewrites only
+/// the files that it overlaps.
 const TABLE_FILE_BYTES: u64 = 8 << 20;
-/// A table file is compacted without delay if half of this many consecutive keys are tombstones. The cache of empty ranges
-/// is bounded and does not survive a restart, so the tombstones themselves must not stay.
+/// A table file is compacted without delay if half of this many consecutive keys are tombstones. The cache of empty
+/// ranges is bounded and does not survive a restart, so the tombstones themselves must be removed.
 const TOMBSTONE_WINDOW_KEYS: usize = 16_384;
 
-/// State in a RocksDB folder.
+/// An engine that keeps the state in a RocksDB directory.
 pub struct RocksEngine {
     database: Arc<Database>,
     last: Mutex<Option<Mark>>,
     durable: AtomicU64,
 }
 
-/// The open database. Views keep it alive; a retired one removes its folder when it goes.
+/// The open database, which views keep alive. A retired database removes its directory when it is dropped.
 struct Database {
-    // Dropped (closed) by hand before the folder goes.
+    // `drop` closes the database explicitly before it removes the directory.
     db: Option<DB>,
     folder: PathBuf,
     retired: AtomicBool,
@@ -53,13 +55,12 @@ struct Database {
 }
 
 impl RocksEngine {
-    /// Opens or creates the database of a folder. Blocks are cached in `cache`, which several engines
-    /// may share.
+    /// Opens or creates the database in a directory. Blocks are cached in `cache`, which several engines may share.
     pub fn open(folder: &Path, cache: &Cache) -> Result<Self, StorageError> {
         let db = DB::open(&options(cache), folder).map_err(|e| context(folder, &e))?;
         let last = db.get(MARK_KEY).map_err(|e| context(folder, &e))?;
         let last = last.map(|bytes| Mark::decode(&bytes)).transpose()?;
-        // Without a write-ahead log all that is found was flushed.
+        // Without a write-ahead log, everything in the database at this point has been flushed.
         let durable = AtomicU64::new(last.as_ref().map_or(0, |mark| mark.index));
         let empty_ranges = SharedEmptyRanges::new(tunables().empty_ranges);
         let database =
@@ -67,14 +68,14 @@ impl RocksEngine {
         Ok(Self { database: Arc::new(database), last: Mutex::new(last), durable })
     }
 
-    /// Starts the thread that compacts all databases of this process, with the caller's priority. Else it has that of
-    /// whoever opens the first one.
+    /// Starts the compaction thread for all databases in this process, with the caller's priority. Otherwise it would
+    /// inherit the priority of the thread that opens the first database.
     pub fn start_compactions() -> Result<(), StorageError> {
         Env::new().map_err(|error| read_error(&error))?.set_low_priority_background_threads(1);
         Ok(())
     }
 
-    /// Opens engines that share a cache.
+    /// Returns a function that opens engines which share one cache.
     pub fn opener(cache: Cache) -> OpenEngine {
         Arc::new(move |folder| Ok(Arc::new(Self::open(folder, &cache)?)))
     }
@@ -98,18 +99,18 @@ impl StorageEngine for RocksEngine {
                 None => batch.delete(key),
             }
         }
-        // The mark is a key like any other for a scan that includes it.
+        // A scan can include the mark, so the cache of empty ranges must know about its key too.
         put.insert(0, Bytes::from_static(MARK_KEY));
         batch.put(MARK_KEY, mark.encode());
         let mut without_log = WriteOptions::default();
         without_log.disable_wal(true);
-        // The lock orders commits and makes `last` what the database holds.
+        // The lock orders the commits and keeps `last` consistent with the database.
         let mut last = self.last.lock();
         self.database.empty_ranges.before_put(self.database.open().latest_sequence_number() + 1, put);
         self.database.open().write_opt(batch, &without_log).map_err(|e| self.database.error(&e))?;
         *last = Some(mark.clone());
         drop(last);
-        // Otherwise the first scan would step over everything that many large commits have deleted.
+        // Record the deleted ranges now. Otherwise the first scan would step over all tombstones of many large commits.
         if !deleted_runs.is_empty() {
             let view = RocksView::new(self.database.clone());
             deleted_runs.into_iter().try_for_each(|run| view.record_if_empty(run))?;
@@ -135,7 +136,7 @@ impl StorageEngine for RocksEngine {
     }
 
     fn checkpoint(&self, folder: &Path) -> Result<Option<Mark>, StorageError> {
-        // No commit may come between the mark that is read and the copy.
+        // No commit may happen between reading the mark and making the copy.
         let last = self.last.lock();
         let checkpoint = Checkpoint::new(self.database.open()).map_err(|e| self.database.error(&e))?;
         // Flushes the memtable, links the table files, copies and syncs the manifest.
@@ -172,7 +173,7 @@ impl Drop for Database {
     }
 }
 
-/// The key ranges of consecutive deletes, in pieces of equal count that overlap by one key.
+/// Returns the key ranges of consecutive deletes, split into pieces of equal key count that overlap by one key.
 fn deleted_runs(changes: &Changes) -> Vec<ScanRange> {
     let (mut runs, mut current) = (Vec::new(), None);
     for (key, change) in changes {
@@ -198,7 +199,7 @@ fn options(cache: &Cache) -> Options {
     table.set_block_cache(cache);
     table.set_block_size(16 << 10);
     table.set_format_version(6);
-    // Names that are not there are looked up as often as names that are.
+    // Lookups of missing names are as frequent as lookups of existing names.
     table.set_bloom_filter(10.0, false);
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
@@ -230,9 +231,9 @@ fn options(cache: &Cache) -> Options {
     options
 }
 
-/// A RocksDB snapshot together with what keeps its database open.
+/// A RocksDB snapshot, with a reference that keeps its database open.
 struct RocksView {
-    // Declared before the database: released first.
+    // This field is declared before the database so that it is dropped first.
     snapshot: SnapshotWithThreadMode<'static, DB>,
     database: Arc<Database>,
 }
@@ -240,9 +241,9 @@ struct RocksView {
 impl RocksView {
     fn new(database: Arc<Database>) -> Self {
         let db: *const DB = database.open();
-        // SAFETY: the `DB` lives inside the `Arc<Database>` that this view holds: it neither moves
-        // (the value of an `Arc` has a stable address and nobody has `&mut` to it before its drop) nor
-        // ends before `database` does, and `snapshot` is declared, hence dropped, before `database`.
+        // SAFETY: the `DB` lives inside the `Arc<Database>` that this view holds. It does not move, because the value
+        // of an `Arc` has a stable address and no `&mut` reference to it exists before it is dropped. It lives as long
+        // as `database`, and `snapshot` is declared, and therefore dropped, before `database`.
         let db: &'static DB = unsafe { &*db };
         Self { snapshot: SnapshotWithThreadMode::new(db), database }
     }
@@ -329,7 +330,7 @@ mod tests {
 
     use super::*;
 
-    /// Sizes of the table files by name, when no compaction is left to do.
+    /// Waits until no compaction is pending, and returns the sizes of the table files by name.
     fn settled_tables(engine: &RocksEngine) -> BTreeMap<String, usize> {
         let (db, begun) = (engine.database.open(), Instant::now());
         let properties = ["rocksdb.compaction-pending", "rocksdb.num-running-compactions"];
@@ -345,7 +346,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(folder.path(), &Cache::new_lru_cache(1 << 20)).unwrap();
         let (mut dice, mut index) = (StdRng::seed_from_u64(1), 0u64);
-        // As new files do: records of several kinds, each behind the last of its kind.
+        // Imitate the creation of files: write records of several kinds, each after the last record of its kind.
         let mut flush = |records: usize| {
             let mut changes = Changes::new();
             for kind in (1..=4u8).cycle().take(records) {

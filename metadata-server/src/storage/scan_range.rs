@@ -5,7 +5,7 @@
 pub(super) struct ScanRange {
     pub(super) from: Vec<u8>,
     pub(super) to: Vec<u8>,
-    /// The scan starts at `to` and descends.
+    /// Whether the scan starts at `to` and descends.
     pub(super) reverse: bool,
 }
 
@@ -18,7 +18,7 @@ impl ScanRange {
         self.from >= self.to
     }
 
-    /// The part that the scan visits before it reaches a boundary.
+    /// Returns the part that the scan visits before it reaches a boundary.
     pub(super) fn until(&self, boundary: &[u8]) -> Self {
         match self.reverse {
             false => Self::new(&self.from, boundary.min(&self.to), false),
@@ -26,7 +26,7 @@ impl ScanRange {
         }
     }
 
-    /// The part that the scan visits after it has reached a boundary.
+    /// Returns the part that the scan visits after it has reached a boundary.
     pub(super) fn beyond(&self, boundary: &[u8]) -> Self {
         match self.reverse {
             false => Self::new(boundary.max(&self.from), &self.to, false),
@@ -34,23 +34,23 @@ impl ScanRange {
         }
     }
 
-    /// The part that the scan visits before a key.
+    /// Returns the part that the scan visits before a key.
     pub(super) fn before_key(&self, key: &[u8]) -> Self {
         if self.reverse { self.until(&successor(key)) } else { self.until(key) }
     }
 
-    /// The part that the scan visits up to and including a key.
+    /// Returns the part that the scan visits up to and including a key.
     pub(super) fn through_key(&self, key: &[u8]) -> Self {
         if self.reverse { self.until(key) } else { self.until(&successor(key)) }
     }
 
-    /// The part that the scan visits after a key.
+    /// Returns the part that the scan visits after a key.
     pub(super) fn after_key(&self, key: &[u8]) -> Self {
         if self.reverse { self.beyond(key) } else { self.beyond(&successor(key)) }
     }
 }
 
-/// The smallest key that is larger than `key`.
+/// Returns the smallest key that is larger than `key`.
 pub(super) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }

@@ -1,6 +1,6 @@
-//! The empty ranges of a database that is read and written concurrently. A reader finds a range empty in its snapshot,
-//! and later commits may already have put keys there. The keys of recent commits are therefore kept and taken out of
-//! every range that a reader reports. Versions are RocksDB sequence numbers.
+//! The empty ranges of a database that is read and written concurrently. When a reader finds a range empty in its
+//! snapshot, later commits may already have written keys in it. This module therefore keeps the keys of recent commits
+//! and excludes them from every range that a reader reports. Versions are RocksDB sequence numbers.
 
 use std::collections::VecDeque;
 
@@ -10,27 +10,28 @@ use parking_lot::RwLock;
 use super::empty_ranges::{EmptyRanges, Split};
 use super::scan_range::ScanRange;
 
-/// Shared by an engine and its views.
+/// The cache of empty ranges that an engine and its views share.
 pub(super) struct SharedEmptyRanges(RwLock<Inner>);
 
 struct Inner {
     ranges: EmptyRanges,
-    /// The keys that recent commits have put, ascending, each list with the first version that shows it.
+    /// For each recent commit, the first version in which it is visible and the keys that it wrote, in ascending order.
     recent: VecDeque<(u64, Vec<Bytes>)>,
     recent_keys: usize,
-    /// `recent` has all commits after this version.
+    /// `recent` contains all commits after this version.
     complete_after: u64,
     capacity: usize,
 }
 
 impl SharedEmptyRanges {
-    /// Keeps at most `capacity` ranges, and as many recent keys.
+    /// Creates a cache that keeps at most `capacity` ranges and the same number of recent keys.
     pub(super) fn new(capacity: usize) -> Self {
         let ranges = EmptyRanges::new(capacity);
         Self(RwLock::new(Inner { ranges, recent: VecDeque::new(), recent_keys: 0, complete_after: 0, capacity }))
     }
 
-    /// Must be called before the keys, which ascend, are written. `version` is the first one that will show them.
+    /// Announces keys, in ascending order, and must be called before they are written. `version` is the first version
+    /// in which they will be visible.
     pub(super) fn before_put(&self, version: u64, keys: Vec<Bytes>) {
         if keys.is_empty() {
             return;

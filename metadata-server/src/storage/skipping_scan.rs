@@ -1,7 +1,7 @@
-//! Scans whose cost does not depend on how many keys were deleted. A deleted key stays as a tombstone, in RocksDB until
-//! compaction and in a transaction until its end, and an iterator steps over each one. A scan here gives up after a few
-//! tombstones in a row, finds the next key by jumping over the ranges that are known to be empty, and records the range
-//! that it has crossed for the scans that follow.
+//! Scans whose cost does not depend on how many keys were deleted. A deleted key remains as a tombstone, in RocksDB
+//! until compaction and in a transaction until it ends, and an iterator steps over each one. These scans stop stepping
+//! after a few consecutive tombstones and find the next key by jumping over ranges that are known to be empty. They
+//! then record the range that they have crossed, for later scans.
 
 use std::ops::ControlFlow;
 
@@ -22,7 +22,8 @@ pub(super) enum Pass {
 
 /// Ordered keys with tombstones between them.
 pub(super) trait Tombstoned {
-    /// Visits the keys of a range that is not empty. With `most_skipped` it may give up after that many tombstones in a row.
+    /// Visits the keys of a non-empty range. If `most_skipped` is set, it may stop after that many consecutive
+    /// tombstones.
     fn pass(&self, range: &ScanRange, most_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError>;
 
     /// Splits a range at the first part of it that is known to be empty.

@@ -1,4 +1,4 @@
-//! Changes gathered over a view: reads see them, the engine takes them in at once.
+//! Collects changes on top of a view. Reads see the changes, and the engine commits them atomically.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -17,22 +17,23 @@ use super::{ReadView, StorageError, Visit};
 pub struct Transaction<'base> {
     base: &'base dyn ReadView,
     changes: Changes,
-    /// What was there of keys that were changed since the first [`Savepoint`]; None: nothing was changed.
+    /// The undo log: the previous entry in `changes` for each write since the outermost [`Savepoint`]. `None` means
+    /// that the key had not been changed before.
     replaced: Vec<(Bytes, Option<Option<Bytes>>)>,
     savepoints: usize,
-    /// What the base answered. Thousands of changes in one transaction ask for the same records again and again, and most
-    /// of these are not there: an engine has to look for them in every file.
+    /// A cache of reads from the base. The thousands of changes in one transaction read the same records repeatedly.
+    /// Most of those records do not exist, so the engine would have to search every file for them.
     known: RefCell<HashMap<Box<[u8]>, Option<Bytes>>>,
     /// Ranges that scans have found empty. A transaction has only its current version, which is number 0.
     empty_ranges: RefCell<EmptyRanges>,
 }
 
-/// A moment to which a transaction can go back.
+/// A point to which a transaction can roll back.
 #[must_use = "it is kept or rolled back to"]
 pub struct Savepoint(usize);
 
 impl<'base> Transaction<'base> {
-    /// Nothing changed yet.
+    /// Creates a transaction without changes.
     pub fn new(base: &'base dyn ReadView) -> Self {
         let empty_ranges = RefCell::new(EmptyRanges::new(tunables().empty_ranges));
         Self {
@@ -45,7 +46,7 @@ impl<'base> Transaction<'base> {
         }
     }
 
-    /// How many keys it has put or deleted.
+    /// Returns the number of keys that the transaction has written or deleted.
     pub fn changed_keys(&self) -> usize {
         self.changes.len()
     }
@@ -55,7 +56,7 @@ impl<'base> Transaction<'base> {
         self.change(key.into(), Some(value.into()));
     }
 
-    /// Deletes a key; it need not be there.
+    /// Deletes a key, which does not have to exist.
     pub fn delete(&mut self, key: impl Into<Bytes>) {
         self.change(key.into(), None);
     }
@@ -72,13 +73,13 @@ impl<'base> Transaction<'base> {
         }
     }
 
-    /// What is changed from here on is kept or rolled back together. One may be set within another.
+    /// Sets a savepoint. All later changes are kept or rolled back together. Savepoints may be nested.
     pub fn savepoint(&mut self) -> Savepoint {
         self.savepoints += 1;
         Savepoint(self.replaced.len())
     }
 
-    /// Keeps what was changed since.
+    /// Keeps the changes made since the savepoint.
     pub fn keep(&mut self, _: Savepoint) {
         self.savepoints -= 1;
         if self.savepoints == 0 {
@@ -86,7 +87,7 @@ impl<'base> Transaction<'base> {
         }
     }
 
-    /// Undoes what was changed since.
+    /// Undoes the changes made since the savepoint.
     pub fn roll_back(&mut self, Savepoint(length): Savepoint) {
         for (key, replaced) in self.replaced.drain(length..).rev() {
             self.empty_ranges.get_mut().exclude(&key);
@@ -98,12 +99,12 @@ impl<'base> Transaction<'base> {
         self.savepoints -= 1;
     }
 
-    /// The changes, for the engine.
+    /// Returns the changes, for the engine to commit.
     pub fn into_changes(self) -> Changes {
         self.changes
     }
 
-    /// The changes in a range, in the order of the scan.
+    /// Returns the changes in a range, in the order of the scan.
     fn changes_in<'t>(&'t self, range: &ScanRange) -> impl Iterator<Item = (&'t Bytes, &'t Option<Bytes>)> + use<'t> {
         let bounds = (Bound::Included(&range.from[..]), Bound::Excluded(&range.to[..]));
         let (mut changes, reverse) = (self.changes.range::<[u8], _>(bounds), range.reverse);
@@ -159,7 +160,8 @@ impl<'base> Transaction<'base> {
 
 impl Tombstoned for Transaction<'_> {
     fn pass(&self, range: &ScanRange, most_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError> {
-        // Many scans stop at their first key. If this transaction has put one nearby, the base is at first not read beyond it.
+        // Many scans stop at their first key. If this transaction has written a key nearby, read the base only up to
+        // that key at first.
         let nearby = self.changes_in(range).take(tunables().skipped_tombstones).find(|(_, put)| put.is_some());
         let flow = match nearby {
             None => self.merge(range, most_skipped, visit)?,

@@ -1,4 +1,4 @@
-//! Blocks that are kept for backups are counted, and referred to.
+//! Checks that the blocks retained for backups are counted correctly and have back-references.
 
 use super::{Findings, each};
 use crate::namespace::backups::records;

@@ -1,4 +1,4 @@
-//! Condemned blocks, and generations.
+//! Checks the records of condemned blocks and their generations.
 
 use cairn_common::ids::Generation;
 

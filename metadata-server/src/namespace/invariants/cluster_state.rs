@@ -1,4 +1,4 @@
-//! Chunk servers, disks, the partition table and the repair queue.
+//! Checks the chunk servers, the disks, the partition table and the repair queue.
 
 use cairn_common::block::BlockId;
 use cairn_common::ids::{ChunkNodeId, DiskId, PoolId};

@@ -1,5 +1,5 @@
-//! What hangs on inodes: extents and their back-references, symlink targets, extended attributes,
-//! garbage.
+//! Checks the records that belong to inodes: extents and their back-references, symlink targets, extended attributes
+//! and garbage records.
 
 use cairn_common::extent::{Extent, ExtentContent};
 use cairn_common::ids::InodeId;
@@ -32,8 +32,8 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     check_leftovers(view, findings)
 }
 
-/// Extents of one inode: shown ones neither overlap nor go beyond the end, all have back-references,
-/// all are counted.
+/// Checks the extents of one inode. Visible extents must not overlap or extend beyond the end of the file, and the
+/// inode's count of allocated bytes must cover all extents.
 fn check_extents(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inode: &Inode) -> Result<(), StorageError> {
     let (mut allocated, mut behind) = (0_u128, 0);
     read::scan(view, keys::extents(id), Direction::Forward, &mut |key, value| {
@@ -67,8 +67,8 @@ fn listed_bytes(view: &dyn ReadView, id: InodeId) -> Result<u64, StorageError> {
     Ok(listed)
 }
 
-/// Lists are there exactly where the inode says so, valid, and where they may be; an access list says more
-/// than the mode, and what both say is the same.
+/// Checks the ACLs of an inode. An ACL must exist exactly if the inode's flag is set, and must be valid and allowed for
+/// the inode's type. An access ACL must agree with the mode and contain more than the mode expresses.
 fn check_acls(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inode: &Inode) -> Result<(), StorageError> {
     for kind in AclKind::ALL {
         let name = kind.xattr_name();
@@ -95,7 +95,7 @@ fn check_acls(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inode: 
     Ok(())
 }
 
-/// Nothing is left of inodes that are gone but garbage, and back-references are those of extents.
+/// Checks that deleted inodes have left only queued garbage, and that extents and back-references match.
 fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     each_versioned::<StoredExtent>(view, Table::Extent, &mut |mut key, _, stored| {
         let id = InodeId(key.u64()?);

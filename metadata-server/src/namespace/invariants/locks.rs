@@ -1,4 +1,4 @@
-//! Locks: none is in the way of another, and they are counted from both sides.
+//! Checks that no two locks conflict, and that the lock counts per file and per session are correct.
 
 use std::collections::BTreeMap;
 

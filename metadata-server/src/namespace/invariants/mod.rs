@@ -1,6 +1,5 @@
-//! What holds in every state: a check of a whole view (fsck), for tests and for `cairn-meta fsck`.
-//! It reads every record, and keeps memory in proportion to the number of inodes: never on a request
-//! path, and not beside a server that works.
+//! Checks the invariants of a whole state, for tests and for `cairn-meta fsck`. The check reads every record and uses
+//! memory in proportion to the number of inodes. Never run it on a request path or alongside a running server.
 
 mod backups;
 mod block_gc;
@@ -19,11 +18,11 @@ use super::records::{self, Record, Versioned};
 use crate::storage::{ReadView, StorageError};
 use cairn_common::ids::CommitSequence;
 
-/// Violations that are reported; more are only a longer list of the same damage.
+/// The maximum number of reported violations. More would only describe the same damage at greater length.
 const MAX_VIOLATIONS: usize = 1000;
 
-/// Checks a whole state. The answer says what is wrong, in words; empty when all is well. The error
-/// is a record that cannot be read at all, or the engine's.
+/// Checks a whole state and returns a description of each violation. An error means that a record cannot be decoded at
+/// all or that the engine failed.
 pub fn check(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     let mut findings = Findings { violations: Vec::new() };
     check_tables(view, &mut findings)?;
@@ -38,7 +37,7 @@ pub fn check(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     Ok(findings.violations)
 }
 
-/// Gathers what is wrong.
+/// Collects the violations.
 struct Findings {
     violations: Vec<String>,
 }
@@ -52,7 +51,7 @@ impl Findings {
     }
 }
 
-/// All keys belong to a known table and to the volume that the table has.
+/// Checks that every key belongs to a known table and a known volume.
 fn check_tables(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     read::scan(view, (vec![1], vec![u8::MAX]), Direction::Forward, &mut |key, _| {
         let known = Table::ALL.iter().any(|table| {

@@ -1,5 +1,5 @@
-//! Directories: entries by name and by cookie are the same, every inode has as many names as links,
-//! every directory lies under the root.
+//! Checks the directories. The entries by name must match the entries by cookie, every inode's link count must match
+//! its entries, and every directory must be reachable from the root.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +15,11 @@ use crate::namespace::read;
 use crate::namespace::records::{Entry, FIRST_COOKIE, Inode, Marker, OrderedEntry, Orphan};
 use crate::storage::{ReadView, StorageError};
 
-/// What entries say about an inode.
+/// The counts for one inode that are derived from the directory entries.
 #[derive(Clone, Copy, Default)]
 struct Named {
     names: u32,
-    /// Of a directory.
+    /// The number of entries in the inode, if it is a directory.
     entries: u64,
     subdirectories: u32,
     last_cookie: u64,
@@ -141,12 +141,12 @@ fn check_inodes(
     Ok(())
 }
 
-/// Whether the parents of a directory lead to the root.
+/// Returns whether the chain of a directory's parents leads to the root.
 fn lies_under(view: &dyn ReadView, id: InodeId, under_root: &mut BTreeSet<InodeId>) -> Result<bool, StorageError> {
     let mut path = BTreeSet::new();
     let mut at = id;
     while !under_root.contains(&at) {
-        // Met before on this path: a cycle.
+        // A directory that is already on this path indicates a cycle.
         if !path.insert(at) {
             return Ok(false);
         }

@@ -1,4 +1,4 @@
-//! Blocks are in the pool of their file, or on their way there.
+//! Checks that every block is in the pool of its file or is queued for conversion.
 
 use cairn_common::ids::{InodeId, PoolId};
 

@@ -1,4 +1,4 @@
-//! Sessions: what they have open is written from both sides, and slots are theirs.
+//! Checks that open files are recorded both by inode and by session, and that every slot belongs to a session.
 
 use cairn_common::codec;
 use cairn_common::ids::{InodeId, SessionId};

@@ -1,4 +1,4 @@
-//! What certificates may do.
+//! Revokes certificates and sets their grants.
 
 use cairn_common::identity::Revocation;
 use cairn_common::protocol::Role;
@@ -12,11 +12,11 @@ use crate::namespace::records::{Granted, RevokedCertificates};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Refuses certificates from now on; never fewer than before.
+/// Revokes certificates. A later revocation never covers fewer certificates than an earlier one.
 pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
     if state.is_at_level(KEY_RECORDS_LEVEL)? {
         revoke_keys(state, revocation.role, &revocation.name)?;
-        // The server has the key of the joining authority, which must not vouch for any new key from now on.
+        // A metadata server has the key of the joining CA, so that CA alone must no longer admit new keys.
         if revocation.role == Role::Metadata {
             require_records(state)?;
         }
@@ -24,7 +24,7 @@ pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Resu
     revoke_by_date(state, revocation)
 }
 
-/// Refuses the certificates without a record that were issued up to the date of the revocation.
+/// Revokes the certificates that have no key record and were issued up to the date of the revocation.
 pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
     if !state.is_at_level(ACCESS_LEVEL)? {
         return Ok(());
@@ -36,7 +36,7 @@ pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation)
     state.next(Counter::Revocations, 0).map(drop)
 }
 
-/// Says what a certificate opens: None, nothing.
+/// Sets what a certificate authorizes. `None` authorizes nothing.
 pub(crate) fn grant(state: &mut State<'_, '_>, certificate: &str, grant: Option<Grant>) -> Result<(), StorageError> {
     if state.is_at_level(ACCESS_LEVEL)? {
         state.put(keys::granted(certificate), &Granted { grant, at: state.time });

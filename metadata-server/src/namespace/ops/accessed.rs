@@ -1,4 +1,4 @@
-//! Access times: reads that mounts have answered, told later and many at once.
+//! Updates access times. Clients serve reads themselves and report the accesses later, in batches.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::InodeId;

@@ -1,6 +1,6 @@
-//! Access control lists. Each is a row among the extended attributes of its inode, and the inode says which
-//! it has, so that attributes tell it without a look. The permission bits and the access list are changed
-//! together, here and nowhere else.
+//! Access control lists (ACLs). Each ACL is stored as an extended attribute of its inode. The inode has a flag for each
+//! kind, so its attributes show whether an ACL exists without another lookup. The permission bits and the access ACL
+//! always change together, and only in this module.
 
 use cairn_common::ids::InodeId;
 use cairn_common::limits::XATTR_LIST_MAX_BYTES;
@@ -19,7 +19,7 @@ use crate::namespace::state::State;
 
 const PERMISSION_BITS: u32 = 0o777;
 
-/// `acl`: the value of the list's extended attribute.
+/// Sets or removes an ACL. `acl` is the value of the ACL's extended attribute.
 pub(super) fn set(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -50,7 +50,7 @@ pub(super) fn set(
     Ok(MutationResult::Attributes(inode.attributes(id)))
 }
 
-/// Gives an inode a mode, with which its access list goes along.
+/// Sets the mode of an inode and updates its access ACL to match.
 pub(super) fn change_mode(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, mode: u32) -> Result<(), Fault> {
     inode.mode = mode & 0o7777;
     if let Some(acl) = stored(state, id, inode, AclKind::Access)? {
@@ -60,8 +60,8 @@ pub(super) fn change_mode(state: &mut State<'_, '_>, id: InodeId, inode: &mut In
     Ok(())
 }
 
-/// What a new inode gets from the directory that it is made in: of a default list its lists and its mode,
-/// else a mode without the bits of the umask.
+/// Applies what a new inode inherits from its parent directory. If the parent has a default ACL, it determines the
+/// inode's ACLs and mode. Otherwise the umask is applied to the mode.
 pub(super) fn inherit(
     state: &mut State<'_, '_>,
     (parent_id, parent): (InodeId, &Inode),
@@ -83,7 +83,7 @@ pub(super) fn inherit(
     Ok(())
 }
 
-/// The list that an inode has.
+/// Returns the inode's ACL of this kind, if it has one.
 fn stored(state: &State<'_, '_>, id: InodeId, inode: &Inode, kind: AclKind) -> Result<Option<PosixAcl>, Fault> {
     if !inode.has_acl(kind) {
         return Ok(None);
@@ -96,8 +96,7 @@ fn stored(state: &State<'_, '_>, id: InodeId, inode: &Inode, kind: AclKind) -> R
     Ok(acl)
 }
 
-/// Writes or removes the row of a list, and what the inode says of it. The inode's record is the caller's to
-/// write.
+/// Writes or removes the row of an ACL and updates the inode's flag. The caller stores the inode.
 fn keep(
     state: &mut State<'_, '_>,
     id: InodeId,

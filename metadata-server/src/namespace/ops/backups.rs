@@ -1,4 +1,4 @@
-//! Backups of the metadata begin, end and are forgotten. What is kept for them: [`crate::namespace::kept_blocks`].
+//! Begins, ends and forgets metadata backups. [`crate::namespace::kept_blocks`] retains their blocks.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::{BackupId, CommitSequence};
@@ -12,7 +12,7 @@ use crate::namespace::records::Backup;
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// From here on no block that the state names goes, until the backup is forgotten.
+/// Begins a backup. No block that the state references is deleted until the backup is forgotten.
 pub(crate) fn begin(state: &mut State<'_, '_>, until: Timestamp) -> Result<Outcome, StorageError> {
     if !state.is_at_level(BACKUPS_LEVEL)? {
         return Ok(Outcome::Done);
@@ -24,7 +24,7 @@ pub(crate) fn begin(state: &mut State<'_, '_>, until: Timestamp) -> Result<Outco
     Ok(Outcome::Backup(backup))
 }
 
-/// The backup has nothing that is written from here on.
+/// Ends a backup, which therefore contains nothing that is written later.
 pub(crate) fn end(state: &mut State<'_, '_>, backup: BackupId) -> Result<Outcome, StorageError> {
     let key = keys::backup(backup);
     match read::plain::<Backup>(state.view(), &key)? {
@@ -38,7 +38,7 @@ pub(crate) fn end(state: &mut State<'_, '_>, backup: BackupId) -> Result<Outcome
     }
 }
 
-/// The blocks of a backup may go.
+/// Forgets a backup, so that its blocks may be deleted.
 pub(crate) fn forget(state: &mut State<'_, '_>, backup: BackupId) -> Result<(), StorageError> {
     state.delete(keys::backup(backup));
     note_newest(state)

@@ -1,5 +1,5 @@
-//! Condemns blocks that no file refers to. The rules are in [`crate::block_gc`]; nothing here happens below
-//! [`BLOCK_GC_LEVEL`].
+//! Condemns (marks for deletion) blocks that no file references. The rules are in [`crate::block_gc`]. Below
+//! [`BLOCK_GC_LEVEL`] these operations do nothing.
 
 use cairn_common::block::BlockId;
 use cairn_common::ids::Generation;
@@ -14,7 +14,7 @@ use crate::namespace::records::{Marker, Number};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Condemns those of the blocks that no file refers to, in one generation.
+/// Condemns each of the blocks that no file references, all in one generation.
 pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<Outcome, StorageError> {
     let (mut batch, mut count) = (None, 0);
     if state.is_at_level(BLOCK_GC_LEVEL)? {
@@ -40,7 +40,8 @@ pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<O
     Ok(Outcome::Condemned { generation: batch, blocks: count })
 }
 
-/// Forgets what one command has condemned. The floor remembers that replicas of older generations may be gone.
+/// Removes the records of one generation of condemned blocks. The generation floor then records that older replicas may
+/// have been deleted.
 pub(crate) fn close(state: &mut State<'_, '_>, generation: Generation) -> Result<(), StorageError> {
     let mut watermark = watermark(state.view())?;
     if !state.is_at_level(BLOCK_GC_LEVEL)? || generation > watermark.generation {
@@ -51,7 +52,7 @@ pub(crate) fn close(state: &mut State<'_, '_>, generation: Generation) -> Result
         fields.u64()?;
         let block = fields.block()?;
         fields.end()?;
-        // It may have been condemned again.
+        // The block may have been condemned again in a later generation.
         if recorded(state.view(), &block)? == Some(generation) {
             state.delete(keys::condemned(&block));
         }

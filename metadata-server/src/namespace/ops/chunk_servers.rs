@@ -1,4 +1,4 @@
-//! Chunk servers and their disks get numbers that are never given twice.
+//! Registers chunk servers and their disks, and assigns them IDs that are never reused.
 
 use cairn_common::ids::{ChunkNodeId, DiskId};
 use cairn_common::protocol::chunk_control::{RegisteredDisk, Registration};
@@ -11,8 +11,8 @@ use crate::namespace::records::{ChunkNode, Disk, Number};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Makes a server known or brings it up to date. The table's epoch grows when the location of a
-/// known disk changes: its name, its address, or the server that has it.
+/// Registers a server or updates its record. The epoch of the partition table increases if the location of a known disk
+/// changes, that is, if its server has a new name or address or the disk has moved to another server.
 pub(crate) fn register(state: &mut State<'_, '_>, new: &Registration) -> Result<Outcome, StorageError> {
     let (node, known) = node_of(state, new)?;
     let mut moved = known.is_some_and(|known| known.address != new.address || known.name != new.name);
@@ -39,7 +39,7 @@ pub(crate) fn register(state: &mut State<'_, '_>, new: &Registration) -> Result<
     Ok(Outcome::Registered { node, disks })
 }
 
-/// The number of the incarnation, old or new, and what was known about it.
+/// Returns the ID of the incarnation, allocating one if necessary, and its previous record.
 fn node_of(state: &mut State<'_, '_>, new: &Registration) -> Result<(ChunkNodeId, Option<ChunkNode>), StorageError> {
     let key = keys::chunk_node_by_incarnation(new.incarnation);
     if let Some(Number(number)) = read::plain(state.view(), &key)? {
@@ -53,7 +53,7 @@ fn node_of(state: &mut State<'_, '_>, new: &Registration) -> Result<(ChunkNodeId
     Ok((ChunkNodeId(narrow(number)?), None))
 }
 
-/// The number of the disk, old or new, and whether it came from another server.
+/// Returns the ID of the disk, allocating one if necessary, and whether the disk has moved from another server.
 fn register_disk(
     state: &mut State<'_, '_>,
     node: ChunkNodeId,
@@ -80,7 +80,7 @@ fn register_disk(
     Ok((id, moved))
 }
 
-/// A disk that was carried to another server is no longer listed by its old one.
+/// Removes a disk that has moved to another server from the record of its old server.
 fn take_from(state: &mut State<'_, '_>, node: ChunkNodeId, disk: DiskId) -> Result<(), StorageError> {
     let key = keys::chunk_node(node);
     let mut record = read::plain::<ChunkNode>(state.view(), &key)?

@@ -1,4 +1,4 @@
-//! Puts bytes into a file: extents whose blocks are durable on a write quorum.
+//! Commits data to a file by adding extents whose blocks are durable on a write quorum.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::extent::{Extent, ExtentContent, NewExtent};
@@ -28,7 +28,8 @@ pub(super) struct Commit<'m> {
     pub(super) minimum_size: u64,
     pub(super) mtime: Option<Timestamp>,
     pub(super) clear_suid_sgid: bool,
-    /// For each extent the oldest replica that its sender counts; None from a sender that does not know.
+    /// For each extent, the generation of the oldest replica that the client relies on. `None` if the client does not
+    /// send generations.
     pub(super) generations: Option<&'m [Generation]>,
 }
 
@@ -71,12 +72,12 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     if !extents.is_empty() || size != inode.size {
         inode.data_version.0 += 1;
         privileges::lose(state, id, &mut inode, commit.clear_suid_sgid)?;
-        // Answers are ordered by the version, too: several commits of one write may have one time.
+        // Responses are also ordered by data version, so several commits of one write may share a ctime.
         last_change = inode.ctime;
     }
     inode.size = size;
     inode.mtime = written.unwrap_or(inode.mtime);
-    // Programs have seen the time of the write: that it is committed only now is no change of its own.
+    // Applications have already seen the time of the write. Committing it later is not a separate change.
     inode.ctime = written.map_or(last_change, |written| written.min(state.time).max(last_change));
     state.put_inode(id, &inode);
     Ok(MutationResult::Committed {
@@ -85,8 +86,8 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     })
 }
 
-/// Refuses blocks whose replicas may have been deleted, or may be about to. Nothing is replaced yet: the file may be the
-/// only one that refers to them.
+/// Rejects blocks whose replicas may have been deleted or may be about to be deleted. This runs before any extent is
+/// replaced, because the file may hold the only reference to a block.
 fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(), Fault> {
     if commit.generations.is_some_and(|generations| generations.len() != commit.extents.len()) {
         return Err(FsError::Invalid.into());
@@ -108,7 +109,7 @@ fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(
     Ok(())
 }
 
-/// The extents at their offsets in the file, checked.
+/// Validates the extents and returns them with their final offsets in the file.
 fn placed(new: &[NewExtent], base: u64, knows_pools: bool) -> Result<Vec<Extent>, FsError> {
     if new.len() > tunables().extents_per_message {
         return Err(FsError::Invalid);
@@ -130,7 +131,7 @@ fn placed(new: &[NewExtent], base: u64, knows_pools: bool) -> Result<Vec<Extent>
         .collect()
 }
 
-/// Whether the content has the length that the extent says.
+/// Returns whether the extent's content is valid and matches the extent's length.
 fn is_sound(extent: &Extent, knows_pools: bool) -> bool {
     match &extent.content {
         ExtentContent::Inline(bytes) => bytes.len() as u64 == extent.length && bytes.len() <= tunables().inline_bytes,

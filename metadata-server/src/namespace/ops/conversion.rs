@@ -1,6 +1,6 @@
-//! The conversion queue. Every file with a block of another pool than its folder's is in it, or a directory above it is:
-//! whatever may change that queues what it concerns. A conversion changes no byte, time or version of a file, so it needs
-//! no lease.
+//! The conversion queue. If a file has a block in a pool other than that of its directory, the queue contains the file
+//! or one of its ancestors. Every operation that could violate this invariant queues the affected inodes. A conversion
+//! does not change a file's contents, timestamps or version, so it needs no lease.
 
 use std::ops::ControlFlow;
 
@@ -21,20 +21,21 @@ use crate::namespace::state::State;
 use crate::namespace::{condemned, file_map};
 use crate::storage::StorageError;
 
-/// In the queue, the directory of all open files without a name. No inode has this number.
+/// A pseudo-directory in the queue that represents all open, unlinked files. No inode has this number.
 const ORPHANS: InodeId = InodeId(0);
 
-/// A folder has given up its number, and may have been the last one with it.
+/// Queues the open, unlinked files after a directory loses its replication factor, because no other directory may still
+/// require that pool.
 pub(super) fn queue_orphans(state: &mut State<'_, '_>) {
     queue(state, true, ORPHANS);
 }
 
-/// All of a directory or file is to be looked at.
+/// Queues a whole directory or file for examination.
 pub(super) fn queue(state: &mut State<'_, '_>, is_directory: bool, inode: InodeId) {
     state.put(keys::conversion(is_directory, inode), &Number(0));
 }
 
-/// What decides on the pool of an inode has changed: one of its names, or a folder above.
+/// Queues an inode whose pool may have changed because one of its directory entries or ancestors has changed.
 pub(super) fn reconsider(state: &mut State<'_, '_>, inode: InodeId, kind: NodeKind) -> Result<(), StorageError> {
     if folder_pools::pools(state.view())?.is_empty() {
         return Ok(());
@@ -47,13 +48,13 @@ pub(super) fn reconsider(state: &mut State<'_, '_>, inode: InodeId, kind: NodeKi
     Ok(())
 }
 
-/// An entry has moved.
+/// Queues the inode of a moved entry if its pool may have changed.
 pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to: InodeId) -> Result<(), StorageError> {
     let view = state.view();
     if folder_pools::pools(view)?.is_empty() {
         return Ok(());
     }
-    // While directories are walked it may have come from before the walk to behind it.
+    // During a directory walk, the entry may have moved from an unvisited place to one that was already visited.
     if folder_pools::pool_of(view, from)? != folder_pools::pool_of(view, to)?
         || read::any(view, keys::conversions(true))?
     {
@@ -62,8 +63,9 @@ pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to:
     Ok(())
 }
 
-/// Whether new extents of a file have fewer replicas than both its folder and the default pool: the mount's advice is out
-/// of date. An administrator who was told that all data has followed may take their only disk away.
+/// Returns whether new extents of a file have fewer replicas than both its directory and the default pool require,
+/// which means that the client chose the pool from outdated information. Such extents are unsafe, because an
+/// administrator who was told that the conversion is complete may remove their only disk.
 pub(super) fn have_too_few_replicas(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -79,7 +81,7 @@ pub(super) fn have_too_few_replicas(
     Ok(extents.iter().filter_map(|extent| target.wrong_pool(extent)?.replicas()).any(|replicas| replicas < least))
 }
 
-/// A file has got these extents, ascending.
+/// Queues a file if any of its new extents is in the wrong pool. The extents must be in ascending order.
 pub(super) fn written(state: &mut State<'_, '_>, id: InodeId, extents: &[Extent]) -> Result<(), StorageError> {
     let has_blocks = extents.iter().any(|extent| matches!(extent.content, ExtentContent::Block(_)));
     if !has_blocks || folder_pools::pools(state.view())?.is_empty() {
@@ -95,7 +97,7 @@ pub(super) fn written(state: &mut State<'_, '_>, id: InodeId, extents: &[Extent]
     Ok(())
 }
 
-/// Puts the next entries of queued directories into the queue in their place.
+/// Advances the walk of the queued directories by adding their next entries to the queue.
 pub(crate) fn walk_folders(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     let mut left = tunables().conversion_step;
     for directory in folder_pools::queued(state.view(), true, InodeId(0), tunables().conversion_step)? {
@@ -132,7 +134,7 @@ pub(crate) fn walk_folders(state: &mut State<'_, '_>) -> Result<(), StorageError
     Ok(())
 }
 
-/// Lets extents of queued files name the same bytes in their own pool, as far as those are stored.
+/// Points the extents of queued files at the same blocks in the correct pool, where those blocks have been stored.
 pub(crate) fn convert_files(
     state: &mut State<'_, '_>,
     files: &[InodeId],
@@ -155,7 +157,7 @@ pub(crate) fn convert_files(
     Ok(())
 }
 
-/// The same place of the same bytes in a pool, if a commit could refer to it.
+/// Returns a reference to the same bytes in `pool`, if a commit would be allowed to reference that block.
 fn in_pool(
     state: &mut State<'_, '_>,
     owners: &mut Owners,

@@ -1,4 +1,4 @@
-//! Makes a name and what it stands for, or a file without one.
+//! Creates an inode with a directory entry, or an unnamed file.
 
 use cairn_common::ids::{InodeId, SessionId};
 use cairn_common::name::Name;
@@ -28,7 +28,7 @@ pub(super) struct Create<'m> {
     pub(super) exclusive: bool,
     pub(super) open: Option<OpenMode>,
     pub(super) exclusive_lease: bool,
-    /// A number that the session has reserved; None: the next.
+    /// An inode number that the session has reserved, or `None` to allocate the next number.
     pub(super) number: Option<InodeId>,
 }
 
@@ -86,7 +86,7 @@ pub(super) struct CreateUnnamed {
     pub(super) may_be_named: bool,
 }
 
-/// The directory does not change, and nobody else can know of the file.
+/// Creates an unnamed file. The directory does not change, and no other session can know about the file.
 pub(super) fn create_unnamed(
     state: &mut State<'_, '_>,
     session: SessionId,

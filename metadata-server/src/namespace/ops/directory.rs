@@ -1,5 +1,5 @@
-//! Entries of a directory: by name and by cookie, with the directory's size, links, times and
-//! cookie counter.
+//! Maintains the entries of a directory, by name and by cookie, together with the directory's size, link count,
+//! timestamps and cookie counter.
 
 use bytes::Bytes;
 use cairn_common::ids::InodeId;
@@ -14,16 +14,16 @@ use crate::namespace::records::{Entry, OrderedEntry};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// What a new entry leads to, and where it stands.
+/// The inode that a new entry refers to, and the entry's position in the listing.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NewEntry {
     pub(super) inode: InodeId,
     pub(super) kind: NodeKind,
-    /// A position to take over (of the name that it replaces or had before), or a new one at the end.
+    /// The position to reuse, from a replaced entry or from the inode's previous entry. `None` appends the entry.
     pub(super) cookie: Option<u64>,
 }
 
-/// Adds an entry; the name is free. `TooManyLinks` where the directory has as many as can be counted.
+/// Adds an entry under an unused name. Returns `TooManyLinks` if one of the directory's counters would overflow.
 pub(super) fn insert(state: &mut State<'_, '_>, parent: InodeId, name: &[u8], new: NewEntry) -> Result<(), Fault> {
     let mut directory = read::named_inode(state.view(), parent)?;
     let cookie = new.cookie.unwrap_or(directory.next_cookie);
@@ -38,7 +38,7 @@ pub(super) fn insert(state: &mut State<'_, '_>, parent: InodeId, name: &[u8], ne
     Ok(())
 }
 
-/// Removes an entry that is there.
+/// Removes an existing entry.
 pub(super) fn remove(
     state: &mut State<'_, '_>,
     parent: InodeId,

@@ -1,4 +1,4 @@
-//! Numbers of replicas of folders, and the pools that come and go with them.
+//! Sets the replication factors of directories, and creates and removes the corresponding pools.
 
 use cairn_common::ids::{InodeId, PoolId};
 
@@ -10,7 +10,7 @@ use crate::namespace::state::State;
 use crate::namespace::{folder_pools, read};
 use crate::storage::StorageError;
 
-/// Gives a folder a number of its own, or takes it away. Nothing happens if the folder is gone.
+/// Sets or clears a directory's own replication factor. Does nothing if the directory no longer exists.
 pub(crate) fn set_replicas(
     state: &mut State<'_, '_>,
     folder: InodeId,
@@ -37,7 +37,7 @@ pub(crate) fn set_replicas(
     Ok(())
 }
 
-/// A folder is removed, or loses its number.
+/// Clears a directory's own replication factor, on request or because the directory is removed.
 pub(super) fn forget(state: &mut State<'_, '_>, folder: InodeId) -> Result<(), StorageError> {
     if folder_pools::own_replicas(state.view(), folder)?.is_some() {
         state.delete(keys::folder_replicas(folder));
@@ -46,7 +46,7 @@ pub(super) fn forget(state: &mut State<'_, '_>, folder: InodeId) -> Result<(), S
     Ok(())
 }
 
-/// Takes a folder pool out of the partition table, unless it is in use. Commits that name it are refused from here on.
+/// Removes a directory pool from the partition table, unless it is in use. Later commits to that pool are rejected.
 pub(crate) fn remove_pool(state: &mut State<'_, '_>, pool: PoolId) -> Result<(), StorageError> {
     let pools = read::counter(state.view(), Counter::FolderPools, 0)?;
     let bit = pool.replicas().map_or(0, |replicas| 1 << replicas);

@@ -1,4 +1,4 @@
-//! The beginning of a cluster, and the few numbers that it gives out later.
+//! Initializes a cluster, allocates metadata node IDs, and raises the feature level.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::{ClusterId, DataVersion, InodeId, MetadataNodeId};
@@ -12,10 +12,10 @@ use crate::namespace::records::{Cluster, FIRST_COOKIE, Inode};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Node ids up to this one belong to the founding members, who bring theirs along.
+/// Node IDs up to this value are reserved for the founding members, whose IDs are assigned in advance.
 const LAST_FOUNDING_NODE: u64 = 100;
 
-/// Makes the root directory, unless the cluster is there already.
+/// Creates the cluster record and the root directory, unless the cluster already exists.
 pub(crate) fn initialize(
     state: &mut State<'_, '_>,
     cluster: ClusterId,
@@ -33,7 +33,7 @@ pub(crate) fn initialize(
     Ok(())
 }
 
-/// An inode without a name or content.
+/// Returns a new inode without a directory entry or content.
 pub(super) fn new_inode(kind: NodeKind, mode: u32, uid: u32, gid: u32, time: Timestamp) -> Inode {
     Inode {
         kind,
@@ -58,13 +58,13 @@ pub(super) fn new_inode(kind: NodeKind, mode: u32, uid: u32, gid: u32, time: Tim
     }
 }
 
-/// Gives out a node id behind those of the founding members.
+/// Allocates a node ID above the range of the founding members.
 pub(crate) fn allocate_metadata_node(state: &mut State<'_, '_>) -> Result<MetadataNodeId, StorageError> {
     state.next(Counter::LastMetadataNode, LAST_FOUNDING_NODE).map(MetadataNodeId)
 }
 
-/// Raises the feature level. A program that does not know the level stops here, before it applies an entry in
-/// another way than the others. Before the cluster is made there is none to raise.
+/// Raises the feature level. A server that does not support the level stops here, before it can apply an entry
+/// differently from the other members. Does nothing before the cluster is initialized.
 pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Result<(), StorageError> {
     feature_level::check(level)?;
     if let Some(cluster) = state.cluster()?
@@ -75,7 +75,7 @@ pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Resu
         }
         if cluster.feature_level < KEY_RECORDS_LEVEL && level >= KEY_RECORDS_LEVEL {
             state.next(Counter::Revocations, 0)?;
-            // Machines may have joined, and their keys were not recorded.
+            // Machines may already have joined without their keys being recorded.
             if cluster.feature_level >= TOKENS_LEVEL {
                 state.set_counter(Counter::AdmitsFirstUse, 1);
             }

@@ -1,5 +1,5 @@
-//! Numbers of new inodes. A mount that makes files by itself reserves a range first; a number is never given out twice,
-//! whatever the mount says.
+//! Allocates inode numbers. A client that creates files locally first reserves a range of numbers. A number is never
+//! used twice, regardless of what the client sends.
 
 use cairn_common::ids::{InodeId, SessionId};
 use cairn_common::protocol::FsError;
@@ -15,10 +15,10 @@ use crate::namespace::state::State;
 
 /// Bits 48..63 of an inode number are reserved for a shard.
 const LAST_INODE: u64 = (1 << 48) - 1;
-/// Ranges that a session has at once: it asks for the next before it has used the last one up.
+/// The maximum number of ranges per session. A client requests the next range before it has used up the current one.
 const RANGES_MAX: usize = 4;
 
-/// The next number, for an inode that is made now.
+/// Allocates the next number for a new inode.
 pub(super) fn next(state: &mut State<'_, '_>) -> Result<InodeId, Fault> {
     let id = InodeId(state.next(Counter::LastInode, InodeId::ROOT.0)?);
     if id.0 > LAST_INODE {
@@ -27,8 +27,8 @@ pub(super) fn next(state: &mut State<'_, '_>) -> Result<InodeId, Fault> {
     made(state, id)
 }
 
-/// A number that the session has reserved, for an inode that is made now. It takes them in their order; those that it
-/// passes over are lost.
+/// Uses one of the session's reserved numbers for a new inode. A session must use its numbers in ascending order, and
+/// loses any that it skips.
 pub(super) fn take(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<InodeId, Fault> {
     let key = keys::reserved_inodes(session);
     let mut reserved = read::plain::<ReservedInodes>(state.view(), &key)?.unwrap_or_default();
@@ -47,7 +47,7 @@ fn made(state: &mut State<'_, '_>, id: InodeId) -> Result<InodeId, Fault> {
     Ok(id)
 }
 
-/// Reserves numbers for a session. Of too many ranges it loses the oldest.
+/// Reserves a range of numbers for a session. If the session then has too many ranges, it loses the oldest.
 pub(super) fn reserve(state: &mut State<'_, '_>, session: SessionId, count: u32) -> Result<MutationResult, Fault> {
     if !state.is_at_level(OPERATION_LOG_LEVEL)? {
         return Err(FsError::NotSupported.into());

@@ -12,7 +12,7 @@ use crate::namespace::state::State;
 use crate::namespace::{access, access_list, read};
 use crate::storage::StorageError;
 
-/// Carries out `Action::RecordKeys`.
+/// Applies `Action::RecordKeys`.
 pub(crate) fn record_keys(
     state: &mut State<'_, '_>,
     base: u64,
@@ -54,7 +54,7 @@ pub(super) fn revoke_keys(state: &mut State<'_, '_>, role: Role, name: &str) -> 
     records.into_iter().try_for_each(|record| put_key(state, &KeyRecord { is_revoked: true, ..record }))
 }
 
-/// From now on, a certificate of the joining authority needs a record.
+/// Requires a key record for every certificate from the joining CA from now on.
 pub(crate) fn require_records(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     if state.is_at_level(KEY_RECORDS_LEVEL)? {
         state.delete(keys::counter(Counter::AdmitsFirstUse));

@@ -1,4 +1,4 @@
-//! A further name of a file, or the first of one that was made without.
+//! Adds a hard link to a file, or gives an unnamed file its first name.
 
 use cairn_common::ids::{InodeId, SessionId};
 use cairn_common::limits::LINK_MAX;
@@ -14,7 +14,7 @@ use crate::namespace::read;
 use crate::namespace::records::Orphan;
 use crate::namespace::state::State;
 
-/// Checks in the order of link(2) in Linux: the file, the new name, then what may be linked.
+/// Creates the link. As in Linux's link(2), it checks the file, then the new name, then whether linking is allowed.
 pub(super) fn link(
     state: &mut State<'_, '_>,
     session: SessionId,

@@ -1,5 +1,5 @@
-//! Locks of files: what is set replaces what the owner had there. A lock is refused by a result and not
-//! by an error where the refusal itself changes something.
+//! File locks. A new lock replaces the owner's existing locks in the same range. A conflict is reported as a result and
+//! not as an error, because the rejection itself may change the state and an error would roll that back.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub(super) fn set(
     read::file(state.view(), lock.inode)?;
     let holder = read::exclusive_holder(state.view(), lock.inode)?;
     if holder.is_some_and(|holder| holder != session) && state.is_at_level(OPERATION_LOG_LEVEL)? {
-        // The holder may have given locks that are not known here.
+        // The holder of the exclusive lease may have granted locks locally that the server does not know about.
         return Err(Fault::OutsideFence(vec![lock.inode]));
     }
     let held = locks::held(state.view(), lock.inode)?;
@@ -42,7 +42,7 @@ pub(super) fn set(
     }
     if behind || held.iter().any(|other| other.blocks(session, lock)) {
         if lock.owner.kind == LockKind::Flock {
-            // Two that share it and both want it for themselves would else wait for each other for ever.
+            // Release the old lock. Otherwise two owners that both upgrade a shared lock would deadlock.
             write_spans(state, session, lock.inode, lock.owner, &own, &[])?;
         }
         return Ok(MutationResult::LockRefused);
@@ -68,13 +68,13 @@ pub(super) fn unlock(
     if !range.is_valid() {
         return Err(FsError::Invalid.into());
     }
-    // Read once, however many owners there are: the rest of the work grows with the locks that go.
+    // Read the locks once for all owners, so that the remaining work grows only with the number of released locks.
     let mut held: BTreeMap<LockOwner, Vec<LockSpan>> = BTreeMap::new();
     for lock in locks::held_by(state.view(), inode, session)? {
         held.entry(lock.owner).or_default().push(span_of(&lock));
     }
     for owner in owners {
-        // An owner that is named twice has nothing left the second time.
+        // An owner that is listed twice is processed only once.
         let Some(own) = held.remove(owner) else { continue };
         let left = lock_spans::replace(&own, range, None);
         write_spans(state, session, inode, *owner, &own, &left)?;
@@ -98,7 +98,7 @@ pub(super) fn drop_all(state: &mut State<'_, '_>, session: SessionId) -> Result<
     Ok(())
 }
 
-/// The locks of one owner, ascending.
+/// Returns the locks of one owner in ascending order.
 fn spans_of(held: &[HeldLock], session: SessionId, owner: LockOwner) -> Vec<LockSpan> {
     let own = held.iter().filter(|lock| (lock.session, lock.owner) == (session, owner));
     own.map(span_of).collect()
@@ -108,12 +108,12 @@ fn span_of(lock: &HeldLock) -> LockSpan {
     LockSpan { range: lock.range, write: lock.write, pid: lock.pid }
 }
 
-/// Whether a span is among these, which ascend.
+/// Returns whether `span` is in `spans`, which must be in ascending order.
 fn has(spans: &[LockSpan], span: &LockSpan) -> bool {
     spans.binary_search_by_key(&span.range.start, |other| other.range.start).is_ok_and(|at| spans[at] == *span)
 }
 
-/// Writes what has changed, and counts.
+/// Writes the difference between `before` and `after`, and updates the lock counts.
 fn write_spans(
     state: &mut State<'_, '_>,
     session: SessionId,

@@ -1,5 +1,5 @@
-//! What commands do, one file an operation. An operation that ends with an error of the file
-//! system leaves nothing behind: its changes are undone ([`super::state::State::atomically`]).
+//! The implementations of the commands, with one file per operation. If an operation fails with a file system error,
+//! all of its changes are rolled back ([`super::state::State::atomically`]).
 
 mod access;
 mod accessed;

@@ -1,4 +1,4 @@
-//! A mount's change, exactly once: the slot remembers the last one and its outcome, also when that
+//! Applies a client's mutation exactly once. The slot records the last mutation and its outcome, even if that outcome
 //! is an error.
 
 use bytes::Bytes;
@@ -23,13 +23,14 @@ use crate::namespace::records::{Session, Slot};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// What must be so for a change to be made.
+/// The preconditions of a mutation.
 pub(crate) struct Conditions<'c> {
-    /// Inodes with a mutation fence: it affects no others that mounts may have leases on.
+    /// The inodes with a mutation fence. The mutation must not affect any other inode on which a client may hold a
+    /// lease.
     pub(crate) fenced: &'c [InodeId],
-    /// It takes no file's last name if this is None; else these keep the file open.
+    /// The sessions that keep a file open when its last link is removed. If `None`, no file may lose its last link.
     pub(crate) keep_open: Option<&'c [SessionId]>,
-    /// These names stand for no other directories.
+    /// The directories that the client expects certain names to refer to.
     pub(crate) taken_for: &'c [TakenFor],
 }
 
@@ -62,7 +63,7 @@ pub(crate) fn mutate(
     }
     let performed = state.atomically(|own| {
         own.affected.fenced = conditions.fenced.iter().copied().collect();
-        // Also for a refusal: only who holds a directory exclusively knows its names.
+        // Check this even if the mutation would fail, because only a delegation's holder knows the current entries.
         for directory in plan::directories(mutation).into_iter().flatten() {
             if read::exclusive_holder(own.view(), directory)?.is_some_and(|holder| holder != stamp.session) {
                 return Err(Fault::OutsideFence(vec![directory]));
@@ -89,32 +90,33 @@ pub(crate) fn mutate(
     Ok(Outcome::Mutated { result, changed, remembered: false })
 }
 
-/// Linux marks the directory that it took the name for as removed when a change has replaced or removed another, or
-/// has given the name of one that was gone to what it renames.
+/// Returns `Stale` if a name does not refer to the directory that the client's kernel expects. Otherwise Linux would
+/// mark the expected directory as removed, although the mutation removed or replaced a different directory, or renamed
+/// something to a name that the expected directory no longer has.
 fn check_taken(state: &State<'_, '_>, mutation: &Mutation, taken: &TakenFor) -> Result<(), Fault> {
     let is_other = match read::entry(state.view(), taken.parent, taken.name.as_bytes())? {
         Some(entry) => entry.kind == NodeKind::Directory && entry.inode != taken.inode,
-        // Without a name there is nothing to remove or to rename, and the change says so.
+        // If the name does not exist, there is nothing to remove or rename, and the mutation itself reports that.
         None => matches!(mutation, Mutation::Rename { new_parent, new_name, .. }
             if (*new_parent, new_name) == (taken.parent, &taken.name)),
     };
     if is_other { Err(FsError::Stale.into()) } else { Ok(()) }
 }
 
-/// What gives back changes nothing that a mount can see: of a file that goes with its last open there
-/// is no name and no open left.
+/// Returns whether a mutation needs a mutation fence. Releasing an open file or a lease changes nothing that a client
+/// can see, because a file that is deleted on its last close has no names or open references left.
 pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
     match mutation {
         Mutation::Release { .. } | Mutation::GiveUpExclusive { .. } => false,
-        // Nobody has locks of others in memory; those of an exclusive holder are asked for by the plan.
+        // No client caches the locks of other clients. The plan separately covers the holder of an exclusive lease.
         Mutation::SetLock { .. } | Mutation::Unlock { .. } => false,
-        // An access time is worth no recall.
+        // An access time update does not justify a lease recall.
         Mutation::Accessed { .. } | Mutation::ReserveInodes { .. } => false,
         _ => true,
     }
 }
 
-/// `number`: of the inode that it makes, if the session has reserved one.
+/// Performs a mutation. `number` is the number for the inode that it creates, if the session has reserved one.
 pub(crate) fn perform(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -197,8 +199,9 @@ pub(crate) fn perform(
     }
 }
 
-/// A batch: changes that a mount has made by itself, in their order and with the times that programs have seen. All of it
-/// is one transaction. Each should succeed; one that does not changes nothing and is named in the result.
+/// Applies a batch of mutations that a client has already performed locally, in their original order and with the
+/// timestamps that applications have seen. The whole batch is one transaction. Every mutation is expected to succeed. A
+/// mutation that fails changes nothing and is listed in the result.
 fn batch(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -213,7 +216,7 @@ fn batch(
     }
     let (mut stored, mut refused) = (Vec::new(), Vec::new());
     for (number, operation) in (0..).zip(operations) {
-        // What one affects, those behind it may affect, too: it is gathered in one place.
+        // Later operations may affect the same inodes as earlier ones, so they all share one set of affected inodes.
         let mut affected = std::mem::take(&mut state.affected);
         let mut removals_left = state.removals_left;
         let result = state.atomically(|own| {

@@ -1,5 +1,5 @@
-//! Which names an inode has: a row beside each entry, so that a path can be followed upwards, too. Clusters of an older
-//! feature level have no such rows; once the level is raised they are made in steps.
+//! The index from each inode to its directory entries. It has one row per entry, so that a path can be followed
+//! upwards. Clusters at an older feature level have no such rows, and build them in steps once the level is raised.
 
 use std::ops::ControlFlow;
 
@@ -12,7 +12,7 @@ use crate::namespace::records::{self, Indexed, Marker, OrderedEntry};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// An inode has got a name.
+/// Records that an inode has a new directory entry.
 pub(super) fn added(
     state: &mut State<'_, '_>,
     inode: InodeId,
@@ -25,7 +25,7 @@ pub(super) fn added(
     Ok(())
 }
 
-/// An inode has lost a name.
+/// Records that an inode has lost a directory entry.
 pub(super) fn removed(
     state: &mut State<'_, '_>,
     inode: InodeId,
@@ -38,7 +38,7 @@ pub(super) fn removed(
     Ok(())
 }
 
-/// Something that stays may not lie any more where it lay: who has remembered that looks again.
+/// Records that an inode that still exists may have left a directory, which invalidates cached inode locations.
 pub(super) fn moved(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     if state.is_at_level(ACCESS_LEVEL)? {
         state.next(Counter::Moves, 0)?;
@@ -46,7 +46,7 @@ pub(super) fn moved(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// The cluster comes to the level that has these rows: those of the names that are there are still to be made.
+/// Starts indexing the existing entries when the cluster reaches the feature level that has this index.
 pub(super) fn begin_index(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     if read::any(state.view(), keys::table_range(Table::EntryOrder, VOLUME))? {
         state.put(keys::indexed(), &Indexed { parent: InodeId(0), cookie: 0 });
@@ -54,7 +54,7 @@ pub(super) fn begin_index(state: &mut State<'_, '_>) -> Result<(), StorageError>
     Ok(())
 }
 
-/// Makes the rows of the next names, at most so many.
+/// Indexes the next entries, at most `limit` of them.
 pub(crate) fn index(state: &mut State<'_, '_>, limit: usize) -> Result<(), StorageError> {
     let Some(Indexed { parent, cookie }) = read::plain::<Indexed>(state.view(), &keys::indexed())? else {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Open files. A session's opens are counted by mode, so every open is given back by one release.
-//! A file without a name stays while anybody has it open, and goes with the last release.
+//! Open files. A session's opens are counted by mode, and each open is matched by one release. An unlinked file exists
+//! as long as any session has it open, and is deleted on the last release.
 
 use std::ops::ControlFlow;
 
@@ -37,7 +37,7 @@ fn opened(state: &mut State<'_, '_>, id: InodeId, inode: &Inode, exclusive: bool
     Ok(MutationResult::Opened { attributes: inode.attributes(id), exclusive, extents })
 }
 
-/// The exclusive lease on a file that the session has open for writing.
+/// Acquires the exclusive lease on a directory, or on a file that the session has open for writing.
 pub(super) fn acquire_exclusive(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -58,7 +58,8 @@ pub(super) fn acquire_exclusive(
     opened(state, id, &inode, exclusive)
 }
 
-/// Exclusive leases for a session that is about to change names. What another session holds or uses stays as it is.
+/// Acquires exclusive leases for a session that is about to perform namespace operations locally. Skips inodes that
+/// another session holds, and files that are open or have more than one link.
 pub(super) fn hold(state: &mut State<'_, '_>, session: SessionId, inodes: &[InodeId]) -> Result<MutationResult, Fault> {
     if !state.is_at_level(OPERATION_LOG_LEVEL)? {
         return Err(FsError::NotSupported.into());
@@ -78,8 +79,8 @@ pub(super) fn hold(state: &mut State<'_, '_>, session: SessionId, inodes: &[Inod
     Ok(MutationResult::Held { inodes: held })
 }
 
-/// The exclusive lease on what nobody has open. It stays until it is given up, or the session ends.
-/// Answers whether the session has it now.
+/// Acquires the exclusive lease on an inode that is not open. The lease lasts until it is released or the session ends.
+/// Returns whether the session now holds it.
 pub(super) fn hold_unopened(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, Fault> {
     if !state.is_at_level(OPERATION_LOG_LEVEL)? {
         return Ok(false);
@@ -92,7 +93,7 @@ pub(super) fn hold_unopened(state: &mut State<'_, '_>, session: SessionId, id: I
     Ok(holds)
 }
 
-/// Gives exclusive leases up; what the session does not hold is ignored.
+/// Releases exclusive leases. Inodes that the session does not hold are ignored.
 pub(super) fn give_up_exclusive(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -104,8 +105,8 @@ pub(super) fn give_up_exclusive(
     Ok(MutationResult::Done)
 }
 
-/// Takes the exclusive lease where the file has a mutation fence, which the leader does not give to one that
-/// bounces.
+/// Takes the exclusive lease if the inode is new or has a mutation fence. The leader sets no such fence on a file whose
+/// lease keeps moving between clients.
 fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), Fault> {
     match read::exclusive_holder(state.view(), id)? {
         Some(holder) if holder == session => {}
@@ -119,7 +120,7 @@ fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
 fn drop_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
     if read::exclusive_holder(state.view(), id)? == Some(session) {
         state.delete(keys::exclusive(id));
-        // Of what it has not opened the session has nothing else.
+        // If the session does not have the inode open, the lease was its only reference to the inode.
         if read::plain::<Open>(state.view(), &keys::open(id, session))?.is_none() {
             state.delete(keys::session_open(session, id));
         }
@@ -127,13 +128,13 @@ fn drop_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
     Ok(())
 }
 
-/// Whether the session holds the file exclusively.
+/// Returns whether the session holds the file exclusively.
 pub(super) fn holds(state: &State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, Fault> {
     Ok(read::exclusive_holder(state.view(), id)? == Some(session))
 }
 
-/// Counts one more open, and takes the exclusive lease with one for writing if that is asked for;
-/// whether the session holds the file exclusively now.
+/// Counts one more open and, if requested for an open for writing, takes the exclusive lease. Returns whether the
+/// session now holds the file exclusively.
 fn register(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -150,7 +151,7 @@ fn register(
     holds(state, session, id)
 }
 
-/// The same for a file that is made now: nobody has it open or holds it yet.
+/// Does the same as `register` for a newly created file, which no session has open or holds yet.
 pub(super) fn register_made(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -168,10 +169,10 @@ pub(super) fn register_made(
     holds
 }
 
-/// Registers sessions as readers of a file whose last name goes, unless they are. Those that have ended are
-/// left out.
+/// Registers sessions as readers of a file that is losing its last link. Skips sessions that are already readers or
+/// have ended.
 pub(super) fn keep(state: &mut State<'_, '_>, id: InodeId, openers: &[SessionId]) -> Result<(), StorageError> {
-    // Who makes a file and removes it within one batch is the only one that can have it open.
+    // If one batch creates and removes a file, only the session that sent the batch can have the file open.
     let openers = if state.affected.made.contains(&id) { &[] } else { openers };
     for session in openers {
         let open = read::plain::<Open>(state.view(), &keys::open(id, *session))?;
@@ -183,7 +184,7 @@ pub(super) fn keep(state: &mut State<'_, '_>, id: InodeId, openers: &[SessionId]
     Ok(())
 }
 
-/// All extents of a file if they are few and small.
+/// Returns all extents of a file, if they are few and small enough.
 fn few_extents(view: &dyn ReadView, id: InodeId, inode: &Inode) -> Result<Option<Vec<Extent>>, StorageError> {
     let (mut extents, mut inline, mut fits) = (Vec::new(), 0, true);
     file_map::visit(view, id, inode, (0, u64::MAX), &mut |extent| {
@@ -200,7 +201,7 @@ fn few_extents(view: &dyn ReadView, id: InodeId, inode: &Inode) -> Result<Option
     Ok(fits.then_some(extents))
 }
 
-/// Counts one more open; false if there are as many as can be counted.
+/// Counts one more open. Returns false if the count would overflow.
 fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId, mode: OpenMode) -> Result<bool, StorageError> {
     let key = keys::open(id, session);
     let mut open = read::plain::<Open>(state.view(), &key)?.unwrap_or_default();
@@ -215,7 +216,7 @@ fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId, mode: OpenMod
     Ok(true)
 }
 
-/// Gives opens back; unknown ones are ignored.
+/// Releases opens. Unknown opens are ignored.
 pub(super) fn release(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -241,7 +242,7 @@ pub(super) fn release(
     Ok(MutationResult::Done)
 }
 
-/// The session has the file open no more: removes an orphan that nobody else has open.
+/// Removes the session's last open of a file, and deletes the file if it is an orphan that no other session has open.
 pub(super) fn close(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
     drop_exclusive(state, session, id)?;
     state.delete(keys::open(id, session));
@@ -258,7 +259,7 @@ pub(super) fn close(state: &mut State<'_, '_>, session: SessionId, id: InodeId) 
     removal::remove_inode(state, id, inode)
 }
 
-/// Whether any session has the file open.
+/// Returns whether any session has the file open.
 pub(super) fn is_open(view: &dyn ReadView, id: InodeId) -> Result<bool, StorageError> {
     read::any(view, keys::opens(id))
 }

@@ -1,4 +1,4 @@
-//! Rows of the partition table change by compare-and-set on the table's epoch.
+//! Changes rows of the partition table with a compare-and-set on the table's epoch.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,11 +14,11 @@ use crate::namespace::state::State;
 use crate::namespace::{folder_pools, read};
 use crate::storage::{ReadView, StorageError};
 
-/// Most disks in one list of a row.
+/// The maximum number of disks in each list of a row.
 const ROW_DISKS_MAX: usize = 64;
 
-/// Installs the rows if the base is in force and every row is sound: its partition exists, it has
-/// owners, and its disks are known.
+/// Installs the rows if `base` is the current epoch and every row is valid. A row is valid if its partition exists, it
+/// has owners, and its disks are known.
 pub(crate) fn install_rows(
     state: &mut State<'_, '_>,
     base: TableEpoch,
@@ -68,7 +68,7 @@ fn are_sound(view: &dyn ReadView, partitions: u32, rows: &[(PartitionId, Partiti
     Ok(known.values().all(|known| *known))
 }
 
-/// A chunk of rows, whole; rows that were never installed are empty.
+/// Returns a complete chunk of rows. Rows that were never installed are empty.
 pub(crate) fn chunk(
     view: &dyn ReadView,
     pool: PoolId,
@@ -85,7 +85,7 @@ pub(crate) fn chunk(
     }
 }
 
-/// One row; empty if it was never installed. Cheaper than its whole chunk.
+/// Returns one row, which is empty if it was never installed. This is cheaper than decoding the whole chunk.
 pub(super) fn row(view: &dyn ReadView, partition: PartitionId) -> Result<OwnedRow, StorageError> {
     let key = keys::partition_rows(partition.pool(), partition.index() / ROWS_PER_CHUNK);
     match view.get(&key)? {

@@ -1,4 +1,4 @@
-//! What a change of a file's bytes or owner takes away from a program: suid and sgid, and its capabilities.
+//! Clears the setuid and setgid bits and the capabilities of a file when its contents or owner change.
 
 use cairn_common::ids::InodeId;
 use cairn_common::mode::{self, CAPABILITY_XATTR};
@@ -8,7 +8,8 @@ use crate::namespace::records::Inode;
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// To be called before the inode is put. `clear_suid_sgid`: who makes the change has no CAP_FSETID.
+/// Clears the privileges. Call this before storing the inode. `clear_suid_sgid` is true if the process that makes the
+/// change lacks CAP_FSETID.
 pub(super) fn lose(
     state: &mut State<'_, '_>,
     id: InodeId,

@@ -1,5 +1,5 @@
-//! Changes of a range of a file that bring no bytes: allocation, holes, and copies that share blocks.
-//! Each does no more than `extents_per_message` extents at once and says how far it came.
+//! Operations on a range of a file that carry no data: allocation, hole punching, and copies that share blocks. Each
+//! processes at most `extents_per_message` extents at once and returns how much of the range it completed.
 
 use cairn_common::extent::Extent;
 use cairn_common::ids::InodeId;
@@ -46,7 +46,7 @@ pub(super) fn allocate(
         return Err(FsError::Invalid.into());
     }
     let keep_size = keep_size || mode == AllocateMode::Punch;
-    // No extent lies behind the end of its file.
+    // No extent may lie beyond the end of its file.
     let to = if keep_size { end.min(inode.size) } else { end };
     let mut done = range.length;
     if range.offset < to {
@@ -66,7 +66,7 @@ pub(super) fn allocate(
     changed(state, range, inode, done)
 }
 
-/// Makes `to` show what the source shows from `source_offset` on.
+/// Copies the source's contents, starting at `source_offset`, to the range `to` by sharing its blocks.
 pub(super) fn copy(
     state: &mut State<'_, '_>,
     source_id: InodeId,

@@ -1,4 +1,4 @@
-//! Renames, with the errors of rename(2) in the order in which Linux finds them.
+//! Renames directory entries. The errors of rename(2) are checked in the same order as in Linux.
 
 use cairn_common::ids::{InodeId, SessionId};
 use cairn_common::name::Name;
@@ -14,7 +14,7 @@ use crate::namespace::records::Entry;
 use crate::namespace::state::State;
 use crate::storage::{ReadView, StorageError};
 
-/// Directories above one another that a rename is ready to climb; deeper down it is `Invalid`.
+/// The maximum number of ancestors that a rename visits. At a greater depth, the rename fails with `Invalid`.
 const MAX_DEPTH: usize = 65_536;
 
 /// One side of a rename.
@@ -52,12 +52,12 @@ pub(super) fn rename(
         Some(target) => {
             check_replaceable(state.view(), &source, &target)?;
             directory::remove(state, to.parent, to.name.as_bytes(), &target)?;
-            // A name that is there before and after keeps its place in a listing.
+            // A name that exists both before and after the rename keeps its position in the listing.
             move_entry(state, from, to, &source, Some(target.cookie))?;
             drop_name(state, &target, openers)?;
         }
         None => {
-            // So does a file that only changes its name within a directory.
+            // A file that is renamed within one directory also keeps its position.
             let cookie = (from.parent == to.parent).then_some(source.cookie);
             move_entry(state, from, to, &source, cookie)?;
         }
@@ -65,7 +65,7 @@ pub(super) fn rename(
     Ok(MutationResult::Done)
 }
 
-/// A directory must not come to lie in itself, nor be replaced by something that lies in it.
+/// Checks that a directory is neither moved into itself nor replaced by one of its descendants.
 fn check_ancestry(
     view: &dyn ReadView,
     from: Place<'_>,
@@ -94,7 +94,7 @@ fn is_directory(entry: &Entry) -> bool {
     entry.kind == cairn_common::protocol::metadata::NodeKind::Directory
 }
 
-/// Whether a directory is `above` or lies below it.
+/// Returns whether a directory is `above` itself or one of its descendants.
 fn lies_within(view: &dyn ReadView, directory: InodeId, above: InodeId) -> Result<bool, Fault> {
     let mut at = directory;
     for _ in 0..MAX_DEPTH {
@@ -119,7 +119,7 @@ fn check_replaceable(view: &dyn ReadView, source: &Entry, target: &Entry) -> Res
     }
 }
 
-/// Moves an entry to a free name.
+/// Moves an entry to an unused name.
 fn move_entry(
     state: &mut State<'_, '_>,
     from: Place<'_>,
@@ -133,7 +133,7 @@ fn move_entry(
     Ok(settle(state, entry, from.parent, to.parent)?)
 }
 
-/// The two names change what they stand for; each keeps its place in its listing.
+/// Swaps the inodes that two names refer to. Each name keeps its position in its listing.
 fn exchange(
     state: &mut State<'_, '_>,
     from: Place<'_>,
@@ -151,7 +151,7 @@ fn exchange(
     Ok(settle(state, target, to.parent, from.parent)?)
 }
 
-/// What was moved knows its new parent and has a new ctime.
+/// Updates the ctime of a moved inode and, if it is a directory, its parent.
 fn settle(
     state: &mut State<'_, '_>,
     entry: &Entry,

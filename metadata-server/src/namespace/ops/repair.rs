@@ -1,4 +1,4 @@
-//! The queue of replicas that repair must make, and the count of the blocks in it.
+//! Maintains the queue of replicas that repair must create, and the count of the blocks in that queue.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,14 +15,14 @@ use crate::namespace::records::{Marker, OwnedRow, Repair};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Looks owners up, reading each row once.
+/// Looks up the owners of blocks, reading each row of the partition table only once.
 #[derive(Default)]
 pub(super) struct Owners {
     rows: BTreeMap<u32, OwnedRow>,
 }
 
 impl Owners {
-    /// Queues a replica, if the disk owns the block: nobody else is to have one.
+    /// Queues a replica for repair if the disk owns the block. No other disk should have a replica.
     pub(super) fn note_missing(
         &mut self,
         state: &mut State<'_, '_>,
@@ -35,16 +35,17 @@ impl Owners {
         }
     }
 
-    /// Queues a replica for every disk that the block's partition is moving to: the sender may have
-    /// placed it by a table that does not know of the move. A disk that has it says so.
+    /// Queues a replica for every disk to which the block's partition is moving, because the client may have placed the
+    /// block using a table from before the move. A disk that already has the block reports this to repair.
     pub(super) fn note_moving(&mut self, state: &mut State<'_, '_>, block: &BlockId) -> Result<(), StorageError> {
         let Some(OwnedRow { row, .. }) = self.row(state, block)? else { return Ok(()) };
         let new: Vec<DiskId> = row.next.iter().filter(|disk| !row.current.contains(disk)).copied().collect();
         new.into_iter().try_for_each(|disk| queue(state, block, disk))
     }
 
-    /// Whether a block that was put by that table is on a write quorum of its owners: not if its
-    /// partition has got owners since, who may never be given it (`docs/design/placement.md`), or if its pool is gone.
+    /// Returns whether a block that was written using the table epoch `table` is on a write quorum of its owners. This
+    /// is false if the block's pool was removed, or if its partition has since gained owners, which might never receive
+    /// the block (`docs/design/placement.md`).
     pub(super) fn have_it(
         &mut self,
         state: &mut State<'_, '_>,
@@ -86,7 +87,7 @@ fn queue(state: &mut State<'_, '_>, block: &BlockId, disk: DiskId) -> Result<(),
             }
         }
     }
-    // Every replica is of generation 1 or newer: such an entry is the same at every feature level.
+    // Every replica has generation 1 or newer, so such an entry is encoded the same way at every feature level.
     match wanted {
         Generation(..=1) => state.put(key, &Marker),
         wanted => state.put(key, &Repair { wanted }),
@@ -98,7 +99,8 @@ pub(crate) fn record_damage(state: &mut State<'_, '_>, damaged: &[(BlockId, Disk
     let mut owners = Owners::default();
     for (block, disk) in damaged {
         owners.note_missing(state, block, *disk)?;
-        // Its commit may be on its way, and then the replica is needed. If not, the block is condemned.
+        // The block's commit may still be in flight, in which case the replica is needed. Otherwise garbage collection
+        // condemns the block.
         if state.is_at_level(BLOCK_GC_LEVEL)? && !read::any(state.view(), keys::backrefs_of(block))? {
             state.put(keys::unreferenced(block), &Marker);
         }
@@ -106,12 +108,12 @@ pub(crate) fn record_damage(state: &mut State<'_, '_>, damaged: &[(BlockId, Disk
     Ok(())
 }
 
-/// Takes entries out of the queue, whatever they want.
+/// Removes entries from the queue, regardless of the generation that they require.
 pub(crate) fn record_repair(state: &mut State<'_, '_>, repaired: &[(BlockId, DiskId)]) -> Result<(), StorageError> {
     repaired.iter().try_for_each(|(block, disk)| take_out(state, block, *disk, None))
 }
 
-/// Takes entries out of the queue whose replicas are as new as wanted.
+/// Removes the entries whose replicas have at least the required generation from the queue.
 pub(crate) fn record_repaired(
     state: &mut State<'_, '_>,
     repaired: &[(BlockId, DiskId, Generation)],
@@ -137,7 +139,7 @@ fn take_out(
     Ok(())
 }
 
-/// Takes all entries of a block out of the queue.
+/// Removes all entries for a block from the queue.
 pub(super) fn forget_block(state: &mut State<'_, '_>, block: &BlockId) -> Result<(), StorageError> {
     let entries = read::keys_of(state.view(), keys::repairs_of(block))?;
     if !entries.is_empty() {

@@ -1,4 +1,4 @@
-//! Sessions begin and end.
+//! Opens and ends sessions.
 
 use bytes::Bytes;
 use cairn_common::ids::{InodeId, SessionEpoch, SessionId};
@@ -12,7 +12,7 @@ use crate::namespace::records::{Opaque, Session};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Session numbers are never reused, so all epochs begin alike; a renewed session would grow it.
+/// Session IDs are never reused, so every session starts at the same epoch. Renewing a session would increase it.
 const FIRST_EPOCH: SessionEpoch = SessionEpoch(1);
 
 pub(crate) fn open_session(
@@ -32,8 +32,8 @@ pub(crate) fn open_session(
     Ok(Outcome::Session { session, epoch: FIRST_EPOCH })
 }
 
-/// Removes a session with its locks, opens and slots, and the files that only it kept. The work grows with
-/// what the session has, not with what there is.
+/// Removes a session with its locks, opens and slots, and the unlinked files that only it kept open. The cost grows
+/// with what the session holds, not with the size of the namespace.
 pub(crate) fn end_session(state: &mut State<'_, '_>, session: SessionId) -> Result<(), StorageError> {
     if read::plain::<Session>(state.view(), &keys::session(session))?.is_none() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Changes attributes, among them the length of a file.
+//! Changes the attributes of an inode, including the size of a file.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::InodeId;
@@ -68,12 +68,12 @@ fn changed(change: Option<TimeChange>, now: Timestamp, old: Timestamp) -> Result
     }
 }
 
-/// When a mount did something that it tells of now.
+/// Validates the time that a client reports for an earlier operation, and limits how far ahead it may be.
 pub(super) fn stamped(state: &State<'_, '_>, stamp: Timestamp) -> Result<Timestamp, FsError> {
     Ok(checked_time(stamp)?.min(state.time.plus(MAX_STAMP_AHEAD)))
 }
 
-/// A time that came over the wire.
+/// Validates a timestamp that was received from the network.
 fn checked_time(time: Timestamp) -> Result<Timestamp, FsError> {
     if time.nanos < 1_000_000_000 { Ok(time) } else { Err(FsError::Invalid) }
 }

@@ -1,4 +1,4 @@
-//! Tokens with which machines join.
+//! Manages the tokens with which machines join the cluster.
 
 use cairn_common::ids::TokenId;
 use cairn_common::protocol::joining::TokenTerms;
@@ -10,7 +10,7 @@ use crate::namespace::state::State;
 use crate::namespace::{keys, read, tokens};
 use crate::storage::StorageError;
 
-/// Makes a token, or removes it. Those whose time is over go, too.
+/// Creates or removes a token, and also removes all expired tokens.
 pub(crate) fn put_token(
     state: &mut State<'_, '_>,
     token: TokenId,
@@ -31,7 +31,7 @@ pub(crate) fn put_token(
     Ok(Outcome::Done)
 }
 
-/// A machine joins. `mounts`: the certificates that get what the token grants.
+/// Uses a token for a joining machine. `mounts` lists the client certificates that receive the token's grant.
 pub(crate) fn use_token(state: &mut State<'_, '_>, token: TokenId, mounts: &[String]) -> Result<Outcome, StorageError> {
     let key = keys::token(token);
     let Some(Token(mut terms)) = read::plain::<Token>(state.view(), &key)? else { return Ok(Outcome::Fenced) };

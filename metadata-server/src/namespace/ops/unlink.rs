@@ -1,4 +1,4 @@
-//! Removes a name: of a file or of an empty directory.
+//! Removes the directory entry of a file or an empty directory.
 
 use cairn_common::ids::{InodeId, SessionId};
 use cairn_common::name::Name;
@@ -53,9 +53,9 @@ fn entry_to_remove(state: &State<'_, '_>, parent: InodeId, name: &Name) -> Resul
     Ok(read::entry(state.view(), parent, name.as_bytes())?.ok_or(FsError::NotFound)?)
 }
 
-/// What an entry stood for has lost that name: it goes, or has a link less, or waits as an orphan
-/// for those who have it open, among them `openers`, who did not register until now. A directory is
-/// empty, and has no other name.
+/// Updates an inode after one of its entries was removed. The inode loses a link and is deleted if that was the last
+/// one, unless it is open, in which case it becomes an orphan. `openers` are sessions that have the file open but have
+/// not registered it yet. A directory must be empty and has no other entry.
 pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[SessionId]) -> Result<(), StorageError> {
     let id = entry.inode;
     let mut inode = read::named_inode(state.view(), id)?;

@@ -1,4 +1,4 @@
-//! How much of the capacity of chunk servers and disks counts, and the end of a chunk server.
+//! Sets the placement weights of chunk servers and disks, and removes chunk servers.
 
 use cairn_common::ids::{ChunkNodeId, TableEpoch};
 use cairn_common::protocol::weights::{FULL_WEIGHT, Weighed};
@@ -11,8 +11,8 @@ use crate::namespace::records::{ChunkNode, Marker, Weight};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Says how much counts. Where that is nothing new, the number of partitions stays: whoever watches them leave may ask
-/// again.
+/// Sets a placement weight. If the weight is unchanged, the recorded number of partitions is kept, so that a caller
+/// that is watching the progress of draining can repeat the request.
 pub(crate) fn set_weight(
     state: &mut State<'_, '_>,
     of: &Weighed,
@@ -31,8 +31,9 @@ pub(crate) fn set_weight(
     Ok(())
 }
 
-/// Removes a chunk server. Its numbers stay taken: what is left of it must not come back as a member that has its
-/// blocks. A row that was computed before cannot name its disks, because the table has another epoch then.
+/// Removes a chunk server. Its IDs remain reserved, so that the removed server cannot return as a member that is
+/// assumed to have its blocks. The table's epoch increases, so a row that was computed earlier and lists the server's
+/// disks can no longer be installed.
 pub(crate) fn remove_chunk_server(
     state: &mut State<'_, '_>,
     base: TableEpoch,

@@ -13,10 +13,10 @@ use crate::namespace::records::{Inode, Opaque};
 use crate::namespace::state::State;
 use crate::storage::{ReadView, StorageError};
 
-/// Namespace of what the system keeps there, among it access control lists: not set like other attributes.
+/// The namespace for system attributes such as ACLs, which cannot be set like other extended attributes.
 const SYSTEM: &[u8] = b"system.";
 
-/// Checks the name of an extended attribute: `Range` for its length as Linux, `Invalid` for a NUL.
+/// Validates the name of an extended attribute. Returns `Range` for a bad length, like Linux, and `Invalid` for a NUL.
 pub(crate) fn check_name(name: &[u8]) -> Result<(), FsError> {
     if name.is_empty() || name.len() > XATTR_NAME_MAX_BYTES {
         return Err(FsError::Range);
@@ -70,7 +70,7 @@ pub(super) fn remove(state: &mut State<'_, '_>, id: InodeId, name: &Bytes) -> Re
     Ok(MutationResult::Done)
 }
 
-/// Removes an attribute if there is one; the inode is still to be put.
+/// Removes an attribute and returns whether it existed. The caller stores the inode.
 pub(super) fn take(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -88,7 +88,7 @@ pub(super) fn take(
     Ok(true)
 }
 
-/// What a name takes in a list: its bytes and a NUL.
+/// Returns the size of a name in a list of attributes, including its terminating NUL.
 pub(super) fn listed_bytes(name: &[u8]) -> u32 {
     name.len() as u32 + 1
 }

@@ -1,4 +1,4 @@
-//! The extents of a range of a file.
+//! Reads the extents in a range of a file.
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,4 @@
-//! Reads of the namespace: one view, no change, and no work beyond what the answer holds.
+//! Namespace queries. Each reads one view, changes nothing, and does only the work that its response requires.
 
 mod extents;
 mod names;

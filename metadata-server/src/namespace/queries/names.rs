@@ -1,4 +1,4 @@
-//! From names to inodes, and what leads from an inode elsewhere.
+//! Looks up a name, the target of a symlink, or the parent of a directory.
 
 use cairn_common::ids::InodeId;
 use cairn_common::name::Name;

@@ -1,4 +1,4 @@
-//! What a session has open, as far as the cluster knows.
+//! Lists the files that the cluster has registered as open for a session.
 
 use std::ops::ControlFlow;
 
@@ -12,7 +12,7 @@ use crate::namespace::read::{self, Direction};
 use crate::namespace::records::Open;
 use crate::storage::ReadView;
 
-/// Files whose bytes are kept for a session's readers, by number behind `after`.
+/// Returns the files whose data is kept for a session's readers, in inode order starting after `after`.
 pub(super) fn readers(
     view: &dyn ReadView,
     session: SessionId,

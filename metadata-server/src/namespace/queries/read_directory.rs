@@ -1,5 +1,5 @@
-//! A page of a directory, in the order of cookies: entries keep theirs while they stay, and new ones
-//! get larger ones, so a reader meets everything that stays exactly once.
+//! Reads one page of a directory in cookie order. An entry keeps its cookie as long as it exists, and new entries
+//! receive larger cookies. A reader therefore sees every entry that exists throughout the listing exactly once.
 
 use std::ops::ControlFlow;
 

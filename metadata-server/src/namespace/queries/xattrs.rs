@@ -1,4 +1,4 @@
-//! Extended attributes of an inode. An inode without any is not searched: Linux asks for
+//! Reads the extended attributes of an inode. The lookup is skipped for an inode that has none, because Linux requests
 //! `security.capability` before every write.
 
 use std::ops::ControlFlow;

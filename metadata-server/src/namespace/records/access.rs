@@ -1,4 +1,4 @@
-//! What certificates may do, and how far the names of inodes are recorded.
+//! The records for revocations, grants and keys, and for the progress of indexing directory entries by inode.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::InodeId;
@@ -7,21 +7,21 @@ use cairn_common::protocol::access::Grant;
 use super::Record;
 use super::wire::{Reader, Writer};
 
-/// Certificates of one name that are refused.
+/// The revocation of the certificates with one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RevokedCertificates {
-    /// The latest first second of such a certificate, since 1970.
+    /// The latest start of validity that a revoked certificate can have, in seconds since 1970.
     pub(crate) valid_from_s: i64,
-    /// When that was said.
+    /// The time of the revocation.
     pub(crate) at: Timestamp,
 }
 
-/// What a certificate opens.
+/// What a certificate authorizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Granted {
-    /// None: nothing.
+    /// The grant. `None` authorizes nothing.
     pub(crate) grant: Option<Grant>,
-    /// When that was said.
+    /// The time at which the grant was set.
     pub(crate) at: Timestamp,
 }
 
@@ -29,11 +29,11 @@ pub(crate) struct Granted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordedKey {
     pub(crate) is_revoked: bool,
-    /// When it was recorded.
+    /// The time at which the key was recorded.
     pub(crate) since: Timestamp,
 }
 
-/// Names up to this one, in the order of directories and cookies, are recorded with their inodes.
+/// The last directory entry that has been indexed by inode. Entries are indexed in order of directory and cookie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Indexed {
     pub(crate) parent: InodeId,

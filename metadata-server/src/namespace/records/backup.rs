@@ -1,5 +1,5 @@
-//! Backups of the metadata, and the blocks that are kept for them. Sequences are those of the commands that have written
-//! and removed what refers to a block.
+//! The records for metadata backups and the blocks that are retained for them. The sequence numbers are those of the
+//! commands that wrote and removed the references to a block.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::CommitSequence;
@@ -7,19 +7,20 @@ use cairn_common::ids::CommitSequence;
 use super::Record;
 use super::wire::{Reader, Writer};
 
-/// A backup that blocks are kept for.
+/// A backup for which blocks are retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Backup {
     pub(crate) made: Timestamp,
-    /// Nothing is kept for it after this.
+    /// The time after which blocks are no longer retained for the backup.
     pub(crate) until: Timestamp,
-    /// It has all that was written before this.
+    /// The backup contains everything that was written before this command.
     pub(crate) first: CommitSequence,
-    /// It has nothing that was written after this; the largest number while it is being taken.
+    /// The backup contains nothing that was written after this command. The value is `u64::MAX` while it is being
+    /// taken.
     pub(crate) last: CommitSequence,
 }
 
-/// A block that files referred to, at least, from one command to another.
+/// The range of commands in which files referenced a retained block. It covers the references that files have dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeptBlock {
     pub(crate) from: CommitSequence,

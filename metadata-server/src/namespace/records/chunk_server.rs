@@ -7,7 +7,7 @@ use cairn_common::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation};
 use super::Record;
 use super::wire::{Reader, Writer};
 
-/// A chunk server without its number, as it last registered.
+/// A chunk server as it last registered. Its ID is in the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ChunkNode {
     pub(crate) incarnation: Incarnation,
@@ -17,11 +17,11 @@ pub(crate) struct ChunkNode {
     pub(crate) disks: Vec<DiskId>,
 }
 
-/// A disk without its number.
+/// A disk. Its ID is in the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Disk {
     pub(crate) uuid: DiskUuid,
-    /// The server that last registered it.
+    /// The server that last registered the disk.
     pub(crate) node: ChunkNodeId,
     pub(crate) capacity_bytes: u64,
 }

@@ -1,11 +1,11 @@
-//! The cluster, and the numbers that are counted in the state.
+//! The records for the cluster and for counters.
 
 use cairn_common::ids::ClusterId;
 
 use super::Record;
 use super::wire::{Reader, Writer};
 
-/// What the cluster is.
+/// The parameters and the feature level of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cluster {
     pub(crate) cluster: ClusterId,
@@ -14,7 +14,7 @@ pub(crate) struct Cluster {
     pub(crate) feature_level: u32,
 }
 
-/// A counter, or a number that a key leads to.
+/// A counter, or any other number that is stored under a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Number(pub(crate) u64);
 

@@ -8,16 +8,16 @@ use super::inode::{kind_byte, kind_of};
 use super::wire::{Reader, Writer};
 use super::{Record, Versioned};
 
-/// What a name stands for.
+/// A directory entry, stored under its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) inode: InodeId,
     pub(crate) kind: NodeKind,
-    /// Its key in the order table.
+    /// The entry's key in the order table.
     pub(crate) cookie: u64,
 }
 
-/// The same entry under its cookie.
+/// The same entry, stored under its cookie.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OrderedEntry {
     pub(crate) inode: InodeId,

@@ -14,7 +14,7 @@ pub(crate) struct StoredExtent {
 }
 
 impl StoredExtent {
-    /// With its offset, as clients see it.
+    /// Returns the extent with its offset, as clients see it.
     pub(crate) fn at(self, offset: u64) -> Extent {
         Extent { offset, length: self.length, content: self.content }
     }

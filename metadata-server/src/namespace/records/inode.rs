@@ -1,5 +1,5 @@
-//! An inode. Files carry their extent bookkeeping, directories their parent and cookie counter,
-//! devices their number; the fixed part is the same for all.
+//! The inode record. All inodes share the same fixed part. Files additionally store their extent bookkeeping,
+//! directories their parent and cookie counter, and devices their device number.
 
 use cairn_common::clock::Timestamp;
 use cairn_common::ids::{CommitSequence, DataVersion, InodeId};
@@ -10,22 +10,22 @@ use cairn_common::protocol::metadata::{Attributes, NodeKind, XattrPresence};
 use super::wire::{Reader, Writer};
 use super::{Record, Versioned};
 
-/// Cookies below are those of `.` and `..`.
+/// The first cookie of a real entry. Lower cookies are reserved for `.` and `..`.
 pub(crate) const FIRST_COOKIE: u64 = 3;
 
-/// Extents that a truncate has cut and that are still to be removed: those at or behind `from`
-/// whose commit sequence is below `before`. Nobody is shown them.
+/// Describes truncated extents that have not been removed yet: those at or after the offset `from` whose commit
+/// sequence is below `before`. They are invisible to all readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trim {
     pub(crate) from: u64,
     pub(crate) before: CommitSequence,
 }
 
-/// An inode without its number.
+/// An inode. Its number is in the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Inode {
     pub(crate) kind: NodeKind,
-    /// 07777.
+    /// The permission, setuid, setgid and sticky bits (mask 07777).
     pub(crate) mode: u32,
     pub(crate) links: u32,
     pub(crate) uid: u32,
@@ -36,22 +36,21 @@ pub(crate) struct Inode {
     pub(crate) ctime: Timestamp,
     pub(crate) btime: Timestamp,
     pub(crate) data_version: DataVersion,
-    /// Length of the list of extended attribute names: each name and one byte. Access control lists are
-    /// among them.
+    /// The length of the list of extended attribute names, including those of ACLs. Each name counts one extra byte.
     pub(crate) xattr_list_bytes: u32,
-    /// It has an access list that says more than its mode.
+    /// Whether the inode has an access ACL that contains more than its mode expresses.
     pub(crate) access_acl: bool,
-    /// Directories: it has a default list.
+    /// For a directory, whether it has a default ACL.
     pub(crate) default_acl: bool,
-    /// Devices.
+    /// For a device, its device number.
     pub(crate) device: u64,
-    /// Files: bytes of all stored extents, also of those that `trim` hides.
+    /// For a file, the total length of all stored extents, including those that `trim` hides.
     pub(crate) allocated: u64,
-    /// Files.
+    /// For a file, the truncated extents that are waiting to be removed.
     pub(crate) trim: Option<Trim>,
-    /// Directories; the root is its own.
+    /// For a directory, its parent. The root is its own parent.
     pub(crate) parent: InodeId,
-    /// Directories: the cookie of the next new entry.
+    /// For a directory, the cookie of the next new entry.
     pub(crate) next_cookie: u64,
 }
 
@@ -64,18 +63,18 @@ impl Inode {
         self.kind == NodeKind::File
     }
 
-    /// Those of a directory that follow from its entries.
+    /// Returns the fields of a directory that change with its entries.
     pub(crate) fn directory_fields(&mut self) -> DirectoryFields<'_> {
         let Self { size, links, mtime, ctime, data_version, .. } = self;
         DirectoryFields { size, links, mtime, ctime, data_version }
     }
 
-    /// Whether an extent that a command of `sequence` wrote belongs to the file still.
+    /// Returns whether the extent that the command `sequence` wrote at `offset` is still part of the file.
     pub(crate) fn shows(&self, offset: u64, sequence: CommitSequence) -> bool {
         self.trim.is_none_or(|trim| offset < trim.from || sequence >= trim.before)
     }
 
-    /// As clients see it.
+    /// Returns the attributes as clients see them.
     pub(crate) fn attributes(&self, inode: InodeId) -> Attributes {
         Attributes {
             inode,
@@ -96,7 +95,7 @@ impl Inode {
         }
     }
 
-    /// Whether it has a list of this kind.
+    /// Returns whether the inode has an ACL of this kind.
     pub(crate) fn has_acl(&self, kind: AclKind) -> bool {
         match kind {
             AclKind::Access => self.access_acl,
@@ -114,7 +113,7 @@ impl Inode {
     }
 }
 
-/// The byte of a kind.
+/// Encodes an inode kind as a byte.
 pub(super) fn kind_byte(kind: NodeKind) -> u8 {
     match kind {
         NodeKind::File => 1,
@@ -127,7 +126,7 @@ pub(super) fn kind_byte(kind: NodeKind) -> u8 {
     }
 }
 
-/// The kind of a byte.
+/// Decodes an inode kind from a byte.
 pub(super) fn kind_of(byte: u8) -> Option<NodeKind> {
     use NodeKind::{BlockDevice, CharDevice, Directory, Fifo, File, Socket, Symlink};
     [File, Directory, Symlink, Fifo, Socket, CharDevice, BlockDevice].into_iter().find(|k| kind_byte(*k) == byte)

@@ -1,4 +1,4 @@
-//! A lock of a file; whose it is and where it begins is in the key.
+//! The record for a file lock. Its owner and start offset are in the key.
 
 use super::Record;
 use super::wire::{Reader, Writer};
@@ -6,7 +6,7 @@ use super::wire::{Reader, Writer};
 /// A lock without its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lock {
-    /// The last byte.
+    /// The offset of the last locked byte.
     pub(crate) end: u64,
     pub(crate) write: bool,
     pub(crate) pid: u32,

@@ -1,4 +1,4 @@
-//! The smallest records: keys that say all by being there, raw bytes, and the state of a removal.
+//! The smallest records: markers whose presence is the only information, raw bytes, and the state of a removal.
 
 use bytes::Bytes;
 use cairn_common::ids::Generation;
@@ -6,31 +6,31 @@ use cairn_common::ids::Generation;
 use super::wire::{Reader, Writer};
 use super::{Record, Versioned};
 
-/// Nothing but the record version.
+/// A record that contains only its version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Marker;
 
-/// Bytes that mean nothing to the state machine: a symlink's target, an extended attribute's value.
+/// Bytes that the state machine does not interpret, such as a symlink's target or an extended attribute's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Opaque(pub(crate) Bytes);
 
-/// A file without names that somebody has open.
+/// A file that has no directory entry but is still open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Orphan {
-    /// It never had one, and may get its first.
+    /// Whether the file has never had a name and may be given one.
     pub(crate) may_be_named: bool,
 }
 
-/// Extents below `cursor` have been looked at.
+/// The progress of garbage collection in a file. The extents below `cursor` have been examined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Garbage {
     pub(crate) cursor: u64,
 }
 
-/// A replica that repair must make.
+/// A replica that repair must create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Repair {
-    /// It counts only if it is at least as new as this.
+    /// The minimum generation that the replica must have.
     pub(crate) wanted: Generation,
 }
 
@@ -58,7 +58,7 @@ impl Record for Opaque {
     }
 }
 
-/// Version 1: nothing, and it may not be named. Version 2: `{may be named u8: 0 or 1}`.
+/// Version 1 is empty and means that the file may not be named. Version 2 is `{may be named u8: 0 or 1}`.
 impl Record for Orphan {
     const NAME: &'static str = "orphan";
     const VERSION: u8 = 2;
@@ -91,7 +91,7 @@ impl Record for Garbage {
     }
 }
 
-/// Version 1: nothing, and any replica counts. Version 2: `{wanted u64}`.
+/// Version 1 is empty and accepts a replica of any generation. Version 2 is `{wanted u64}`.
 impl Record for Repair {
     const NAME: &'static str = "repair";
     const VERSION: u8 = 2;

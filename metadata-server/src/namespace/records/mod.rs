@@ -1,8 +1,9 @@
-//! Values of the state machine. Every value begins with the version of its record (one byte, from
-//! 1), so that an old one stays readable for ever: a new version is a new module beside `v1`, which
-//! is never changed again. Values that snapshots must be able to keep are *versioned*: behind the
-//! record version they carry the commit sequence of the command that wrote them
-//! (`docs/design/namespace.md`, snapshots), and are read through [`super::read::latest`] only.
+//! The values of the state machine. Every value begins with a one-byte record version, starting at 1, so that old
+//! values remain readable forever. A new version is a new module next to `v1`, which never changes.
+//!
+//! Values that file system snapshots must be able to preserve are *versioned*. After the record version, they carry the
+//! commit sequence of the command that wrote them (`docs/design/namespace.md`, snapshots), and they are read only
+//! through [`super::read::latest`].
 
 mod access;
 mod backup;
@@ -40,7 +41,7 @@ use wire::{Reader, Writer};
 
 /// A value of one table.
 pub(crate) trait Record: Sized {
-    /// Its name in messages.
+    /// The name of the record type in error messages.
     const NAME: &'static str;
     /// The record version that is written.
     const VERSION: u8 = 1;
@@ -48,7 +49,7 @@ pub(crate) trait Record: Sized {
     /// Writes the newest version, without the header.
     fn write(&self, out: &mut Writer);
 
-    /// Reads the given version; None if there is no such version.
+    /// Reads the given version. Returns `None` if the version is unknown or the value is invalid.
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self>;
 }
 

@@ -1,4 +1,4 @@
-//! A run of rows of the partition table (256 of them, or all of a smaller table).
+//! A chunk of consecutive rows of the partition table: 256 rows, or all rows of a smaller table.
 
 use cairn_common::ids::{DiskId, TableEpoch};
 use cairn_common::partition_table::PartitionRow;
@@ -7,18 +7,18 @@ use super::Record;
 use super::wire::{Reader, Writer};
 use crate::storage::StorageError;
 
-/// A row, and since when it has its owners.
+/// A row, with the epoch since which it has had its owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnedRow {
     pub(crate) row: PartitionRow,
-    /// A write quorum by this table or a later one is a write quorum of the row.
+    /// A write quorum according to the table of this epoch, or of a later one, is a write quorum of the current row.
     pub(crate) since: TableEpoch,
 }
 
 impl OwnedRow {
-    /// Replaces the row in the table of that epoch.
+    /// Replaces the row as of the table with the given epoch.
     pub(crate) fn install(&mut self, row: &PartitionRow, epoch: TableEpoch) {
-        // The end of a move, or its cancellation: a quorum of both sets is one of either.
+        // Completing or cancelling a move keeps `since`, because a quorum of both owner sets is a quorum of each.
         let had = |owners: &Vec<DiskId>| owners.is_empty() || *owners == self.row.current || *owners == self.row.next;
         if !had(&row.current) || !had(&row.next) {
             self.since = epoch;
@@ -27,12 +27,12 @@ impl OwnedRow {
     }
 }
 
-/// Rows in order; one that was never installed is empty.
+/// Consecutive rows. A row that was never installed is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PartitionRows(pub(crate) Vec<OwnedRow>);
 
 impl PartitionRows {
-    /// One row of an encoded run, without reading the others into memory.
+    /// Decodes one row of an encoded chunk without decoding the others.
     pub(crate) fn row(value: &[u8], index: usize) -> Result<OwnedRow, StorageError> {
         let mut input = Reader::new(value);
         let row = match input.u8() {
@@ -81,7 +81,7 @@ fn skip_disks(input: &mut Reader<'_>) -> Option<()> {
     input.skip(usize::from(count) * 4)
 }
 
-/// `{rows u16}`, then for each `{current u8}{disk u32}…{next u8}{disk u32}…`. It does not say since when.
+/// `{rows u16}`, then for each `{current u8}{disk u32}…{next u8}{disk u32}…`. This version has no `since` field.
 mod v1 {
     use super::*;
 

@@ -7,7 +7,7 @@ use cairn_common::ids::{InodeId, SessionEpoch};
 use super::Record;
 use super::wire::{Reader, Writer};
 
-/// A session without its number.
+/// A session. Its ID is in the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Session {
     pub(crate) epoch: SessionEpoch,
@@ -16,25 +16,25 @@ pub(crate) struct Session {
     pub(crate) client: String,
 }
 
-/// The last change that a slot made.
+/// The last mutation that was applied through a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
     pub(crate) sequence: u64,
-    /// Inodes whose records it wrote or removed.
+    /// The inodes whose records the mutation wrote or removed.
     pub(crate) changed: Vec<InodeId>,
-    /// `Result<MutationResult, FsError>` by the codec.
+    /// A `Result<MutationResult, FsError>`, encoded with the codec.
     pub(crate) outcome: Bytes,
 }
 
-/// How often a session has a file open.
+/// The number of times that a session has a file open, by mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Open {
     pub(crate) readers: u32,
     pub(crate) writers: u32,
 }
 
-/// Inode numbers that a session has reserved: ranges of the next one and the first that is not its own, in the order in
-/// which they are used.
+/// The ranges of inode numbers that a session has reserved, in order of use. Each range consists of the next unused
+/// number and the exclusive end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReservedInodes(pub(crate) Vec<(u64, u64)>);
 

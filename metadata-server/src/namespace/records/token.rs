@@ -1,4 +1,4 @@
-//! Tokens with which machines join.
+//! The record for a token with which machines join the cluster.
 
 use cairn_common::protocol::joining::TokenTerms;
 
@@ -7,7 +7,7 @@ use super::access::{read_grant, write_grant};
 use super::wire::{Reader, Writer};
 use crate::namespace::keys::ROLES;
 
-/// What machines may join with a token.
+/// The terms under which machines may join with a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Token(pub(crate) TokenTerms);
 

@@ -1,14 +1,14 @@
-//! How much of the capacity of a chunk server or disk counts in placement.
+//! The placement weight of a chunk server or disk, which is the share of its capacity that placement uses.
 
 use super::Record;
 use super::wire::{Reader, Writer};
 
-/// Written only where not all of it counts.
+/// A placement weight. The record exists only if the weight is below 100 percent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Weight {
-    /// In percent; 0: its data moves to others.
+    /// The weight in percent. At 0, all data moves to other disks.
     pub(crate) percent: u32,
-    /// Partitions that it had when that was said.
+    /// The number of partitions that the server or disk had when the weight was set.
     pub(crate) partitions: u32,
 }
 

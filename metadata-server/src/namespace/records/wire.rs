@@ -1,5 +1,5 @@
-//! Big-endian fields of records. A [`Reader`] never panics and never allocates by a length that it
-//! has not checked against what is there.
+//! Encodes and decodes the big-endian fields of records. A [`Reader`] never panics, and checks every length against the
+//! remaining input before it allocates.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
@@ -43,7 +43,7 @@ impl Writer {
         self.0.extend_from_slice(bytes);
     }
 
-    /// Length (u32) and bytes.
+    /// Writes the length (u32) and then the bytes.
     pub(super) fn text(&mut self, text: &str) {
         self.u32(text.len() as u32);
         self.raw(text.as_bytes());
@@ -59,7 +59,7 @@ impl Writer {
         self.raw(&block.hash.0);
     }
 
-    /// Family (4 or 6), address, port; for 6 also flow information and scope.
+    /// Writes the family (4 or 6), the address and the port, and for IPv6 also the flow information and the scope.
     pub(super) fn address(&mut self, address: SocketAddr) {
         match address {
             SocketAddr::V4(v4) => {
@@ -78,7 +78,7 @@ impl Writer {
     }
 }
 
-/// Takes a value apart; None when it is too short or wrong.
+/// Parses a value. The methods return `None` if the input is too short or invalid.
 pub(crate) struct Reader<'v>(&'v [u8]);
 
 impl<'v> Reader<'v> {
@@ -121,7 +121,7 @@ impl<'v> Reader<'v> {
         Some(())
     }
 
-    /// Everything that is left.
+    /// Returns all remaining bytes.
     pub(super) fn rest(&mut self) -> &'v [u8] {
         std::mem::take(&mut self.0)
     }

@@ -1,6 +1,6 @@
-//! Reads change access times, as relatime has it: shown at once, sent to the cluster a little later and many at once.
-//! The mount does not see reads that the kernel answers from its pages. So who opens a file of which it has pages, for
-//! reading only, counts as having read it.
+//! Updates access times on reads, following the relatime rule. A new access time is visible on this client immediately,
+//! and is sent to the cluster shortly afterwards in a batch. The client does not see reads that the kernel serves from
+//! its page cache. A read-only open of a file whose cached pages are kept therefore counts as a read.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use futures::FutureExt;
 use super::Filesystem;
 use crate::open_files::{AccessIsSent, FileHandle};
 
-/// How often it is looked whether some are to be sent.
+/// The interval at which the client checks for access times to send.
 const TICK: Duration = Duration::from_millis(100);
 
-/// Sends them to the cluster, until the file system is gone.
+/// Sends access times to the cluster until the file system is dropped.
 pub(super) async fn run(filesystem: Weak<Filesystem>) {
     persistent::run("access times", || send_now_and_then(filesystem.clone())).await;
 }
@@ -31,8 +31,8 @@ async fn send_now_and_then(filesystem: Weak<Filesystem>) {
 }
 
 impl Filesystem {
-    /// A program reads through a handle. Answers whether that changes the access time, which the kernel
-    /// knows where it is its own READ.
+    /// Records a read through a handle, and returns whether it updates the access time. The kernel already expects that
+    /// update if the read came from one of its READ requests.
     pub(crate) fn handle_accessed(&self, handle: &FileHandle) -> bool {
         let file = handle.file();
         if !self.settings.relatime.is_on() || !handle.counts_accesses {
@@ -47,24 +47,24 @@ impl Filesystem {
         changed.is_some()
     }
 
-    /// A program is about to read what the kernel has of a file. To be called before its open is answered: later, the
-    /// kernel would throw away what the program's next call asks for.
+    /// Records that an application is about to read a file from the page cache. Must be called before the reply to the
+    /// open. A later notification would make the kernel discard the reply to the application's next call.
     pub(crate) fn opened_to_read(&self, handle: &FileHandle) {
         if self.handle_accessed(handle) {
             let _runtime = self.runtime.enter();
-            // The kernel knows what it opens, so there is nothing to wait for.
+            // The kernel already has the inode that it is opening, so the invalidation does not need to wait.
             let _ = self.kernel().invalidate_attributes(handle.file().inode).now_or_never();
         }
     }
 
-    /// A program reads a directory or a symlink.
+    /// Records that an application has read a directory or a symlink.
     pub(crate) fn accessed(&self, inode: InodeId) {
         if self.settings.relatime.is_on() && self.leases.lock().accessed(inode, self.leases.clock().time_of_day()) {
             self.access_times.note();
         }
     }
 
-    /// Sends access times to the cluster, if some wait for as long as `delay`, or many.
+    /// Sends access times to the cluster if there are many, or if some have waited for `delay`.
     pub(crate) async fn send_accesses(&self, delay: Duration) {
         let untold = self.leases.lock().accesses().len();
         if !self.access_times.is_due(untold, delay) {
@@ -87,8 +87,8 @@ impl Filesystem {
         }
     }
 
-    /// A program sets the time itself: reads of before do not count any more. To be awaited before that is sent to the
-    /// cluster.
+    /// Discards the access times from earlier reads, because an application is setting the time explicitly. Must be
+    /// awaited before that change is sent to the cluster.
     pub(crate) async fn access_time_is_set(&self, inode: InodeId) {
         if let Some(file) = self.files.get(inode) {
             file.lock().access_time_is_set();

@@ -1,5 +1,4 @@
-//! Access control lists: set and removed. They are read as the extended attributes that they are; who may
-//! do what under them is decided by the kernel.
+//! Sets and removes access control lists (ACLs). They are read as extended attributes, and the kernel enforces them.
 
 use std::sync::Arc;
 
@@ -12,18 +11,18 @@ use cairn_common::protocol::metadata::{AttributeChanges, Mutation};
 
 use super::{Caller, Filesystem};
 
-/// What decides, besides the group in its request, whether a caller may keep the setgid bit of a file.
+/// The credentials that decide, together with the group in the request, whether a caller may keep a file's setgid bit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallerGroups {
-    /// Its supplementary groups.
+    /// The caller's supplementary groups.
     pub supplementary: Vec<u32>,
-    /// It has CAP_FSETID: the setgid bit stays whatever its groups are.
+    /// Whether the caller has CAP_FSETID, which preserves the setgid bit regardless of groups.
     pub keeps_setgid: bool,
 }
 
 impl Filesystem {
-    /// Sets a list, or removes it. As chmod(2) does, a new access list takes the setgid bit away where the
-    /// caller is not in the inode's group: `in_group_or_capable` of Linux. `groups` are found out only if that matters.
+    /// Sets or removes an ACL. Like chmod(2), setting an access ACL clears the setgid bit if the caller is not in the
+    /// inode's group (`in_group_or_capable` in Linux). `groups` is awaited only if the result depends on it.
     pub async fn set_acl(
         self: &Arc<Self>,
         caller: Caller,
@@ -47,13 +46,13 @@ impl Filesystem {
         if acl.is_none() && has_none {
             return Ok(());
         }
-        // As `cp -p` sets it on everything.
+        // `cp -p` sets such a minimal ACL on every file, so it is handled as a change of mode.
         if kind == AclKind::Access
             && has_none
             && let Some(mode) = acl.as_ref().and_then(|acl| self.mode_by(inode, acl, clear_sgid))
         {
             self.set_attributes(caller, inode, AttributeChanges { mode: Some(mode), ..Default::default() }).await?;
-            // The answer to setxattr(2) brings no attributes, and an earlier one that comes late would be cached.
+            // The reply to setxattr(2) has no attributes, and the kernel would cache an older reply that arrives late.
             self.kernel().invalidate_attributes(inode).await;
             return Ok(());
         }
@@ -61,7 +60,7 @@ impl Filesystem {
         self.change_attributes(caller.request, inode, mutation).await.map(|_| ())
     }
 
-    /// The mode that an access list gives that says no more than one.
+    /// Returns the mode that results from an access ACL, if the ACL is equivalent to plain permission bits.
     fn mode_by(&self, inode: InodeId, acl: &[u8], clear_sgid: bool) -> Option<u32> {
         let list = PosixAcl::from_xattr(acl).ok().flatten().filter(PosixAcl::is_minimal)?;
         let taken = if clear_sgid { SETGID } else { 0 };

@@ -1,4 +1,4 @@
-//! Attributes: read, changed, and the truncation of files.
+//! Reads and changes attributes, and truncates files.
 
 use std::sync::Arc;
 
@@ -16,12 +16,12 @@ use crate::backend::unexpected;
 use crate::open_files::{FileState, PendingChanges};
 
 impl Filesystem {
-    /// Attributes of an inode.
+    /// Returns the attributes of an inode.
     pub async fn attributes(&self, request: RequestId, inode: InodeId) -> Result<Attributes, ClientError> {
         if let Some(attributes) = self.try_attributes(inode) {
             return Ok(attributes);
         }
-        // Taken before the query: a commit that overtakes the answer is then not overlooked.
+        // The counter is read before the query, so that a commit that overtakes the response is detected.
         let file = self.files.get(inode).map(|file| {
             let stale_marks = file.lock().stale_marks();
             (file, stale_marks)
@@ -37,7 +37,8 @@ impl Filesystem {
         })
     }
 
-    /// What has been removed and somebody still has, instead of an error.
+    /// Returns the attributes of a removed inode that is still in use, if the error is `Stale`. Otherwise returns the
+    /// error.
     fn unlinked_or(&self, inode: InodeId, error: ClientError) -> Result<Attributes, ClientError> {
         match error {
             ClientError::Fs(FsError::Stale) => self.unlinked.gone(inode).ok_or(error),
@@ -45,9 +46,9 @@ impl Filesystem {
         }
     }
 
-    /// Changes attributes. Dirty bytes of the file go first: a later commit would change mtime, mode
-    /// and size again. That holds for bytes behind a new size, too: until the cluster has cut the file,
-    /// another mount may read them.
+    /// Changes attributes. The file's dirty bytes are committed first, because a later commit would change the mtime,
+    /// mode and size again. This includes bytes beyond a new size, because another client may read them until the
+    /// cluster has truncated the file.
     pub async fn set_attributes(
         self: &Arc<Self>,
         caller: Caller,
@@ -74,7 +75,7 @@ impl Filesystem {
         }
     }
 
-    /// A change that brings new attributes of an inode, behind what is dirty of it.
+    /// Flushes an inode's buffered changes, and then submits a mutation that returns its new attributes.
     pub(super) async fn change_attributes(
         self: &Arc<Self>,
         request: RequestId,
@@ -91,7 +92,7 @@ impl Filesystem {
         Ok(file.observe(fresh))
     }
 
-    /// A change of a file's bytes or length, behind all that was written before it.
+    /// Submits a change to a file's data or length, after all earlier writes.
     pub(super) async fn change_behind_writes(
         self: &Arc<Self>,
         request: RequestId,
@@ -101,7 +102,8 @@ impl Filesystem {
         let _ordering = self.log.hurry(&file.ordering).await;
         {
             let _changing = file.changing.lock().await;
-            // Bytes lost for good are reported by fsync or close; this call may be what makes room.
+            // fsync or close reports data that is permanently lost. This call continues, because it may free the
+            // missing space.
             let flushed = self.flush_locked(request, file).await;
             if let Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) = flushed {
                 return Err(error);
@@ -109,17 +111,18 @@ impl Filesystem {
         }
         let sets_mtime = sets_mtime(&mutation);
         let result = self.submit(request, mutation).await?;
-        // Before a later change of the file can begin.
+        // The attributes must be merged before a later change of the file can begin.
         if let MutationResult::Attributes(fresh) | MutationResult::Ranged { attributes: fresh, .. } = &result {
             let mut inner = file.lock();
             inner.merge(*fresh);
-            // What there was no room for is still to come.
+            // Data that could not be stored for lack of space is committed later, and must not overwrite the new mtime.
             inner.local_mtime = inner.local_mtime.filter(|_| !sets_mtime);
         }
         Ok(result)
     }
 
-    /// Under the exclusive lease changes wait for the next flush, but for those of the length.
+    /// Buffers attribute changes under the exclusive lease until the next flush. Returns `None` if they cannot be
+    /// buffered, which is always the case for a change of the length.
     pub(super) fn set_in_memory(&self, inode: InodeId, changes: &AttributeChanges) -> Option<Attributes> {
         let file = self.files.get(inode)?;
         let shown = {
@@ -142,7 +145,7 @@ impl Filesystem {
         Some(shown)
     }
 
-    /// Space and inodes.
+    /// Returns the usage of space and inodes.
     pub async fn statfs(&self, caller: Caller) -> Result<Statfs, ClientError> {
         match self.query(caller.request, Query::Statfs).await? {
             QueryResult::Statfs(statfs) => Ok(statfs),
@@ -158,7 +161,7 @@ fn attributes_of(result: MutationResult) -> Result<Attributes, ClientError> {
     }
 }
 
-/// Whether a change of a file gives it a modification time.
+/// Returns whether a mutation sets the file's modification time.
 fn sets_mtime(mutation: &Mutation) -> bool {
     match mutation {
         Mutation::SetAttributes { changes, .. } => changes.size.is_some() || changes.mtime.is_some(),

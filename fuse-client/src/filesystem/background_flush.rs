@@ -1,5 +1,5 @@
-//! Commits data that no program flushes: what is older than the flush interval, and more when the
-//! grant presses. Starts the upload of full blocks while the program still writes.
+//! Commits data that no application flushes: data that is older than the flush interval, and newer data when the space
+//! reservation runs low. Also starts to upload full blocks while the application is still writing.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,14 +13,15 @@ use crate::blocks::upload::Upload;
 use crate::filesystem::Filesystem;
 use crate::open_files::FileState;
 
-/// How often the age of dirty data is looked at.
+/// The interval at which the age of dirty data is checked.
 const TICK: Duration = Duration::from_millis(100);
-/// Shortest time between two looks.
+/// The minimum interval between two scans of the dirty files.
 const PAUSE: Duration = Duration::from_millis(2);
-/// Thousands of files may be dirty: the time between two looks is so many times what a look takes.
+/// The ratio of the interval between scans to the duration of a scan. It limits the CPU time when thousands of files
+/// are dirty.
 const PAUSE_FOR_LOOK: u32 = 30;
 
-/// Runs until the file system is gone.
+/// Runs the background flush until the file system is dropped.
 pub(super) async fn run(filesystem: Weak<Filesystem>) {
     persistent::run("the flusher", || look_at_ages(filesystem.clone())).await;
 }
@@ -60,15 +61,15 @@ fn no_upload_under_way(file: &FileState) -> bool {
 }
 
 pub(super) enum Scope {
-    /// Everything that is dirty.
+    /// All dirty data.
     All,
-    /// The same, but for a last block that is younger than the flush interval.
+    /// All dirty data, except for a last block that is younger than the flush interval.
     Old,
-    /// What is durable on chunk servers already.
+    /// The data that is already durable on chunk servers.
     Stored,
 }
 
-/// A background task of a file; when it is gone, also after a panic, another may begin.
+/// Marks a file as having a background flush. Once this guard is dropped, even by a panic, another flush may start.
 struct Flushing(Arc<FileState>);
 
 impl Drop for Flushing {
@@ -78,7 +79,7 @@ impl Drop for Flushing {
 }
 
 impl Filesystem {
-    /// At most one such task a file.
+    /// Starts a background flush of a file, unless one is already running.
     pub(super) fn flush_in_background(self: &Arc<Self>, file: Arc<FileState>, scope: Scope) {
         if std::mem::replace(&mut file.lock().flushing, true) {
             return;
@@ -102,7 +103,7 @@ impl Filesystem {
         });
     }
 
-    /// Puts a full block on its way while the program goes on.
+    /// Starts to upload a full block while the application continues.
     pub(crate) fn upload_in_background(
         self: &Arc<Self>,
         request: RequestId,
@@ -112,7 +113,7 @@ impl Filesystem {
         let filesystem = self.clone();
         self.runtime.spawn(async move {
             if let Err(error) = filesystem.store(request, &file, &upload).await {
-                // The flush of the file tries again, and reports.
+                // The next flush of the file retries the upload and reports any error.
                 tracing::debug!(%request, inode = %file.inode, %error, "early upload failed");
                 return;
             }

@@ -1,5 +1,4 @@
-//! Queries and mutations, as the rest of the core sends them: they request leases, and what the answers bring is
-//! cached.
+//! Sends queries and mutations for the rest of the core. These functions request leases and cache the responses.
 
 use std::sync::Arc;
 
@@ -15,14 +14,14 @@ use crate::open_files::OpenFiles;
 use crate::outlive::still_wanted;
 
 impl Filesystem {
-    /// A linearizable read. The answer is cached as far as leases come with it.
+    /// Performs a linearizable read, and caches the parts of the response that come with leases.
     pub(crate) async fn query(&self, request: RequestId, query: Query) -> Result<QueryResult, ClientError> {
         let lease = !matches!(query, Query::Statfs | Query::LockInTheWay { .. } | Query::KeptForReaders { .. });
         loop {
             self.store_log_for(&query).await?;
             let in_flight = self.leases.begin_query();
             let mut answer = self.backend.query(request, query.clone(), lease).await?;
-            // It may show more than what it was asked about.
+            // The response may include inodes other than the queried one, and those may have unsent changes.
             match self.take_out_unsent(&mut answer.result) {
                 Some(newest) => self.store_log(newest).await?,
                 None => {
@@ -33,14 +32,15 @@ impl Filesystem {
         }
     }
 
-    /// A mutation. Its answer is definite, however long that takes; the future must be driven to its end
-    /// ([`crate::outlive`]). Until then, cache entries that it touches are suspended. `TimedOut`: it was not sent.
+    /// Submits a mutation and waits for a definite outcome, however long that takes. The future must be polled to
+    /// completion ([`crate::outlive`]). Until then, the cache entries that the mutation affects are suspended.
+    /// `TimedOut` means that the mutation was not sent.
     pub(crate) async fn submit(&self, request: RequestId, mutation: Mutation) -> Result<MutationResult, ClientError> {
         self.submit_expecting(request, mutation, Vec::new()).await
     }
 
-    /// The same of names with expected dentries: the kernel takes them for these directories. `Stale`: one is another
-    /// by now, and nothing was changed; the kernel looks the names up again.
+    /// Like [`Self::submit`], with the directories that the kernel expects the names to refer to. Fails with `Stale`,
+    /// and changes nothing, if a name now refers to something else. The kernel then looks the names up again.
     pub(super) async fn submit_expecting(
         &self,
         request: RequestId,
@@ -85,7 +85,7 @@ impl Filesystem {
             },
         };
         if let Ok(changed) = &outcome {
-            // While their entries are suspended still: nobody gets the old attributes then.
+            // This happens while the entries are still suspended, so no caller can get the old attributes.
             update_open_files(files, &changed.effects);
             self.names_leave(&mutation, &changed.effects.changed);
         }
@@ -94,7 +94,7 @@ impl Filesystem {
         }
         drop(settling);
         if let Ok(changed) = &outcome {
-            // What the names stood for in the cluster, and not here.
+            // The names may have referred to other inodes in the cluster than in this client's cache.
             let mut others = changed.effects.changed.clone();
             let known = suspended.inodes();
             others.retain(|inode| !known.contains(inode));
@@ -108,8 +108,9 @@ impl Filesystem {
         result
     }
 
-    /// Whether a mutation stores bytes, attributes or locks that were buffered under a file's exclusive lease. Unbuffered
-    /// writes do not count: the file is clean while they are in flight, so the lease may be returned before they arrive.
+    /// Returns whether a mutation stores data, attributes or locks that were buffered under a file's exclusive lease.
+    /// Unbuffered writes do not count, because the file is clean while they are in flight, so the lease may be released
+    /// before they arrive.
     fn is_write_back(&self, mutation: &Mutation) -> bool {
         let is_dirty = |inode| {
             self.files.get(inode).is_some_and(|file| {
@@ -125,8 +126,8 @@ impl Filesystem {
         }
     }
 
-    /// Whether other mounts see what it changes as soon as the leader has made it. Not a flush under the
-    /// exclusive lease, which ends first; and registrations show nowhere.
+    /// Returns whether other clients can see the mutation's effects as soon as the leader has applied it. They cannot
+    /// see a flush under the exclusive lease until that lease has ended, and they never see registrations.
     fn shows_others(&self, mutation: &Mutation) -> bool {
         match mutation {
             Mutation::Create { .. }
@@ -160,7 +161,8 @@ impl Filesystem {
     }
 }
 
-/// What is sent also for a program that has given up: bytes that it wrote before, and what it gives back.
+/// Returns whether a mutation must be sent even if the application's call has timed out. This applies to data that the
+/// application wrote earlier, and to resources that it releases.
 fn is_owed(mutation: &Mutation) -> bool {
     matches!(
         mutation,
@@ -183,19 +185,19 @@ fn settle(
     let mut cache = leases.lock();
     match outcome {
         Ok(Changed { result: Ok(result), effects }) => {
-            // A rename that found another name of the same inode has changed nothing: both names stay,
-            // whatever was known of them before.
+            // A rename onto another name of the same inode changes nothing. Both names remain, regardless of what the
+            // cache had for them.
             let before = if effects.changed.is_empty() { (None, None) } else { before };
             cache.mutation_made(change, effects, NameEffect::of(mutation, result, before));
         }
         Ok(Changed { result: Err(_), .. }) => cache.mutation_refused(change),
-        // The session is over, or a defect: nothing is known for certain.
+        // The session has ended or there is a bug, so the outcome is unknown.
         Err(_) => cache.mutation_unknown(change),
     }
 }
 
-/// Brings files in use up to date whose attributes a local mutation has changed: under the exclusive lease programs
-/// are answered from there.
+/// Updates the files in use whose attributes a mutation by this client has changed. Under the exclusive lease, requests
+/// are served from that state.
 pub(super) fn update_open_files(files: &OpenFiles, effects: &ChangeEffects) {
     for inode in &effects.changed {
         let Some(file) = files.get(*inode) else { continue };

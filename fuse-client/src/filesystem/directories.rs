@@ -1,5 +1,5 @@
-//! Listing of directories: a stream of pages behind a cookie, so that a directory of any size can be
-//! listed while others change it, and an entry that stays is seen exactly once.
+//! Lists directories. A listing is a stream of pages, each of which continues after a cookie. A directory of any size
+//! can therefore be listed while other clients change it, and an entry that exists throughout appears exactly once.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use super::{Caller, Filesystem};
 use crate::backend::unexpected;
 use crate::lease::{ListingEntries, ListingEntry, WholeListing, by_name_hash};
 
-/// Entries whose attributes are looked up in one go.
+/// The number of entries whose attributes are looked up together.
 const LOOKED_UP_AT_ONCE: usize = 128;
 
 /// An open directory.
@@ -27,69 +27,69 @@ pub struct DirectoryHandle {
     stream: tokio::sync::Mutex<Stream>,
 }
 
-/// Where a listing is.
+/// The state of a listing in progress.
 #[derive(Debug, Default)]
 struct Stream {
-    /// Entries in the order of their cookies: a page of the cluster's, or all there were.
+    /// The entries in cookie order: either one page from the server or the whole directory.
     entries: ListingEntries,
-    /// Attributes that came along with them; a place may be missing.
+    /// The attributes that arrived with the entries, by index. Some may be missing.
     came_along: Vec<Option<Attributes>>,
-    /// Place of the first entry that was not given out.
+    /// The index of the first entry that has not been returned yet.
     next: usize,
-    /// The entries are the whole directory, and their cookies are name hashes.
+    /// Whether the entries are the whole directory and their cookies are name hashes.
     is_by_hash: bool,
     /// The server's cookie of the last entry that was returned. A listing by name hash does not use it.
     position: u64,
-    /// No entry is behind these.
+    /// Whether these are the last entries.
     end: bool,
-    /// Entries newer than the listing are not shown.
+    /// The largest cookie in the listing, which excludes entries that were created after the listing began.
     up_to: u64,
     parent: Option<InodeId>,
-    /// Attributes of entries of this page were requested: the next page comes with them.
+    /// Whether attributes were requested for entries of this page. If so, the next page is fetched with attributes.
     is_looked_at: bool,
 }
 
-/// A part of a directory, in the order of the server and with its cookies. All of a directory is a [`WholeListing`].
+/// A part of a directory, in the server's order and with its cookies. A complete directory is a [`WholeListing`].
 pub(super) struct Page {
     entries: ListingEntries,
     came_along: Vec<Option<Attributes>>,
-    /// The cookie behind which the next page begins, unless this is the last one.
+    /// The cookie after which the next page begins, or `None` if this is the last page.
     pub(super) next: Option<u64>,
-    /// No entry of the listing has a larger cookie.
+    /// The largest cookie that an entry of the listing can have.
     up_to: u64,
-    /// The attributes that came along are of now.
+    /// Whether the attributes in `came_along` were just fetched.
     fresh: bool,
 }
 
-/// What is answered about an entry beside its name.
+/// The information that is returned for an entry in addition to its name.
 struct EntryReply {
     attributes: Option<Attributes>,
     /// The kernel's TTL for the name and the attributes.
     ttl: Duration,
 }
 
-/// An entry as the kernel wants it.
+/// A directory entry in the form that the kernel needs.
 #[derive(Clone, Debug)]
 pub struct ListedEntry<'a> {
     /// The inode.
     pub inode: InodeId,
-    /// The offset at which the listing continues behind this entry.
+    /// The offset at which the listing continues after this entry.
     pub cookie: u64,
-    /// Its kind.
+    /// The file type.
     pub kind: NodeKind,
-    /// Its name.
+    /// The file name.
     pub name: &'a [u8],
-    /// Its attributes, if they were requested (not for `.` and `..`).
+    /// The attributes, if they were requested. `.` and `..` have none.
     pub attributes: Option<Attributes>,
     /// The kernel's TTL for the name and the attributes, if that was requested.
     pub ttl: Duration,
 }
 
-/// What a listing shows beside names.
+/// The information that a listing includes in addition to the names.
 trait Detail: Sync {
-    /// Whether it shows attributes.
+    /// Whether the listing includes attributes.
     const ATTRIBUTES: bool;
-    /// What leases allow to answer about entries of a directory now.
+    /// Returns what the current leases allow the client to report about a range of entries.
     fn replies(
         &self,
         filesystem: &Filesystem,
@@ -97,17 +97,17 @@ trait Detail: Sync {
         entries: &ListingEntries,
         places: Range<usize>,
     ) -> Vec<EntryReply>;
-    /// Nothing of that was used.
+    /// Signals that none of the replies was used.
     fn counted_nothing(&self) {}
 }
 
-/// Names and kinds.
+/// A listing with only names and file types.
 struct NamesOnly;
 
-/// Attributes, for nobody to keep.
+/// A listing with attributes that the caller must not cache.
 struct WithAttributes;
 
-/// Attributes, for a kernel to cache.
+/// A listing with attributes that the kernel may cache.
 struct ForKernel<F> {
     counting: F,
 }
@@ -156,7 +156,7 @@ impl<F: Fn(bool) + Sync> Detail for ForKernel<F> {
 }
 
 impl Page {
-    /// The only page of a directory that is cached completely.
+    /// Returns a completely cached directory as a single page.
     fn cached(entries: ListingEntries) -> Self {
         let up_to = entries.last().map_or(DOT_DOT, |entry| entry.cookie);
         Self { entries, came_along: Vec::new(), next: None, up_to, fresh: false }
@@ -164,32 +164,32 @@ impl Page {
 }
 
 impl Stream {
-    /// A listing in the server's order that begins with this page.
+    /// Creates a listing in the server's order that begins with this page.
     fn by_cookie(first: Page) -> Self {
         let mut stream = Self { up_to: first.up_to, ..Self::default() };
         stream.go_on(first);
         stream
     }
 
-    /// A listing of exactly these entries.
+    /// Creates a listing of exactly these entries, in the order of their name hashes.
     fn by_hash(entries: ListingEntries) -> Self {
         Self { entries, is_by_hash: true, end: true, ..Self::default() }
     }
 
-    /// Moves to a place in the server's order.
+    /// Moves to a position in the server's order.
     fn seek_cookie(&mut self, cookie: u64) {
         if self.is_by_hash || cookie != self.position {
             *self = Self { position: cookie, up_to: self.up_to, parent: self.parent, ..Self::default() };
         }
     }
 
-    /// The offset behind an entry of this listing.
+    /// Returns the offset that follows an entry of this listing.
     fn offset_behind(&self, entry: &ListingEntry) -> u64 {
         let place = if self.is_by_hash { DirectoryOffset::NameHash } else { DirectoryOffset::Cookie };
         place(entry.cookie).encode()
     }
 
-    /// Goes on with these entries, which lie behind the position.
+    /// Continues the listing with those entries of the page that follow the current position.
     fn go_on(&mut self, page: Page) {
         self.next = page.entries.partition_point(|entry| entry.cookie <= self.position);
         (self.entries, self.came_along, self.end) = (page.entries, page.came_along, page.next.is_none());
@@ -197,13 +197,14 @@ impl Stream {
 }
 
 impl Filesystem {
-    /// Opens a directory; answers the handle's number.
+    /// Opens a directory and returns the handle's number.
     pub fn open_directory(&self, inode: InodeId) -> u64 {
         self.directories.insert(DirectoryHandle { inode, stream: tokio::sync::Mutex::default() }).0
     }
 
-    /// Gives entries behind the cookie `after` (0: from the start, as of now) to `take` until it
-    /// refuses one; what it refused comes again next time. `plus`: with attributes, which all have then.
+    /// Passes the entries that follow the cookie `after` to `take` until it rejects one. The next call returns the
+    /// rejected entry again. A cookie of 0 starts a new listing of the current contents. If `plus` is set, the entries
+    /// include their attributes.
     pub async fn list(
         &self,
         caller: Caller,
@@ -219,8 +220,8 @@ impl Filesystem {
         }
     }
 
-    /// The same with attributes, and with TTLs for names and attributes. `counting` is called with true
-    /// before any of these is counted, and with false when none of them was given out.
+    /// Like [`Self::list`], with attributes and with TTLs for the names and attributes. `counting` is called with true
+    /// before TTLs are computed, and with false if none of them was returned.
     pub async fn list_for_kernel(
         &self,
         caller: Caller,
@@ -243,7 +244,7 @@ impl Filesystem {
         let directory = self.directories.get(handle)?;
         let inode = directory.inode;
         let mut stream = directory.stream.lock().await;
-        // Whether attributes that came along with entries were requested by this call.
+        // Whether this call fetched the attributes that arrived with the entries.
         let mut fresh = false;
         if after == 0 {
             if !self.settings.no_directory_atime {
@@ -262,7 +263,8 @@ impl Filesystem {
             }
         }
         self.seek_listing(caller.request, inode, &mut stream, DirectoryOffset::decode(after)).await?;
-        // The first request of a listing always wants them; a later one, if the program has looked at entries.
+        // The kernel always asks for attributes in the first request of a listing. In later requests it asks only if
+        // the application has accessed entries.
         stream.is_looked_at |= D::ATTRIBUTES && after > 0;
         loop {
             while stream.next < stream.entries.len() {
@@ -297,7 +299,7 @@ impl Filesystem {
                     fresh = true;
                 }
             }
-            // What is here is given out before more is fetched.
+            // Return the available entries before fetching more.
             if stream.end || taken > 0 {
                 return Ok(());
             }
@@ -310,7 +312,7 @@ impl Filesystem {
         }
     }
 
-    /// Moves a listing to a place, and changes its order to that of the place.
+    /// Moves a listing to an offset, and switches to the order that the offset belongs to.
     async fn seek_listing(
         &self,
         request: RequestId,
@@ -333,8 +335,9 @@ impl Filesystem {
         Ok(())
     }
 
-    /// The entries for an offset that comes from another listing by name hash. That listing had no two names with the same
-    /// hash, so of two such entries the one with the larger cookie is newer than the offset and may be left out.
+    /// Returns the entries for an offset that comes from another listing by name hash. No two names in that listing had
+    /// the same hash. If two entries collide now, the one with the larger cookie is newer than the offset and may be
+    /// omitted.
     async fn all_by_name_hash(&self, request: RequestId, inode: InodeId) -> Result<ListingEntries, ClientError> {
         if let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode) {
             return Ok(entries);
@@ -350,8 +353,8 @@ impl Filesystem {
         Ok(Arc::new(all))
     }
 
-    /// Brings the attributes of the next entry, which no lease covers; `fresh`: they did not come along with the
-    /// entries either, because another mount holds the exclusive lease.
+    /// Fetches the attributes of the next entry, which no lease covers. `fresh` means that they were also missing from
+    /// the page that was just fetched, because another client holds the exclusive lease.
     async fn fetch_attributes(
         &self,
         request: RequestId,
@@ -367,7 +370,7 @@ impl Filesystem {
                     let place = stream.next;
                     stream.came_along[place] = Some(attributes);
                 }
-                // It is gone meanwhile.
+                // The inode has been removed in the meantime.
                 Err(ClientError::Fs(FsError::Stale | FsError::NotFound)) => {
                     stream.position = cookie;
                     stream.next += 1;
@@ -376,7 +379,8 @@ impl Filesystem {
             }
             return Ok(());
         }
-        // What came along is as old as the query. Requested again, for all entries at once.
+        // The attributes that arrived with the entries may be outdated, so they are fetched again for all entries at
+        // once.
         if !stream.is_by_hash {
             let up_to = if stream.up_to == 0 { u64::MAX } else { stream.up_to };
             let page = self.fetch_page(request, inode, stream.position, up_to, tunables().page_entries, true).await?;
@@ -393,7 +397,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// A listing that begins now, and whether attributes come along that are of now.
+    /// Starts a new listing. Also returns whether its entries come with freshly fetched attributes.
     async fn begin(&self, request: RequestId, inode: InodeId, plus: bool) -> Result<(Stream, bool), ClientError> {
         let first = async {
             match self.cached_listing(inode) {
@@ -410,13 +414,13 @@ impl Filesystem {
         Ok((Stream { parent: Some(parent), ..stream }, fresh))
     }
 
-    /// All entries, if the cache has them.
+    /// Returns all entries of a directory, if they are cached.
     fn cached_listing(&self, inode: InodeId) -> Option<WholeListing> {
         let most = tunables().numbered_listing_entries;
         self.leases.read_cached(|cache, time| cache.whole_listing(inode, most, time)).inspect(|_| self.leases.hit())
     }
 
-    /// The directory that `..` of a directory stands for.
+    /// Returns the parent of a directory.
     pub async fn parent(&self, request: RequestId, inode: InodeId) -> Result<InodeId, ClientError> {
         if inode == InodeId::ROOT {
             return Ok(inode);
@@ -430,7 +434,7 @@ impl Filesystem {
         }
     }
 
-    /// A page with the entries behind `after`. If it comes from the cache, it has the earlier entries, too.
+    /// Returns a page with the entries that follow `after`. A page from the cache also includes the earlier entries.
     async fn page(
         &self,
         request: RequestId,
@@ -443,7 +447,7 @@ impl Filesystem {
         let cached = self.leases.read_cached(|cache, time| cache.whole_listing(inode, 0, time));
         if let Some(WholeListing::ByCookie(entries)) = cached {
             let page = Page::cached(entries);
-            // What is newer than the listing stays out of it.
+            // Entries that were created after the listing began must not appear in it.
             if page.up_to <= up_to {
                 self.leases.hit();
                 return Ok(page);
@@ -452,7 +456,8 @@ impl Filesystem {
         self.fetch_page(request, inode, after, up_to, limit, plus).await
     }
 
-    /// Entries behind `after`, whose attributes are brought along, and where to go on unless these are the last.
+    /// Returns the entries that follow `after`, and the cookie at which to continue unless they are the last. Entries
+    /// that are fetched from the server are fetched with their attributes.
     pub(super) async fn entries_behind(
         &self,
         request: RequestId,
@@ -462,7 +467,7 @@ impl Filesystem {
         if after == 0
             && let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode)
         {
-            // The order in which a shell expands `*`.
+            // This is the order in which a shell expands `*`.
             let mut entries = Arc::unwrap_or_clone(entries);
             entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
             return Ok((entries, None));
@@ -492,7 +497,8 @@ impl Filesystem {
         }
     }
 
-    /// fsync(2) of a directory: everything that this mount has pending (the kernel forwards no sync).
+    /// Implements fsync(2) on a directory. It stores all of this client's pending changes, because the kernel does not
+    /// forward sync(2).
     pub async fn sync_directory(self: &Arc<Self>, caller: Caller) -> Result<(), ClientError> {
         self.sync_all(caller.request).await
     }

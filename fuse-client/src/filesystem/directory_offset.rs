@@ -1,29 +1,29 @@
-//! The offsets that applications get from `telldir` and pass to `seekdir`. A listing has one of two orders, and an offset
-//! says which, so it can be used with any descriptor of the directory at any later time.
+//! The offsets that applications get from `telldir` and pass to `seekdir`. A listing has one of two orders, and each
+//! offset identifies its order. An offset can therefore be used with any descriptor of the directory at any later time.
 
 use std::ops::Range;
 
 use crate::lease::NAME_HASHES;
 
-/// The offsets behind `.` and `..`. The cookies of the server are larger.
+/// The offsets that follow `.` and `..`. The server's cookies are larger.
 pub(super) const DOT: u64 = 1;
 pub(super) const DOT_DOT: u64 = 2;
-/// The offsets that stand for name hashes. They fit into the 32-bit `off_t` of old applications.
+/// The offsets that represent name hashes. They fit into the 32-bit `off_t` of old applications.
 const HASHES: Range<u64> = NAME_HASHES..2 * NAME_HASHES;
 
-/// A place in a listing.
+/// A position in a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DirectoryOffset {
-    /// Before the first entry, in either order.
+    /// The position before the first entry, in either order.
     Start,
-    /// Behind the entry with this cookie of the server.
+    /// The position after the entry with this server cookie.
     Cookie(u64),
-    /// Behind the entry with this name hash.
+    /// The position after the entry with this name hash.
     NameHash(u64),
 }
 
 impl DirectoryOffset {
-    /// The place that an offset from the kernel stands for.
+    /// Returns the position that an offset from the kernel represents.
     pub(super) fn decode(offset: u64) -> Self {
         if offset <= DOT_DOT {
             Self::Start
@@ -36,7 +36,7 @@ impl DirectoryOffset {
         }
     }
 
-    /// The offset for the kernel.
+    /// Returns the offset for the kernel.
     pub(super) fn encode(self) -> u64 {
         match self {
             Self::Start => DOT_DOT,

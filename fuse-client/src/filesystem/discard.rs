@@ -1,4 +1,4 @@
-//! Tells the cluster of blocks that were put in vain, so that their space comes back soon.
+//! Reports uploaded blocks that will never be committed, so that the cluster can reclaim their space promptly.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use cairn_common::protocol::block_gc::MAX_DELETES;
 
 use crate::filesystem::Filesystem;
 
-/// How often it is looked for some.
+/// The interval at which the client checks for discarded blocks.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs until the file system is gone.
+/// Reports discarded blocks until the file system is dropped.
 pub(super) async fn run(filesystem: Weak<Filesystem>) {
     loop {
         tokio::time::sleep(INTERVAL).await;

@@ -1,6 +1,6 @@
-//! Names that were there before. Who removes or renames several of them mostly goes on with the others: `rm -r`, `mv *`. What a
-//! walk through the tree comes to next is then held exclusively, all with one change, and this mount changes those names by
-//! itself.
+//! Acquires exclusive leases on existing files and directories. An application that removes or renames several entries
+//! usually continues with the others, as `rm -r` and `mv *` do. The client then leases the inodes that a tree walk
+//! would visit next, all in one mutation, and changes their names locally.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,51 +17,53 @@ use super::Filesystem;
 use super::recent_directories::RecentDirectories;
 use crate::lease::{Delegations, ListingEntry};
 
-/// With so many names, changed one soon after another, the others are worth it.
+/// The number of removals or renames in quick succession after which the client leases the following entries.
 const CHANGED: u32 = 3;
-/// If it was worth it so lately, it is again, and for more of them.
+/// If an attempt succeeded within this time, the client makes the next one immediately and may request more leases.
 const LATELY: Duration = Duration::from_secs(1);
-/// The number of inodes that are held at first, because other clients may want them. It grows to a full batch.
+/// The number of inodes in the first request. It is small because other clients may need them, and grows to a full
+/// batch.
 const HELD_AT_FIRST: usize = 64;
-/// Each removal or rename pays for holding this many inodes. An application that changes names in another order than
-/// that of the listing uses few of the held ones, and would otherwise wait for a whole batch in every call.
+/// The number of leases that each removal or rename pays for. An application that does not follow the order of the
+/// listing uses few of the leases, and without this budget it would wait for a whole batch in every call.
 const HELD_PER_CHANGE: usize = 4;
-/// Listing this many entries costs about as much as holding one inode.
+/// The number of listed entries that cost about as much as one lease.
 const LISTED_PER_HELD: usize = 8;
 
-/// Names that the cluster has changed for this mount a moment ago.
+/// Tracks this client's recent removals and renames, to decide when to request leases.
 #[derive(Debug, Default)]
 pub(super) struct ChangedNames(Mutex<Changes>);
 
 #[derive(Debug, Default)]
 struct Changes {
     directories: RecentDirectories<u32>,
-    /// When others were last held, and how many were requested.
+    /// The time of the last successful request, and the number of leases that it asked for.
     held: Option<(Instant, usize)>,
-    /// The cost of earlier attempts, in held inodes, that changes have not yet paid for.
+    /// The cost of earlier attempts, measured in leases, that removals and renames have not yet paid for.
     debt: usize,
 }
 
-/// What is to be held.
+/// The inodes on which leases will be requested.
 #[derive(Debug, Default)]
 struct Candidates {
     directories: Vec<InodeId>,
-    /// Anything else, and the directory that it is in.
+    /// The non-directories, each with the directory that contains it.
     others: Vec<(InodeId, InodeId)>,
     /// The number of entries that were listed to find them.
     listed: usize,
 }
 
-/// A directory on the way through the tree.
+/// One directory in the tree walk.
 struct Level {
     directory: InodeId,
     entries: std::vec::IntoIter<ListingEntry>,
-    /// Where to go on behind these.
+    /// The cookie after which the next page of entries begins.
     next_page: Option<u64>,
 }
 
 impl Level {
-    /// Leaves out what is before an entry. If that is not here, nothing is left: it is far away in a long directory.
+    /// Skips to the matching entry. If it is not in this page, it is far away in a large directory, and all entries are
+    /// skipped.
     fn skip_to(&mut self, is_it: impl Fn(&ListingEntry) -> bool) {
         match self.entries.as_slice().iter().position(is_it) {
             Some(0) => {}
@@ -80,30 +82,33 @@ impl ChangedNames {
         }
     }
 
-    /// Records the cost of an attempt to hold these.
+    /// Records the cost of an attempt to lease these inodes.
     fn charge(&self, wanted: &Candidates) {
         self.0.lock().debt += wanted.count() + wanted.listed / LISTED_PER_HELD;
     }
 
-    /// One more, in a directory that is held already, or not. Answers how many others are to be held, if any are.
+    /// Counts a removal or rename in a directory, which `is_held` says is already delegated. Returns how many leases to
+    /// request, or `None` to request none.
     fn add(&self, directory: InodeId, is_held: bool) -> Option<usize> {
         let mut changes = self.0.lock();
-        // A directory whose entries can all be held at once is taken without a pause, in any order.
+        // The allowance lets the client lease a directory without interruption, in any order, if all of its entries can
+        // be held at once.
         if changes.debt > 2 * tunables().held_inodes {
             return None;
         }
         let lately = changes.held.filter(|(at, _)| at.elapsed() < LATELY);
         if let Some((_, count)) = lately {
-            // The program may have come out of the tree that it removes: what is beside that is not taken from others.
+            // The application may have left the tree that it was removing. The request then stays small, so that it
+            // does not take unrelated inodes from other clients.
             return Some(if is_held { (count * 4).min(tunables().operations_per_batch) } else { HELD_AT_FIRST });
         }
         let count = changes.directories.touch(directory)?;
         *count += 1;
-        // If they are not given, others want them, too: the next attempt comes after twice as many.
+        // A refusal means that other clients also use the inodes, so the next attempt waits for twice as many changes.
         (*count % CHANGED == 0 && (*count / CHANGED).is_power_of_two()).then_some(HELD_AT_FIRST)
     }
 
-    /// So many were requested, and they were given, or not.
+    /// Records how many leases were requested and whether any were obtained.
     fn answered(&self, count: usize, is_given: bool) {
         self.0.lock().held = is_given.then(|| (Instant::now(), count));
     }
@@ -114,7 +119,7 @@ impl Candidates {
         self.directories.len() + self.others.len()
     }
 
-    /// Puts one down unless it is held already.
+    /// Adds an inode unless the client already holds it.
     fn add(&mut self, held: &Delegations, inode: InodeId, directory: Option<InodeId>) {
         match directory {
             Some(directory) if !held.is_unseen(inode, directory) => self.others.push((inode, directory)),
@@ -125,8 +130,8 @@ impl Candidates {
 }
 
 impl Filesystem {
-    /// The cluster is about to remove or rename something. Perhaps sees to it that this mount can do that by itself, and
-    /// answers whether it is worth an attempt.
+    /// Considers acquiring leases before a removal or rename is sent to the cluster, so that the client can perform it
+    /// locally instead. Returns whether the caller should try that again.
     pub(super) async fn take_existing(&self, request: RequestId, mutation: &Mutation) -> bool {
         let (parent, name, to) = match mutation {
             Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => (*parent, name, None),
@@ -167,7 +172,7 @@ impl Filesystem {
         let now = self.leases.time().now;
         let is_wanted_elsewhere = self.recent_recalls.contains(parent, now)
             || to.is_some_and(|(to, _)| self.recent_recalls.contains(to, now));
-        // If all of it is held, something else is in the way.
+        // If the client already holds all of these inodes, something else prevents the local change.
         let is_eager = self.settings.holds_eagerly;
         if wanted.count() == 0 || (is_wanted_elsewhere && !is_eager) {
             return false;
@@ -189,7 +194,8 @@ impl Filesystem {
         is_given
     }
 
-    /// Adds what a walk through the tree comes to next, from this name on. It goes up to directories that are held already.
+    /// Adds the inodes that a tree walk would visit next, starting at this name. The walk ascends only into directories
+    /// that are already delegated.
     async fn find_next_names(
         &self,
         request: RequestId,
@@ -200,7 +206,7 @@ impl Filesystem {
         let place = self.leases.read_cached(|cache, time| cache.place_of(directory, name, time));
         let mut levels = vec![self.level(request, directory, place.map_or(0, |(after, _)| after), found).await?];
         levels[0].skip_to(|entry| entry.name == *name);
-        // Also what is held already costs time.
+        // The number of steps is limited, because visiting inodes that are already held also takes time.
         let mut left = 2 * most;
         while left > 0 && found.count() < most {
             left -= 1;
@@ -243,10 +249,10 @@ impl Filesystem {
         Ok(Level { directory, entries: entries.into_iter(), next_page })
     }
 
-    /// Requests the exclusive leases. Answers whether any has come.
+    /// Requests the exclusive leases. Returns whether any were obtained.
     async fn hold(&self, request: RequestId, mut wanted: Candidates) -> bool {
         let in_flight = self.leases.lock().begin_exclusive_request();
-        // The lease on a file in use comes and goes with its opens. Who opens one from here on finds this request.
+        // The lease on a file in use is managed by its opens. An open that starts from now on sees this request.
         wanted.others.retain(|(inode, _)| self.files.get(*inode).is_none());
         let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode));
         let inodes = inodes.take(tunables().operations_per_batch).collect();
@@ -257,12 +263,12 @@ impl Filesystem {
                 Vec::new()
             }
         };
-        // At once: a recall that comes now finds either the request or what is put down here.
+        // Both locks are held together, so a concurrent recall finds either the request or the recorded leases.
         let mut cache = self.leases.lock();
         let mut log = self.log.lock();
         let places: BTreeMap<InodeId, InodeId> = wanted.others.into_iter().collect();
         for inode in &held {
-            // Whoever has recalled or opened it meanwhile sees to the end of the lease.
+            // If the inode was recalled or opened in the meantime, that code path releases the lease.
             if !cache.was_recalled(&in_flight, *inode) {
                 match places.get(inode) {
                     Some(directory) => log.held.take_leased(*inode, *directory),
@@ -293,7 +299,7 @@ mod tests {
         assert_eq!(add(4), [None, None, Some(64), None], "others use them");
     }
 
-    /// Removes 20,000 names, of which each attempt holds those that `used` says. Returns the number of attempts.
+    /// Removes 20,000 names and returns the number of attempts. `used` gives how many of an attempt's leases are used.
     fn attempts(used: impl Fn(usize) -> usize) -> usize {
         let (changed, parent) = (ChangedNames::default(), InodeId(7));
         let unlink = Mutation::Unlink { parent, name: Name::new(&b"name"[..]).unwrap() };

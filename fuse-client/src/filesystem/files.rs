@@ -1,4 +1,4 @@
-//! Open files: open, create, flush, fsync, release.
+//! Implements open, create, flush, fsync and release for files.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::lease::{Grant, InFlightRequest};
 use crate::open_files::{FileHandle, FileState, KernelPages, OpenOptions, OpenReference};
 
 impl Filesystem {
-    /// Opens a file; answers the handle's number.
+    /// Opens a file and returns the handle's number.
     pub async fn open(
         self: &Arc<Self>,
         caller: Caller,
@@ -31,8 +31,8 @@ impl Filesystem {
         Ok(self.add_handle(reference, options, known)?.0)
     }
 
-    /// Sees to it that a referenced file stays for as long as the reference, by a lease or a registration. Answers its
-    /// attributes if they were looked at for that.
+    /// Ensures, through a lease or a registration, that a file is not deleted while the reference exists. Returns the
+    /// file's attributes if they were read for that purpose.
     pub(super) async fn keep_open(
         self: &Arc<Self>,
         request: RequestId,
@@ -42,7 +42,7 @@ impl Filesystem {
             return Ok(known.attributes);
         }
         if reference.mode() == OpenMode::Read {
-            // With its attributes comes a lease, most of the time, and the reference keeps it.
+            // The attributes usually come with a lease, which the reference then pins.
             self.attributes(request, reference.file().inode).await?;
             if let Some(known) = self.opens_from_memory(reference) {
                 return Ok(known.attributes);
@@ -52,15 +52,15 @@ impl Filesystem {
         Ok(None)
     }
 
-    /// The same from memory, with the handle; `None` if it needs the cluster.
+    /// Opens a file from memory, and returns the handle with its number. Returns `None` if the open needs the cluster.
     pub fn try_open(&self, inode: InodeId, options: OpenOptions) -> Option<(u64, Arc<FileHandle>)> {
         let reference = self.files.reference(inode, options.mode());
         let known = self.opens_from_memory(&reference)?;
         self.add_handle(reference, options, known.attributes).ok()
     }
 
-    /// Makes a file and opens it. Answers `Stale` when another mount made the name at the same time and the caller may
-    /// not just have that file: the kernel then looks the name up again.
+    /// Creates a file and opens it. Fails with `Stale` if another client created the name concurrently and the caller
+    /// cannot open that file without a permission check. The kernel then looks the name up again.
     pub async fn create(
         self: &Arc<Self>,
         caller: Caller,
@@ -94,14 +94,14 @@ impl Filesystem {
                 return Err(FsError::Stale.into());
             }
             match self.open_found(caller, reference, shown, options).await {
-                // It has been removed since: now it can be made.
+                // The existing file has been removed since, so the create can be retried.
                 Err(ClientError::Fs(FsError::Stale)) => {}
                 result => return result,
             }
         }
     }
 
-    /// Opens a file that a create has found in place of making it.
+    /// Opens the existing file that a create has found.
     async fn open_found(
         self: &Arc<Self>,
         caller: Caller,
@@ -111,14 +111,14 @@ impl Filesystem {
     ) -> Result<(Attributes, u64), ClientError> {
         self.register(caller.request, &reference).await?;
         if options.truncate {
-            // Linux takes the file for new, and leaves it as it is.
+            // Linux assumes that the file is new, and does not truncate it.
             let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
             shown = self.set_attributes(caller, shown.inode, changes).await?;
         }
         Ok((shown, self.add_handle(reference, options, None)?.0))
     }
 
-    /// Makes a file without a name and opens it: O_TMPFILE. link(2) may give it one, but not with O_EXCL.
+    /// Creates and opens an unnamed file (O_TMPFILE). link(2) can give it a name later, unless O_EXCL was set.
     pub async fn create_unnamed(
         self: &Arc<Self>,
         caller: Caller,
@@ -142,7 +142,7 @@ impl Filesystem {
         Ok((shown, self.add_handle(reference, options, None)?.0))
     }
 
-    /// A change that makes a file and opens it. Answers also whether it was not there before.
+    /// Submits a mutation that creates and opens a file. Also returns whether the file is new.
     async fn make_and_open(
         self: &Arc<Self>,
         request: RequestId,
@@ -172,12 +172,12 @@ impl Filesystem {
         Ok((attributes, created, reference))
     }
 
-    /// Makes the cluster know that this mount uses the file, unless it does already.
+    /// Registers the file as open with the cluster, unless it is already registered.
     async fn register(self: &Arc<Self>, request: RequestId, reference: &OpenReference) -> Result<(), ClientError> {
         let _registering = reference.file().registering.lock().await;
         let mode = reference.mode();
         if reference.file().lock().registration(mode).registered {
-            // Nothing is known for certain any more: the leader must say that this session goes on.
+            // The leases may have expired, so the leader must confirm that the session is still alive.
             self.query(request, Query::Attributes { inode: reference.file().inode }).await?;
             return Ok(());
         }
@@ -186,8 +186,8 @@ impl Filesystem {
         self.open_in_cluster(request, reference.file(), mode, mutation).await
     }
 
-    /// Requests the exclusive lease on a file that is registered for writing, unless it is held or was refused a
-    /// moment ago. Answers whether writes may stay in memory.
+    /// Requests the exclusive lease on a file that is registered for writing, unless the lease is already held or was
+    /// recently refused. Returns whether writes may be buffered.
     pub(super) async fn acquire_exclusive(
         self: &Arc<Self>,
         request: RequestId,
@@ -210,7 +210,8 @@ impl Filesystem {
         Ok(file.lock().exclusive_lease.may_buffer(&self.leases.time()))
     }
 
-    /// By a caller that holds the file's `registering` lock.
+    /// Submits a mutation that registers a file or requests its exclusive lease. The caller holds the file's
+    /// `registering` lock.
     async fn open_in_cluster(
         self: &Arc<Self>,
         request: RequestId,
@@ -231,7 +232,7 @@ impl Filesystem {
         }
     }
 
-    /// The cluster has a file on its list, and perhaps gave the exclusive lease.
+    /// Records that the cluster has registered a file, and applies the exclusive lease if the response includes it.
     fn registered(self: &Arc<Self>, file: &Arc<FileState>, mode: OpenMode, in_flight: InFlightRequest, opened: Opened) {
         let mut inner = file.lock();
         inner.merge(opened.attributes);
@@ -243,7 +244,7 @@ impl Filesystem {
         if mode == OpenMode::Write {
             let now = self.leases.time().now;
             if !inner.exclusive_lease.is_held() {
-                // While it was not, another mount may have set one without a recall.
+                // While the lease was not held, another client may have set a capability without causing a recall.
                 inner.mark_capability_stale();
             }
             if inner.exclusive_lease.answered(opened.exclusive, recalled, now) == Grant::GiveUp {
@@ -256,8 +257,9 @@ impl Filesystem {
         }
     }
 
-    /// `known`: attributes that were just read from memory. Answers `Stale` for a file that its caller found by a
-    /// name that is gone since: the kernel then looks the name up again.
+    /// Creates the handle for an open file. `known` holds the attributes if they were just read from memory. Fails with
+    /// `Stale` if the name by which the caller found the file has been removed since. The kernel then looks the name up
+    /// again.
     fn add_handle(
         &self,
         reference: OpenReference,
@@ -275,12 +277,12 @@ impl Filesystem {
         Ok((number, handle))
     }
 
-    /// What the kernel is to do with pages for a handle that is being made.
+    /// Decides how a new handle uses the kernel's page cache.
     fn kernel_pages(&self, file: &FileState, options: OpenOptions, known: Option<Attributes>) -> KernelPages {
         let time = self.leases.time();
         let is_alone = !self.recent_recalls.contains(file.inode, time.now);
         let may_cache = match options.mode() {
-            // Only the cluster knows the end.
+            // Only the cluster knows where the file ends.
             OpenMode::Write if options.append => false,
             OpenMode::Write => is_alone && file.lock().exclusive_lease.may_buffer(&time),
             OpenMode::Read => is_alone,
@@ -292,13 +294,15 @@ impl Filesystem {
             return KernelPages::Bypass;
         };
         let version = attributes.data_version;
-        // Of this version, and nobody else has changed the file since they were read?
+        // The pages are kept if they belong to this version and no other client has changed the file since they were
+        // read.
         let keeps = self.leases.read_cached(|cache, time| Some(cache.opened(file.inode, version, time)));
         if keeps == Some(true) { KernelPages::Keep } else { KernelPages::Renew }
     }
 
-    /// close(2) of one descriptor: reports what went wrong, and commits unless the exclusive lease
-    /// makes that unnecessary: a mount that reads the file recalls it.
+    /// Implements close(2) of one descriptor. Reports earlier failures, and commits the dirty data unless the client
+    /// holds the exclusive lease. In that case no commit is needed, because any other client that reads the file
+    /// recalls the lease.
     pub async fn flush(self: &Arc<Self>, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
         if !handle.writable {
             return Ok(());
@@ -309,12 +313,12 @@ impl Filesystem {
         self.sync(request, handle).await
     }
 
-    /// fsync(2): what was written before is on stable storage (P2).
+    /// Implements fsync(2). When it returns, all earlier writes are on stable storage (P2).
     pub async fn sync(self: &Arc<Self>, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
         self.sync_as_wanted(request, handle, SyncScope::Everything).await
     }
 
-    /// fsync(2) or fdatasync(2).
+    /// Implements fsync(2) or fdatasync(2), depending on `wanted`.
     pub async fn sync_as_wanted(
         self: &Arc<Self>,
         request: RequestId,
@@ -325,24 +329,24 @@ impl Filesystem {
         let failure = handle.unreported_failure();
         result?;
         failure.map_or(Ok(()), Err)?;
-        // Without dirty bytes nothing has taken its making, its names and its mode along.
+        // If the file had no dirty bytes, its creation, names and mode may still be in the operation log.
         self.store_log_of(handle.file().inode).await
     }
 
-    /// The last descriptor of an open is gone.
+    /// Releases a handle after its last descriptor has been closed.
     pub fn release(self: &Arc<Self>, handle: u64) {
         if let Some(closed) = self.handles.remove(handle) {
             self.release_locks(closed.file().inode, handle);
         }
     }
 
-    /// Files that programs have open.
+    /// Returns the number of open file handles.
     pub fn open_handles(&self) -> usize {
         self.handles.count()
     }
 }
 
-/// What the cluster said about a file that it has on its list now.
+/// The cluster's response to the registration of a file.
 struct Opened {
     attributes: Attributes,
     exclusive: bool,

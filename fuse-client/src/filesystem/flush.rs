@@ -1,6 +1,5 @@
-//! Flush of one file: freezes what is dirty, makes it durable on a write quorum, names it to the
-//! metadata group. When [`Filesystem::flush_file`] answers Ok, every byte that was written before is
-//! on stable storage in both places (P2).
+//! Flushes one file. A flush freezes the dirty data, makes it durable on a write quorum, and commits it to the metadata
+//! group. When [`Filesystem::flush_file`] returns `Ok`, every earlier write is on stable storage in both places (P2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,19 +19,20 @@ use crate::filesystem::Filesystem;
 use crate::open_files::dirty_map::Committing;
 use crate::open_files::{FileInner, FileState};
 
-/// Larger blocks are not kept for readers when they are written: whoever streams does not read again soon.
+/// The largest written block that is added to the read cache. An application that streams data rarely reads it back
+/// soon.
 const REMEMBERED_BLOCK_BYTES: usize = 256 << 10;
 
-/// An own commit.
+/// A commit that this client has made.
 pub(super) struct Named {
     pub(super) attributes: Attributes,
-    /// The version that was known before it.
+    /// The data version that the client knew before the commit.
     pub(super) base: Option<DataVersion>,
     pub(super) written: Vec<Extent>,
 }
 
 impl Filesystem {
-    /// Commits all that is dirty in a file.
+    /// Commits all buffered changes of a file.
     pub async fn flush_file(self: &Arc<Self>, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
         if !file.is_dirty() {
             return Ok(());
@@ -41,7 +41,8 @@ impl Filesystem {
         self.flush_for_other(request, file).await
     }
 
-    /// The same for another mount that waits: a change of size that is under way does not hold it up.
+    /// Flushes a file for another client that is waiting. A change of size that is in progress does not delay this
+    /// flush.
     pub(crate) async fn flush_for_other(
         self: &Arc<Self>,
         request: RequestId,
@@ -54,7 +55,7 @@ impl Filesystem {
         self.flush_locked(request, file).await
     }
 
-    /// The same, by a caller that holds the file's `changing` lock.
+    /// Flushes a file. The caller holds the file's `changing` lock.
     pub(crate) async fn flush_locked(
         self: &Arc<Self>,
         request: RequestId,
@@ -63,8 +64,8 @@ impl Filesystem {
         self.flush_sparing(request, file, Duration::ZERO).await
     }
 
-    /// The same, but a last block that is being filled stays while it is younger than `spared`. Cut at a moment of the
-    /// clock, it would be equal to no block of another copy of the file.
+    /// Like [`Self::flush_locked`], but keeps a partly filled last block while it is younger than `spared`. A block
+    /// that is cut off at an arbitrary time could not be deduplicated against another copy of the file.
     pub(super) async fn flush_sparing(
         self: &Arc<Self>,
         request: RequestId,
@@ -74,7 +75,7 @@ impl Filesystem {
         if file.lock().is_clean() {
             return Ok(());
         }
-        // What computes is done on the runtime, and not by the thread that has read a request.
+        // Yield so that CPU-intensive work runs on the runtime instead of on the thread that read the request.
         tokio::task::yield_now().await;
         let (uploads, owed) = {
             let mut inner = file.lock();
@@ -88,13 +89,14 @@ impl Filesystem {
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
         let result = match stored {
-            // All that was frozen, and not only what is still dirty of it: a byte that was written again while its block
-            // was being uploaded is in memory only, and the flush promised the byte before it.
+            // Commit everything that was frozen, including bytes that were overwritten during the upload. The newer
+            // bytes are only in memory, and this flush must make the older ones durable.
             Ok(_) => match self.commit_parts(request, file, &owed).await {
                 Ok(()) => self.send_pending(request, file).await,
                 Err(error) => Err(error),
             },
-            // These need no chunk server. Nor may they come later than what another mount changes, which goes on.
+            // Attribute changes need no chunk server. They must also be stored before another client's changes, which
+            // proceed despite this error.
             Err(error) => self.send_pending(request, file).await.and(Err(error)),
         };
         if let Err(error) = &result {
@@ -103,11 +105,11 @@ impl Filesystem {
         result
     }
 
-    /// Keeps what is tried again, and gives up what is lost.
+    /// Handles a failed flush. Keeps the data if the flush can be retried, and discards it otherwise.
     pub(super) fn flush_failed(&self, file: &Arc<FileState>, error: &ClientError) {
         match error {
             ClientError::TimedOut { .. } | ClientError::NoSpace { .. } => {
-                // Nothing is lost: the bytes stay here and are tried again.
+                // Nothing is lost, because the data stays buffered for the next attempt.
                 if matches!(error, ClientError::NoSpace { .. }) {
                     self.grant.mark_full(self.leases.time().now);
                 }
@@ -119,8 +121,8 @@ impl Filesystem {
         }
     }
 
-    /// Commits what is stored already, from the file's first dirty byte on, and leaves the rest. If that would put later
-    /// writes ahead of earlier ones, it commits everything.
+    /// Commits the data that is already stored, starting at the file's first dirty byte, and leaves the rest. If that
+    /// would put later writes ahead of earlier ones, it commits everything.
     pub(crate) async fn commit_stored(
         self: &Arc<Self>,
         request: RequestId,
@@ -139,7 +141,8 @@ impl Filesystem {
         }
     }
 
-    /// Commits parts whose blocks are durable, in one mutation: the dirty map never holds more than fits into one.
+    /// Commits ranges whose blocks are durable. One mutation suffices, because the dirty map never holds more than fits
+    /// into one.
     async fn commit_parts(
         self: &Arc<Self>,
         request: RequestId,
@@ -153,7 +156,7 @@ impl Filesystem {
                 return Ok(());
             }
             let answer = self.name_extents(request, file, extents, generations).await;
-            // A newer table each time, newer replicas, or the default pool, so this ends.
+            // The loop ends because each retry uses a newer partition table, newer replicas, or the default pool.
             match answer.as_ref().err().and_then(Refusal::of) {
                 Some(refusal) => {
                     parts.iter().for_each(|part| part.upload.put_again(refusal));
@@ -172,7 +175,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Names bytes to the metadata group that are durable, or in the extents themselves.
+    /// Commits extents to the metadata group. Their data must be durable or inline.
     pub(super) async fn name_extents(
         &self,
         request: RequestId,
@@ -184,7 +187,7 @@ impl Filesystem {
         let minimum_size = written.last().map_or(0, Extent::end);
         let (base, mtime, clear_suid_sgid) = {
             let inner = file.lock();
-            // Not what the answer finds: that brings what is known up to date before it is here.
+            // The version is read before the commit, because the response updates it before this function resumes.
             (inner.version(), inner.local_mtime, inner.clear_suid_sgid)
         };
         let (inode, append) = (file.inode, false);
@@ -196,7 +199,8 @@ impl Filesystem {
         }
     }
 
-    /// What an own commit of these extents, made when `base` was known, says about a file.
+    /// Updates a file's cached state after this client has committed these extents. `base` is the data version that the
+    /// client knew before the commit.
     pub(crate) fn learn(
         &self,
         inner: &mut FileInner,
@@ -205,7 +209,7 @@ impl Filesystem {
         attributes: Attributes,
     ) {
         let after = attributes.data_version;
-        // Versions are counted: it was made of what was known, and nothing came in between.
+        // Versions are consecutive, so this shows that no other change came between the known version and the commit.
         if let Some(base) = base.filter(|base| base.0 + 1 == after.0) {
             inner.extents.committed(base, after, written);
             let all = inner.extents.all(after, tunables().cached_extents);
@@ -214,7 +218,7 @@ impl Filesystem {
         inner.merge(attributes);
     }
 
-    /// Sends the attributes that a program has set, behind the bytes, whose commit sets some, too.
+    /// Sends the buffered attribute changes. They must follow the data, because a commit also sets some attributes.
     pub(super) async fn send_pending(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
         let Some(pending) = file.lock().pending else { return Ok(()) };
         if pending.atime.is_some() {
@@ -229,9 +233,11 @@ impl Filesystem {
                     inner.dirty_since.get_or_insert_with(Instant::now);
                 } else {
                     inner.pending = None;
-                    // Dirty bytes were written before the mode was set: a later write would have changed that.
+                    // Any remaining dirty bytes predate the new mode, because a later write would have changed
+                    // `pending`.
                     inner.clear_suid_sgid &= !pending.sets_mode();
-                    // Bytes that were written before the program set it, and behind this flush, are still to come.
+                    // Bytes written after this flush began but before the mtime was set are committed later, and must
+                    // not overwrite it.
                     inner.local_mtime = inner.local_mtime.filter(|_| pending.mtime.is_none());
                 }
             }
@@ -251,15 +257,14 @@ impl Filesystem {
             let pool = self.pool_of(request, file).await;
             upload.store(&*self.backend, &self.uploads, &self.discards, request, pool).await?;
         }
-        // Who reads what was just written needs no chunk server.
+        // Caching small blocks lets the client read back new data without a chunk server.
         if let Some((block, bytes)) = upload.block().filter(|(_, bytes)| bytes.len() <= REMEMBERED_BLOCK_BYTES) {
             self.blocks.remember(block, &bytes);
         }
         Ok(())
     }
 
-    /// The cluster has refused for good: what of the file was not committed is lost, and every open handle reports
-    /// that once.
+    /// Discards a file's uncommitted changes after a permanent failure. Every open handle reports the loss once.
     fn give_up(&self, file: &Arc<FileState>, error: &ClientError) {
         let lost = {
             let mut inner = file.lock();

@@ -1,6 +1,6 @@
-//! Folders with their own number of replicas: which pool new blocks go to, and reads of blocks that the leader has brought
-//! to another pool. No lease covers either: a wrong pool is converted or refused, and a block's bytes are the same
-//! in all.
+//! Supports directories that have their own replication factor. This module selects the pool for new blocks, and
+//! handles reads of blocks that the leader has converted to another pool. Neither needs a lease: a block in the wrong
+//! pool is converted or rejected, and a block's contents are the same in every pool.
 
 use std::collections::HashSet;
 use std::pin::pin;
@@ -20,13 +20,14 @@ use crate::extent_page::ExtentPage;
 use crate::open_files::extent_map::ExtentMap;
 use crate::open_files::file_state::FileState;
 
-/// So long new blocks of a file go to the pool that the leader has named.
+/// The time for which the client caches the pool that the leader has chosen for a file's new blocks.
 const POOL_TTL: Duration = Duration::from_secs(2);
-/// A read that takes so long may wait for a former owner that is down, or for a pool that is gone.
+/// The time after which a read is suspected of waiting for a former owner that is down, or for a pool that no longer
+/// exists.
 const SLOW_READ: Duration = Duration::from_millis(500);
 
 impl Filesystem {
-    /// The pool for new blocks of a file.
+    /// Returns the pool for new blocks of a file.
     pub(super) async fn pool_of(&self, request: RequestId, file: &FileState) -> PoolId {
         if !self.backend.has_folder_pools() {
             return PoolId::DEFAULT;
@@ -35,7 +36,7 @@ impl Filesystem {
         if let Some((pool, _)) = known.filter(|(_, since)| since.elapsed() < POOL_TTL) {
             return pool;
         }
-        // The cluster may know neither the file nor its directory yet.
+        // The cluster may not know the file or its directory yet, so the request also lists the ancestors.
         let (mut inodes, made_in) = (vec![file.inode], file.lock().made_in);
         if let Some(directory) = made_in {
             inodes.extend(self.leases.lock().ancestors(directory).take(MAX_POOL_OF_INODES - 1));
@@ -43,7 +44,8 @@ impl Filesystem {
         known.insert((self.backend.pool_of(request, inodes).await, Instant::now())).0
     }
 
-    /// Waits for a read of these extents. None: their bytes are in other blocks now, and the extents are forgotten.
+    /// Waits for a read of these extents. Returns `None`, and drops the cached extents, if their data has moved to
+    /// other blocks.
     pub(super) async fn unless_converted(
         &self,
         request: RequestId,
@@ -65,7 +67,7 @@ impl Filesystem {
                 Err(ClientError::NoReplica { .. }) => match self.are_converted(request, file, extents).await {
                     Ok(true) => {}
                     Ok(false) => return Some(read),
-                    // Without a leader nobody knows that the bytes are lost.
+                    // Without a leader, the client cannot conclude that the data is lost.
                     Err(error) => return Some(Err(error)),
                 },
                 read => return Some(read),
@@ -77,7 +79,7 @@ impl Filesystem {
         None
     }
 
-    /// Whether the file has some of the same bytes in another pool now.
+    /// Returns whether some blocks of these extents have been replaced by identical blocks in another pool.
     async fn are_converted(
         &self,
         request: RequestId,
@@ -88,7 +90,7 @@ impl Filesystem {
         let (mut now, mut from) = (HashSet::new(), first.offset);
         while from < last.end() {
             let query = Query::Extents { inode: file.inode, from, to: last.end() };
-            // Not `Self::query`: that may store the operation log, and must not be dropped.
+            // `Self::query` is not used here, because it may store the operation log and must not be cancelled.
             let Ok(result) = self.backend.query(request, query.clone(), false).await?.result else { return Ok(false) };
             let page = ExtentPage::of(&query, &result).ok_or_else(|| unexpected("a query for extents"))?;
             now.extend(blocks(page.extents()));

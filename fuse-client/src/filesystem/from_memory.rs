@@ -1,5 +1,5 @@
-//! Answers from memory, on the thread that read the request, as far as leases allow that; and the TTLs with which the
-//! kernel may cache them. `None`: the cluster has to answer.
+//! Serves requests from memory, on the thread that read the request, as far as the leases allow. Also computes the TTLs
+//! for which the kernel may cache the replies. A result of `None` means that the request must go to the cluster.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,25 +18,25 @@ use super::xattrs::check_name;
 use crate::lease::{KnownName, ListingEntries};
 use crate::open_files::{FileInner, FileState, OpenReference};
 
-/// What is cached of a name, and the kernel's TTLs for it.
+/// The cached result of a lookup, with the TTLs for the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CachedName {
-    /// Of the inode that it stands for; None: there is no such name.
+    /// The attributes of the inode that the name refers to, or `None` if the name does not exist.
     pub attributes: Option<Attributes>,
-    /// For the attributes.
+    /// The TTL of the attributes.
     pub attribute_ttl: Duration,
-    /// For the name.
+    /// The TTL of the directory entry.
     pub name_ttl: Duration,
 }
 
-/// That a file may be opened without a request to the cluster.
+/// Confirms that a file may be opened without a request to the cluster.
 pub(crate) struct OpensFromMemory {
-    /// Its attributes, if they were looked at for that.
+    /// The file's attributes, if they were read for that decision.
     pub(crate) attributes: Option<Attributes>,
 }
 
 impl Filesystem {
-    /// What a name stands for, with TTLs.
+    /// Returns the cached result of a lookup, with TTLs.
     pub fn cached_name(&self, parent: InodeId, name: &Name) -> Option<CachedName> {
         let (known, name_ttl) = self.leases.read_cached(|cache, time| {
             let known = cache.name(parent, name, time)?;
@@ -55,13 +55,13 @@ impl Filesystem {
         Some(cached)
     }
 
-    /// Attributes, with a TTL.
+    /// Returns the cached attributes of an inode, with their TTL.
     pub fn cached_attributes(&self, inode: InodeId) -> Option<(Attributes, Duration)> {
         if self.files.is_in_use(inode) {
             let shown = self.try_attributes(inode)?;
             return Some((shown, self.attribute_ttl_of(&shown)));
         }
-        // What a program that opens it from here on does, the kernel knows.
+        // If an application opens the file from now on, the kernel itself sees what that application does.
         let (attributes, ttl) = self.leases.read_cached(|cache, time| {
             let attributes = cache.attributes(inode, time)?;
             Some((attributes, cache.attribute_ttl(inode, time)))
@@ -70,7 +70,7 @@ impl Filesystem {
         Some((attributes, self.unless_unleased(inode, ttl)))
     }
 
-    /// The inode of a name, or that there is none (`NotFound`).
+    /// Returns the attributes of the inode that a name refers to, or `NotFound` if the name is known not to exist.
     pub fn try_lookup(&self, parent: InodeId, name: &Name) -> Option<Result<Attributes, ClientError>> {
         match self.leases.read_cached(|cache, time| cache.name(parent, name, time))? {
             KnownName::Absent => {
@@ -81,7 +81,7 @@ impl Filesystem {
         }
     }
 
-    /// Attributes, with what is written and not committed.
+    /// Returns the attributes of an inode, including the effects of uncommitted writes.
     pub fn try_attributes(&self, inode: InodeId) -> Option<Attributes> {
         if let Some(file) = self.files.get(inode) {
             return self.try_attributes_of(&file);
@@ -91,7 +91,7 @@ impl Filesystem {
         Some(attributes)
     }
 
-    /// The same for a file in use.
+    /// Like [`Self::try_attributes`], for a file that is in use.
     pub(crate) fn try_attributes_of(&self, file: &FileState) -> Option<Attributes> {
         let mut inner = file.lock();
         let known = match inner.certain().filter(|_| self.may_answer_exclusively(file.inode, &inner)) {
@@ -106,20 +106,20 @@ impl Filesystem {
         Some(inner.shown(known))
     }
 
-    /// Whether programs may be answered with what is known of a file because this mount holds its exclusive lease. Not
-    /// while a local mutation of it is in flight: others see what that does as soon as the leader has made it.
+    /// Returns whether the exclusive lease allows requests to be served from a file's known state. It does not while a
+    /// mutation of the file is in flight, because other clients see its effects as soon as the leader has applied it.
     pub(super) fn may_answer_exclusively(&self, inode: InodeId, inner: &FileInner) -> bool {
         inner.exclusive_lease.may_answer(&self.leases.time()) && !self.leases.lock().has_unpredicted_mutation(inode)
     }
 
-    /// The target of a symlink.
+    /// Returns the target of a symlink.
     pub fn try_read_link(&self, inode: InodeId) -> Option<Bytes> {
         let target = self.leases.read_cached(|cache, time| cache.target(inode, time))?;
         self.leases.hit();
         Some(target)
     }
 
-    /// An extended attribute, or why there is none.
+    /// Returns an extended attribute, or the error that explains why there is none.
     pub fn try_xattr(&self, inode: InodeId, name: &[u8]) -> Option<Result<Bytes, ClientError>> {
         if let Err(error) = check_name(name) {
             return Some(Err(error.into()));
@@ -137,28 +137,29 @@ impl Filesystem {
         Some(value.ok_or(ClientError::Fs(FsError::NoAttribute)))
     }
 
-    /// Whether the kernel may cache an access control list that it is about to get (None: that there is none) until
-    /// it is invalidated. From here on a recall does that.
+    /// Returns whether the kernel may cache an access control list that it is about to receive. A `value` of `None`
+    /// means that the inode has no list. From then on, a recall invalidates the kernel's copy.
     pub fn let_kernel_cache_acl(&self, inode: InodeId, name: &[u8], value: Option<&Bytes>) -> bool {
         self.leases
             .read_cached(|cache, time| Some(cache.let_kernel_cache_acl(inode, name, value, time)))
             .unwrap_or(false)
     }
 
-    /// Whether pages of a file that the kernel fills now are under a lease, at whose end they fall.
+    /// Returns whether a lease covers the pages of a file that the kernel fills now. Such pages are invalidated when
+    /// the lease ends.
     pub fn covers_pages(&self, inode: InodeId) -> bool {
         let shared = self.leases.read_cached(|cache, time| cache.attributes(inode, time)).is_some();
         shared
             || self.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.covers_pages(&self.leases.time()))
     }
 
-    /// The TTL for attributes that the kernel gets now. Zero: they are not leased, or being changed or recalled. It
-    /// counts from this call: an answer that is sent much later has to be invalidated.
+    /// Returns the TTL for attributes that the kernel receives now. It is zero if they are not leased, or are being
+    /// changed or recalled. The TTL counts from this call, so a reply that is sent much later must be invalidated.
     pub fn attribute_ttl(&self, inode: InodeId) -> Duration {
         if let Some(file) = self.files.get(inode) {
             let time = self.leases.time();
             let inner = file.lock();
-            // Bytes that a synchronous write has not committed yet are nobody's business.
+            // Bytes that an unbuffered write has not committed yet must not be visible.
             if !inner.is_clean() && !inner.exclusive_lease.may_buffer(&time) {
                 return Duration::ZERO;
             }
@@ -167,22 +168,23 @@ impl Filesystem {
         self.unless_unleased(inode, ttl)
     }
 
-    /// A TTL of attributes, or none while the kernel has pages of the file that no lease covers. To be called after the
-    /// leases were read: READs that come from there on come under the lease.
+    /// Returns `ttl`, or zero while the kernel has pages of the file that no lease covers. Must be called after the
+    /// leases have been read, so that the lease covers all later READs.
     fn unless_unleased(&self, inode: InodeId, ttl: Duration) -> Duration {
         if ttl.is_zero() || self.has_unleased_pages(inode) { Duration::ZERO } else { ttl }
     }
 
-    /// The same for attributes that were read a while ago: they must be what would be answered now.
+    /// Returns the TTL for attributes that were read earlier. It is zero unless they are still current.
     pub fn attribute_ttl_of(&self, shown: &Attributes) -> Duration {
-        // In this order: if they changed since they were read, a later recall would have been for others;
-        // and READs that come from here on come under the lease.
+        // The TTL is computed before the comparison. If the attributes have changed since they were read, a later
+        // recall would not apply to these ones. This order also ensures that the lease covers all later READs.
         let ttl = self.attribute_ttl(shown.inode);
         let current = !ttl.is_zero() && self.try_attributes(shown.inode).as_ref() == Some(shown);
         if current { ttl } else { Duration::ZERO }
     }
 
-    /// What is cached of some entries of a directory: attributes, and the kernel's TTL for the name and them.
+    /// Returns, for a range of directory entries, each entry's cached attributes and the kernel's TTL for its name and
+    /// attributes.
     pub fn cached_entries(
         &self,
         directory: InodeId,
@@ -190,8 +192,8 @@ impl Filesystem {
         places: Range<usize>,
     ) -> Vec<(Option<Attributes>, Duration)> {
         let wanted = &entries[places.clone()];
-        // Of these more is known than the lease cache has. What a program does with a file that it opens from here on
-        // is not looked for: the kernel knows.
+        // Files in use have newer state than the lease cache. Files that are opened after this point need no check,
+        // because the kernel itself sees what the application does with them.
         let in_use = self.files.which_are_in_use(wanted.iter().map(|entry| entry.inode));
         let cached = self.leases.read_cached(|cache, time| Some(cache.listed(directory, entries, places, time)));
         let mut cached = cached.unwrap_or_default();
@@ -209,32 +211,34 @@ impl Filesystem {
         cached
     }
 
-    /// The same for a name that stands for this inode, or for none.
+    /// Returns the TTL for a directory entry that refers to this inode, or for a negative entry.
     pub fn name_ttl(&self, parent: InodeId, name: &Name, stands_for: Option<InodeId>) -> Duration {
         let known = stands_for.map_or(KnownName::Absent, KnownName::Present);
         self.leases.read_cached(|cache, time| Some(cache.name_ttl(parent, name, known, time))).unwrap_or_default()
     }
 
-    /// The kernel has dropped an inode. It may have looked it up again by now, so this is a hint only.
+    /// Records that the kernel has dropped an inode. This is only a hint, because the kernel may already have looked it
+    /// up again.
     pub fn kernel_forgot(self: &Arc<Self>, inode: InodeId) {
         self.unlinked.forget(inode);
         if self.leases.lock().unused(inode) {
-            // If it has access control lists of it again, no recall invalidates them from here on.
+            // If the kernel has cached the access control lists again, no recall would invalidate them from now on.
             let kernel = self.kernel();
             self.runtime.spawn(async move { kernel.invalidate_acls(inode) });
         }
         self.forgot_pages(inode);
     }
 
-    /// Whether a referenced file may be opened without a request to the cluster (else None): for reading under a lease
-    /// of any kind, for writing when it is registered already.
+    /// Returns `Some` if a file may be opened without a request to the cluster. Reading requires a lease of any kind or
+    /// an existing registration, and writing requires an existing registration.
     pub(crate) fn opens_from_memory(&self, reference: &OpenReference) -> Option<OpensFromMemory> {
         let time = self.leases.time();
         let file = reference.file();
         let registered = match file.registering.try_lock() {
-            // Nobody takes it away meanwhile, and from now on the reference is seen.
+            // The lock prevents a concurrent release, and any later release sees the reference.
             Ok(_guard) => file.lock().registration(reference.mode()).registered,
-            // The registration may be on its way out. Until it is gone, it hides a new reader from an unlink.
+            // The registration may be in the process of being released. Until that completes, it hides a new reader
+            // from an unlink.
             Err(_) if file.lock().registration(reference.mode()).registered => return None,
             Err(_) => false,
         };

@@ -1,5 +1,5 @@
-//! Which calls the client may answer from memory under its grant. A call that the rules do not clearly allow goes to the
-//! metadata server, which then refuses it in that call.
+//! Decides which calls the client may serve from memory under its grant. A call that the rules do not clearly allow
+//! goes to the metadata server, so that the application gets any refusal from that same call.
 
 use cairn_common::client::ClientError;
 use cairn_common::grant_rules::{InodeFacts, Need, limit_changes, need_to_change};
@@ -9,21 +9,22 @@ use cairn_common::protocol::metadata::{AttributeChanges, Attributes};
 use super::Filesystem;
 
 impl Filesystem {
-    /// Whether a file may be opened for reading under a lease alone. Another client can move a file out of a granted
-    /// directory at any time, and the server then serves only the sessions that have registered it.
+    /// Returns whether a lease alone suffices to open a file for reading. Another client can move a file out of the
+    /// granted directory at any time, and the server then serves it only to the sessions that have registered it.
     pub(super) fn may_read_unregistered(&self, file: &Attributes) -> bool {
         let known = &self.settings.grant;
         !known.is_subdirectory && InodeFacts::of(*file).allow(&known.grant, Need::Read)
     }
 
-    /// Whether the server will carry out exactly these changes of a file that is registered for writing.
+    /// Returns whether the server will apply exactly these changes to a file that is registered for writing.
     pub(super) fn may_keep_changes(&self, file: &Attributes, changes: &AttributeChanges) -> bool {
         let grant = &self.settings.grant.grant;
         let facts = InodeFacts { is_open_to_write: true, ..InodeFacts::of(*file) };
         facts.allow(grant, need_to_change(changes)) && limit_changes(grant, file, *changes) == Ok(*changes)
     }
 
-    /// Whether the grant is known to allow listing a directory. If not, [`Self::check_listing`] finds out.
+    /// Returns whether the grant is known to allow listing a directory. If not, [`Self::check_listing`] asks the
+    /// server.
     pub fn may_list(&self, directory: InodeId) -> bool {
         let grant = &self.settings.grant.grant;
         let allows = |known| InodeFacts::of(known).allow(grant, Need::Read);

@@ -1,5 +1,6 @@
-//! Directories that this mount holds exclusively, to change names in them by itself: how it gets them, and gives them back.
-//! It holds those that it makes, and others while it makes several names in them and no other mount uses them.
+//! Acquires and releases directory delegations. A delegation is an exclusive lease on a directory, under which the
+//! client performs namespace operations locally. The client gets one for each directory that it creates. It requests
+//! one for an existing directory when it creates several entries there and no other client is using the directory.
 
 use cairn_common::ids::{InodeId, RequestId};
 use cairn_common::name::Name;
@@ -12,26 +13,28 @@ use super::recent_directories::RecentDirectories;
 use crate::lease::InFlightRequest;
 use crate::lease_book::GivingUp;
 
-/// With so many names, made one soon after another, a directory is worth its lease. That costs a change and a listing.
+/// The number of creates in quick succession that justifies a delegation, which costs one mutation and one listing.
 const MADE: u32 = 3;
 
-/// Names that the cluster has made for this mount a moment ago, by directory.
+/// The number of entries that this client has recently created through the cluster, per directory.
 #[derive(Debug, Default)]
 pub(super) struct MadeNames(Mutex<RecentDirectories<u32>>);
 
 impl MadeNames {
-    /// One more. Answers whether the directory is worth its lease.
+    /// Counts a create. Returns whether the client should request a delegation of the directory.
     fn add(&self, directory: InodeId) -> bool {
         let mut directories = self.0.lock();
         let Some(count) = directories.touch(directory) else { return false };
         *count += 1;
-        // If it is not given, others want it, too: the next attempt comes after twice as many.
+        // A refusal means that other clients also use the directory, so the next attempt waits for twice as many
+        // creates.
         *count % MADE == 0 && (*count / MADE).is_power_of_two()
     }
 }
 
 impl Filesystem {
-    /// A program has made a name in a directory. Perhaps the next ones need no cluster.
+    /// Records that an application has created an entry, and requests a delegation of the directory if that is
+    /// worthwhile.
     pub(super) async fn has_made_name(&self, request: RequestId, directory: InodeId) {
         let may_be_held = || {
             let mut log = self.log.lock();
@@ -60,10 +63,10 @@ impl Filesystem {
         self.directory_answered(in_flight, is_given.then_some(directory)).await;
     }
 
-    /// The cluster has answered whether this mount holds a directory.
+    /// Applies the response to a request for a delegation. `held` is the directory, if the cluster has delegated it.
     pub(super) async fn directory_answered(&self, in_flight: InFlightRequest, held: Option<InodeId>) {
         let was_recalled = {
-            // At once: a recall that comes now finds either the request or the directory.
+            // Both updates happen under one lock, so a concurrent recall finds either the request or the delegation.
             let mut cache = self.leases.lock();
             let was_recalled = cache.exclusive_answered(in_flight, held);
             if let Some(directory) = held.filter(|_| !was_recalled) {
@@ -73,7 +76,7 @@ impl Filesystem {
         };
         if let Some(directory) = held.filter(|_| was_recalled) {
             let giving_up = self.leases.begin_giving_up(|| {
-                // Another request may have brought it since.
+                // Another request may have acquired the delegation since.
                 self.log.lock().held.give_up(directory);
                 vec![directory]
             });
@@ -81,8 +84,8 @@ impl Filesystem {
         }
     }
 
-    /// Another mount looks at something that this one holds, so it will look at others beside it: all are given up.
-    /// From here on this mount changes nothing by itself.
+    /// Starts to release all delegations if the recalled inode is one of them, because a client that accesses one inode
+    /// is likely to access those near it. From then on, this client makes no changes under those delegations.
     pub(super) fn stop_logged_mutations(&self, recalled: InodeId) -> GivingUp<'_> {
         self.leases.begin_giving_up(|| {
             let mut log = self.log.lock();
@@ -96,7 +99,8 @@ impl Filesystem {
         })
     }
 
-    /// The cluster gives names to these inodes, perhaps where other mounts find them.
+    /// Marks inodes as visible to other clients if the cluster is renaming or linking them, because the new name may be
+    /// in a shared directory.
     pub(super) fn names_leave(&self, mutation: &Mutation, inodes: &[InodeId]) {
         if matches!(mutation, Mutation::Rename { .. } | Mutation::Link { .. }) {
             let mut log = self.log.lock();
@@ -104,22 +108,23 @@ impl Filesystem {
         }
     }
 
-    /// A program opens a file. If its lease is held to change its name, or is on its way, that is the file's from here on.
+    /// Hands a lease over to a file that an application is opening. This applies to a lease that was acquired, or is
+    /// being requested, in order to remove or rename the file.
     pub(super) fn leave_lease_to_file(&self, inode: InodeId) {
         let (mut cache, mut log) = (self.leases.lock(), self.log.lock());
         log.held.open_leased(inode);
         cache.gave_up(inode);
     }
 
-    /// The oldest go back when there are too many.
+    /// Releases the oldest delegations if the client holds too many.
     pub(super) async fn give_surplus_up(&self) {
         let surplus = self.leases.begin_giving_up(|| self.log.lock().held.give_up_surplus());
         self.give_exclusive_up(RequestId::random(), surplus).await;
     }
 
-    /// The cluster is about to remove a directory. If it is held, this mount changes nothing in it by itself any more: a
-    /// program may be making a name there, and would lose it. Answers the directory, which is still to be given up
-    /// if it is not removed.
+    /// Stops local changes in a delegated directory that the cluster is about to remove. Otherwise an application could
+    /// create an entry there and lose it. Returns the delegation, which the caller must still release if the removal
+    /// fails.
     pub(super) async fn stop_changes_in_removed(
         &self,
         request: RequestId,
@@ -142,7 +147,8 @@ impl Filesystem {
         let known = taken.map(|taken| taken.inode).or_else(|| self.leases.lock().guess(parent, name));
         let removed = match known {
             Some(known) => known,
-            // Made a moment ago, in a directory that others use, too.
+            // The directory may have just been created in a parent that other clients also use, so its name is not
+            // cached.
             None => match self.query(request, Query::Lookup { parent, name: name.clone() }).await {
                 Ok(QueryResult::Attributes(attributes)) => attributes.inode,
                 _ => return None,
@@ -151,15 +157,15 @@ impl Filesystem {
         Some(self.leases.begin_giving_up(|| Vec::from_iter(self.log.lock().held.give_up(removed).then_some(removed))))
     }
 
-    /// Whether a name stands for something that cannot take the place of a directory: most renames are of files, and ask
-    /// nobody.
+    /// Returns whether a name is known to refer to a non-directory, which cannot replace a directory. Most renames move
+    /// files, and this check saves them a query.
     fn is_known_file(&self, parent: InodeId, name: &Name) -> bool {
         let cache = self.leases.lock();
         let known = cache.guess(parent, name).and_then(|inode| cache.remembered(inode));
         known.is_some_and(|known| known.kind != NodeKind::Directory)
     }
 
-    /// The cluster learns of everything, and gets directories, and what was in them, back.
+    /// Stores the whole operation log, and then releases these exclusive leases on directories and their contents.
     pub(super) async fn give_exclusive_up(&self, request: RequestId, leases: GivingUp<'_>) {
         for inodes in leases.inodes().chunks(tunables().leases_per_message) {
             let given_up = self.submit(request, Mutation::GiveUpExclusive { inodes: inodes.to_vec() });

@@ -1,4 +1,4 @@
-//! When this mount decides on locks by itself, and how the cluster learns of them ([`crate::lock_book`]).
+//! Decides when this client grants locks locally, and reports those locks to the cluster ([`crate::lock_book`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,22 +14,23 @@ use super::Filesystem;
 use crate::backend::unexpected;
 use crate::lock_book::{Decision, ToTell, Using};
 
-/// The longest wait for the end of a session whose locks the server has refused.
+/// The timeout for closing the session after the server has refused locally granted locks.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
-/// How a lock is requested.
+/// The way in which a lock is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attempt {
     /// The application does not wait.
     Once,
     /// The application will wait under this ticket if the lock is refused.
     BeforeWait(u64),
-    /// The ticket is in the leader's queue and has its turn. The server must grant the lock, because that ends the turn.
+    /// The ticket has reached its turn in the leader's queue. The request must go to the server, because that ends the
+    /// turn.
     InTurn(u64),
 }
 
 impl Attempt {
-    /// The ticket as the server expects it: 0 without a wait.
+    /// Returns the ticket in the form that the server expects, which is 0 if the application does not wait.
     pub(super) fn ticket(self) -> u64 {
         match self {
             Self::Once => 0,
@@ -39,7 +40,8 @@ impl Attempt {
 }
 
 impl Filesystem {
-    /// Locks a range without the cluster. None: the cluster decides, and knows all locks of the file.
+    /// Locks a range locally, and returns whether that succeeded. Returns `None` if the request must go to the cluster,
+    /// which then knows all locks on the file.
     pub(super) async fn lock_here(
         self: &Arc<Self>,
         request: RequestId,
@@ -49,12 +51,12 @@ impl Filesystem {
         attempt: Attempt,
     ) -> Result<Option<bool>, ClientError> {
         if matches!(attempt, Attempt::InTurn(_)) {
-            // Local granting cannot resume meanwhile: it starts only while no other owner uses the file.
+            // Local granting cannot resume in the meantime, because it starts only while no other owner uses the file.
             self.tell_locks(request, lock.inode).await?;
             return Ok(None);
         }
         if self.may_keep_locks(lock.inode) && owned.begin_asking() {
-            // A lease that came after the question would prove nothing.
+            // The lease must be held before the query is sent, or the response would prove nothing.
             let is_alone = self.may_keep_locks(lock.inode) && self.is_unlocked(request, lock.inode).await?;
             owned.asked(is_alone);
         }
@@ -73,7 +75,7 @@ impl Filesystem {
         }
     }
 
-    /// Unlocks a range without the cluster. False: the cluster has to do it.
+    /// Unlocks a range locally. Returns false if the request must go to the cluster.
     pub(super) async fn unlock_here(
         self: &Arc<Self>,
         request: RequestId,
@@ -91,7 +93,8 @@ impl Filesystem {
         }
     }
 
-    /// Whether no other mount can be given a lock on the file without this one being told.
+    /// Returns whether this client may grant locks locally. That requires that no other client can lock the file
+    /// without a recall.
     fn may_keep_locks(&self, inode: InodeId) -> bool {
         let holds = || {
             let file = self.files.get(inode);
@@ -100,7 +103,8 @@ impl Filesystem {
         self.settings.delays_names && holds() && self.log.lock().is_offered()
     }
 
-    /// Whether nobody has locks on a file, if no program of this mount has any.
+    /// Returns whether the cluster has no locks on a file. The caller ensures that no application on this client holds
+    /// any.
     async fn is_unlocked(&self, request: RequestId, inode: InodeId) -> Result<bool, ClientError> {
         let owner = LockOwner { kind: LockKind::Unseen, id: u64::MAX };
         let lock = LockRequest { inode, owner, range: LockRange::WHOLE, write: true, pid: 0 };
@@ -110,7 +114,7 @@ impl Filesystem {
         }
     }
 
-    /// The cluster learns of all locks on a file, and decides from then on.
+    /// Reports all locally granted locks on a file to the cluster, which manages the file's locks from then on.
     pub(super) async fn tell_locks(self: &Arc<Self>, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
         let telling = loop {
             let told = self.locks.told();
@@ -127,7 +131,7 @@ impl Filesystem {
                 Ok(MutationResult::Done) => {}
                 Err(ClientError::Fs(FsError::Stale)) => tracing::debug!(%request, %inode, "the locked file is gone"),
                 Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => return Err(error),
-                // The application must not continue as if it held the lock. Without the session, its calls fail.
+                // The application must not continue as if it held the lock. Ending the session makes its calls fail.
                 refusal => {
                     tracing::error!(%request, %inode, ?refusal, "the server refused a granted lock; ending the session");
                     if let Err(error) = self.backend.close(CLOSE_WITHIN).await {
@@ -141,7 +145,8 @@ impl Filesystem {
         Ok(())
     }
 
-    /// The same before the exclusive lease is given back: until it is done, or the session is over and with it all locks.
+    /// Reports a file's locks before its exclusive lease is released. Retries until that succeeds or the session has
+    /// ended, which also ends all locks.
     pub(super) async fn tell_locks_for_good(self: &Arc<Self>, request: RequestId, inode: InodeId) {
         while let Err(error @ ClientError::TimedOut { .. }) = self.tell_locks(request, inode).await {
             tracing::warn!(%request, %inode, %error, "another mount waits for locks that the cluster does not learn of yet");

@@ -1,5 +1,5 @@
-//! Locks of files: flock(2) and fcntl(2). The cluster decides, or this mount while it holds the file exclusively
-//! (`kept_locks`). Who waits has a place in the leader's queue and tries again when it is its turn.
+//! Implements flock(2) and fcntl(2) locks. The cluster grants them, except that this client does while it holds the
+//! file's exclusive lease (`kept_locks`). A waiting request joins the leader's queue and retries when its turn comes.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -20,34 +20,35 @@ use crate::backend::unexpected;
 use crate::lock_book::Using;
 use crate::outlive::outlive;
 
-/// One poll of the leader's queue. Below the time of an attempt, so that a dead leader is noticed.
+/// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
+/// detects a failed leader.
 const POLL: Duration = Duration::from_millis(1000);
 
-/// What has become of a lock that was waited for.
+/// The outcome of waiting for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Locked {
-    /// The caller has it.
+    /// The caller holds the lock.
     Granted,
-    /// The caller was interrupted, and has not got it.
+    /// The caller was interrupted and does not hold the lock.
     Interrupted,
 }
 
-/// A lock that the cluster has just given. While this lasts its owner changes no lock of the file.
+/// A lock that has just been granted. While this value exists, its owner cannot change any lock on the file.
 struct GivenLock {
     owned: Using,
-    /// What the owner held of the range before.
+    /// The locks that the owner held in the range before.
     replaced: Vec<LockSpan>,
     _changing: OwnedMutexGuard<()>,
 }
 
 impl Filesystem {
-    /// Locks a range through an open file. `Locked` if another's lock is in the way.
+    /// Locks a range through an open file. Fails with `Locked` if a lock of another owner conflicts.
     pub async fn lock(self: &Arc<Self>, request: RequestId, handle: u64, lock: LockRequest) -> Result<(), ClientError> {
         if self.try_lock(request, handle, lock, Attempt::Once).await? { Ok(()) } else { Err(FsError::Locked.into()) }
     }
 
-    /// The same, and waits for as long as it takes, but not when `interrupted` is ready. Fails if no leader
-    /// answers for as long as a call takes.
+    /// Locks a range, and waits until the lock is available or `interrupted` completes. Fails if no leader responds
+    /// within the call timeout.
     pub async fn lock_waiting(
         self: &Arc<Self>,
         request: RequestId,
@@ -87,7 +88,7 @@ impl Filesystem {
             };
             match turn {
                 LockWait::Busy => {}
-                // From here to the answer nobody is interrupted: it is short, and definite.
+                // This attempt cannot be interrupted. It is short, and its outcome is definite.
                 LockWait::Free => {
                     if self.try_lock(request, handle, lock, Attempt::InTurn(ticket)).await? {
                         return Ok(Locked::Granted);
@@ -99,7 +100,8 @@ impl Filesystem {
         }
     }
 
-    /// Tries once. Answers within the time of a call; a lock that comes later is given back.
+    /// Makes one attempt, which returns within the call timeout. A lock that is granted after the timeout is released
+    /// again.
     async fn try_lock(
         self: &Arc<Self>,
         request: RequestId,
@@ -119,7 +121,7 @@ impl Filesystem {
         Ok(given.is_some())
     }
 
-    /// None: another's lock is in the way.
+    /// Requests a lock. Returns `None` if a lock of another owner conflicts.
     async fn request_lock(
         self: &Arc<Self>,
         request: RequestId,
@@ -127,7 +129,7 @@ impl Filesystem {
         lock: LockRequest,
         attempt: Attempt,
     ) -> Result<Option<GivenLock>, ClientError> {
-        // A request that waits is woken by the release instead.
+        // A waiting request need not do this, because the release wakes it.
         if attempt == Attempt::Once {
             self.finish_releases(request, lock.inode, Some(&lock)).await;
         }
@@ -166,7 +168,8 @@ impl Filesystem {
         }
     }
 
-    /// Undoes a lock whose call has timed out. The application still relies on what it held of the range before.
+    /// Undoes a lock whose call has timed out. It restores the locks that the application held in the range before,
+    /// because the application still relies on them.
     async fn give_back(self: &Arc<Self>, request: RequestId, given: GivenLock, handle: u64, lock: &LockRequest) {
         tracing::warn!(%request, inode = %lock.inode, "a lock came too late and is given back");
         let mut added = vec![LockSpan { range: lock.range, write: lock.write, pid: lock.pid }];
@@ -187,7 +190,7 @@ impl Filesystem {
         }
     }
 
-    /// Unlocks a range. Costs nothing if the owner holds none of it.
+    /// Unlocks a range. This sends no request if the owner holds no lock in the range.
     pub async fn unlock(
         self: &Arc<Self>,
         request: RequestId,
@@ -217,12 +220,12 @@ impl Filesystem {
             return Ok(());
         }
         let result = self.submit(request, Mutation::Unlock { inode, owners: vec![owner], range }).await;
-        // After an error the session is over, and its locks are.
+        // An error means that the session has ended, and its locks have ended with it.
         owned.gone(range);
         result.map(|_| ())
     }
 
-    /// The lock that is in the way of one, and whether a program of this mount holds it.
+    /// Returns a lock that conflicts with `lock`, and whether an application on this client holds it.
     pub async fn lock_in_the_way(
         self: &Arc<Self>,
         request: RequestId,
@@ -237,18 +240,18 @@ impl Filesystem {
         }
     }
 
-    /// Whether a program of this mount has a lock on the file, or is asking for one.
+    /// Returns whether an application on this client holds or is requesting a lock on the file.
     pub fn concerns_locks(&self, inode: InodeId) -> bool {
         self.locks.concerns(inode)
     }
 
-    /// Whether a process has, or is asking for, locks that go when it closes the file.
+    /// Returns whether a process holds or is requesting locks that closing the file would release.
     pub fn closes_locks(&self, inode: InodeId, process: u64) -> bool {
         self.locks.has(inode, LockOwner { kind: LockKind::Posix, id: process })
     }
 
-    /// A process has closed a descriptor of the file: its POSIX locks go, through whichever descriptor they
-    /// were taken.
+    /// Releases the POSIX locks of a process that has closed a descriptor of the file. This includes locks that it
+    /// acquired through other descriptors.
     pub async fn close_locks(self: &Arc<Self>, request: RequestId, inode: InodeId, process: u64) {
         let owner = LockOwner { kind: LockKind::Posix, id: process };
         if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
@@ -256,7 +259,7 @@ impl Filesystem {
         }
     }
 
-    /// An open file is gone, and the locks that belong to it go.
+    /// Releases the locks that belong to an open file that has been released.
     pub(super) fn release_locks(self: &Arc<Self>, inode: InodeId, handle: u64) {
         for owner in self.locks.handle_is_gone(inode, handle) {
             let filesystem = self.clone();
@@ -270,8 +273,8 @@ impl Filesystem {
         }
     }
 
-    /// Waits until the locks of open files that were closed before this call are gone: all on the file, or at least those
-    /// that conflict with `wanted`.
+    /// Waits until the locks of open files that were closed before this call have been released. It waits for all such
+    /// locks on the file, or at least for those that conflict with `wanted`.
     async fn finish_releases(self: &Arc<Self>, request: RequestId, inode: InodeId, wanted: Option<&LockRequest>) {
         let handles = self.locks.locking_handles(inode, wanted);
         if handles.is_empty() {
@@ -283,7 +286,8 @@ impl Filesystem {
             .await;
     }
 
-    /// Another client is about to be refused a lock because of one of ours (`RELEASE_CHECK`).
+    /// Completes pending releases of a file's locks, because the leader is about to refuse another client's request
+    /// over one of them (`RELEASE_CHECK`).
     pub(super) async fn handle_release_check(self: Arc<Self>, inode: InodeId, ticket: u64) {
         let request = RequestId::random();
         self.finish_releases(request, inode, None).await;
@@ -293,7 +297,7 @@ impl Filesystem {
     }
 }
 
-/// Linux sends no other ranges, and what is remembered of locks counts on it.
+/// Rejects an invalid range. Linux sends only valid ranges, and the lock table relies on that.
 fn check(range: LockRange) -> Result<(), ClientError> {
     if range.is_valid() { Ok(()) } else { Err(FsError::Invalid.into()) }
 }

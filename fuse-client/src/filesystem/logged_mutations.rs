@@ -1,6 +1,7 @@
-//! Changes that this mount makes by itself in directories that it holds exclusively, and how the cluster learns of them:
-//! after a second, or before anybody could notice that it has not. A request that the cluster answers waits for those
-//! operations that it could show; a recall and fsync for all.
+//! Performs mutations locally in delegated directories, and sends the operation log to the cluster. The log is stored
+//! after one second, or earlier if the delay would otherwise be observable. A request to the cluster, or an fsync of a
+//! file, waits for the logged operations that could affect its result. A recall of an exclusive lease and an fsync of a
+//! directory wait for all of them.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -27,18 +28,18 @@ use crate::open_files::FileState;
 use crate::operation_log::{Next, Sending, Waiting};
 
 tokio::task_local! {
-    /// Hears of it when the running flush has put a file's bytes into the log.
+    /// Notified when the current flush has put a file's data into the log.
     static LOGGED: Mutex<Option<oneshot::Sender<()>>>;
 }
 
-/// How often the age of the log is looked at.
+/// The interval at which the age of the log is checked.
 const TICK: Duration = Duration::from_millis(20);
-/// Longest wait for the end of a session that is of no use any more.
+/// The timeout for closing a session that has become unusable.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
-/// Pause after the cluster has refused to reserve inode numbers: an upgrade may bring it.
+/// The delay before a retry after the cluster has refused to reserve inode numbers. An upgrade may add that feature.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
 
-/// Runs until the file system is gone.
+/// Stores the log in the background until the file system is dropped.
 pub(super) async fn run(filesystem: Weak<Filesystem>) {
     persistent::run("the operation log", || keep_up(filesystem.clone())).await;
 }
@@ -59,7 +60,8 @@ async fn keep_up(filesystem: Weak<Filesystem>) {
     }
 }
 
-/// Reserves inode numbers whenever few are left, from the first directory or lock on that this mount could keep.
+/// Reserves inode numbers whenever few are left. This starts when the client could first use a delegation or grant a
+/// lock locally.
 pub(super) async fn reserve_numbers(filesystem: Weak<Filesystem>) {
     persistent::run("reserving inode numbers", || keep_numbers(filesystem.clone())).await;
 }
@@ -87,11 +89,11 @@ async fn keep_numbers(filesystem: Weak<Filesystem>) {
     }
 }
 
-/// The answer to a flush of a file that a change concerns is being learned from: it is over in a moment.
+/// The response to a flush of an affected file is being applied. The caller can retry shortly.
 struct Unsettled;
 
 impl Filesystem {
-    /// Makes a change in memory if this mount may. None: the cluster has to make it.
+    /// Performs a mutation locally if this client is allowed to. Returns `None` if the cluster must perform it.
     pub(super) async fn make_here(
         &self,
         mutation: &Mutation,
@@ -115,7 +117,7 @@ impl Filesystem {
         };
         let Some((result, effects)) = made else { return Ok(None) };
         update_open_files(&self.files, &effects);
-        // An answer of before may be on its way to the kernel: notified, it discards that.
+        // An older reply may still be on its way to the kernel. The notification makes the kernel discard it.
         let cached = self.leases.lock().kernel_cached_among(&effects.changed, self.leases.time().now);
         let kernel = self.kernel();
         for inode in cached {
@@ -141,7 +143,7 @@ impl Filesystem {
         }
         let now = self.leases.clock().time_of_day();
         let (touches, result, effects, made) = match mutation {
-            // It cannot fail, and nobody else can tell when it is made.
+            // A release cannot fail, and other clients cannot observe when it happens.
             Mutation::Release { opens } => {
                 let touches = opens.iter().map(|(inode, _)| *inode).collect();
                 (touches, MutationResult::Done, ChangeEffects::default(), None)
@@ -159,12 +161,13 @@ impl Filesystem {
         let user = user().filter(|_| mutation.is_audited());
         let operation = LoggedOperation { time: now, inode: made, user, mutation: mutation.clone() };
         let (_, first) = log.append(Waiting { operation, touches, answer_to: None });
-        // What the cluster does not have is not forgotten.
+        // Pin the inodes, so that changes that the cluster does not have yet are not evicted.
         first.into_iter().for_each(|inode| cache.pin(inode));
         Ok(Some((result, effects)))
     }
 
-    /// What is known of files in use that a change may concern. None: only the cluster can do it right.
+    /// Returns the state of the files in use that a mutation may affect. Returns `None` if only the cluster can perform
+    /// the mutation correctly.
     fn files_concerned(&self, mutation: &Mutation) -> Option<Vec<InUse>> {
         let (inodes, removed) = {
             let cache = self.leases.lock();
@@ -188,7 +191,7 @@ impl Filesystem {
             let is_registered = [OpenMode::Read, OpenMode::Write].map(|mode| inner.registration(mode).registered);
             let is_registered = is_registered.contains(&true);
             let is_read = inner.registration(OpenMode::Read).references > 0;
-            // The cluster has to learn that the file is open, or that other attributes go first.
+            // The cluster must learn that the file is open, or buffered changes must be stored first.
             let has_unregistered_reader = is_read && !inner.registration(OpenMode::Read).registered;
             let waits = matches!(mutation, Mutation::SetAttributes { .. }) && !inner.is_clean();
             if (removed == Some(inode) && has_unregistered_reader) || waits {
@@ -199,8 +202,8 @@ impl Filesystem {
         Some(in_use)
     }
 
-    /// Flushes a file before something that is made by this mount and must not be stored earlier: a name that stands for
-    /// these bytes. A few are put into the log, and that is enough; blocks may have to be put again.
+    /// Flushes a file before a rename or link, so that the new name is never stored ahead of the data. A small amount
+    /// of data only has to be in the log. Blocks must be committed first, because they may have to be uploaded again.
     pub(super) async fn flush_ahead(
         self: &Arc<Self>,
         request: RequestId,
@@ -219,13 +222,13 @@ impl Filesystem {
         let flushing = tokio::spawn(LOGGED.scope(Mutex::new(Some(logged_to)), flush));
         match logged.await {
             Ok(()) => Ok(()),
-            // It had nothing to tell, or could not.
+            // The flush had nothing to log, or it failed.
             Err(_) => flushing.await.unwrap_or_else(|_| Err(self.session_is_over())),
         }
     }
 
-    /// Whether a change that the cluster decides on goes there with the log: bytes and attributes of a file that this
-    /// mount holds exclusively. Many then share a message.
+    /// Returns whether a mutation is sent through the log although the cluster decides its outcome. This applies to the
+    /// data and attributes of a file that this client holds exclusively, so that many such mutations share one message.
     pub(super) fn goes_with_log(&self, mutation: &Mutation) -> bool {
         let inode = match mutation {
             Mutation::CommitStored { inode, append: false, .. } => *inode,
@@ -235,7 +238,7 @@ impl Filesystem {
         self.log.lock().is_on() && self.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.owns_memory())
     }
 
-    /// Sends such a change, behind all that waits.
+    /// Appends a mutation to the log, after all waiting operations, and waits for its result.
     pub(super) async fn send_with_log(&self, inode: InodeId, mutation: Mutation) -> Result<Changed, ClientError> {
         let (answer_to, answer) = oneshot::channel();
         let is_certain = !refers_to_blocks(&mutation);
@@ -257,7 +260,7 @@ impl Filesystem {
         answer.await.unwrap_or_else(|_| Err(self.session_is_over()))
     }
 
-    /// Waits until the cluster has all operations up to this number.
+    /// Waits until the cluster has stored all operations up to this number.
     pub(crate) async fn store_log(&self, number: u64) -> Result<(), ClientError> {
         loop {
             let mut progress = self.log.progress();
@@ -274,13 +277,13 @@ impl Filesystem {
         }
     }
 
-    /// Waits until the cluster has all operations.
+    /// Waits until the cluster has stored all operations.
     pub(crate) async fn store_whole_log(&self) -> Result<(), ClientError> {
         let newest = self.log.lock().newest();
         self.store_log(newest).await
     }
 
-    /// Waits until the cluster has the operations that a query could show.
+    /// Waits until the cluster has stored the operations that could affect the result of a query.
     pub(super) async fn store_log_for(&self, query: &Query) -> Result<(), ClientError> {
         match query.inode() {
             Some(shown) => self.store_log_of(shown).await,
@@ -288,8 +291,9 @@ impl Filesystem {
         }
     }
 
-    /// Takes attributes out of a listing that the cluster has otherwise than this mount. If an answer is about nothing else,
-    /// it is worth nothing: answers up to which operation the log is to be stored before the question is repeated.
+    /// Removes from a listing the attributes of inodes that have unsent changes. A response that consists only of such
+    /// attributes is useless. In that case this returns the operation up to which the log must be stored before the
+    /// query is repeated.
     pub(super) fn take_out_unsent(&self, answer: &mut Result<QueryResult, FsError>) -> Option<u64> {
         let log = self.log.lock();
         match answer {
@@ -304,11 +308,13 @@ impl Filesystem {
         }
     }
 
-    /// The same for a change that the cluster makes: what survives a crash is a prefix of what programs did.
+    /// Waits until the cluster has stored the operations that must precede a mutation. This ensures that the changes
+    /// that survive a crash are a prefix of those that applications made.
     pub(super) async fn store_log_before(&self, mutation: &Mutation) -> Result<(), ClientError> {
         let inode = match mutation {
             Mutation::ReserveInodes { .. } | Mutation::Hold { .. } => return Ok(()),
-            // In a directory that mounts share there is nearly always a flush or a release of an earlier file to wait for.
+            // A create does not wait for flushes and releases, because a shared directory almost always has one pending
+            // for an earlier file.
             Mutation::Create { .. } => {
                 let newest = self.log.lock().newest_made();
                 return self.store_log(newest).await;
@@ -322,7 +328,7 @@ impl Filesystem {
         self.store_log_of(inode).await
     }
 
-    /// Waits until the cluster has the operations that touch an inode.
+    /// Waits until the cluster has stored the operations that affect an inode.
     pub(super) async fn store_log_of(&self, inode: InodeId) -> Result<(), ClientError> {
         let newest = self.log.lock().newest_of(inode);
         match newest {
@@ -366,7 +372,7 @@ impl Filesystem {
                 let MutationResult::Attributes(mut attributes) = result else { return result };
                 let shown = cache.remembered(attributes.inode);
                 if let Some(shown) = shown.filter(|_| !is_newest) {
-                    // Names that it was given or has lost since, the answer does not show.
+                    // The response does not reflect links that were added or removed later in the log.
                     (attributes.links, attributes.ctime) = (shown.links, shown.ctime.max(attributes.ctime));
                 }
                 if !effects.changed.contains(&attributes.inode) && (is_newest || shown.is_some()) {
@@ -386,8 +392,8 @@ impl Filesystem {
         Ok(())
     }
 
-    /// What this mount has shown to programs is not what the cluster has. Only another session can mend that: it begins
-    /// when the cluster has ended this one.
+    /// Closes the session because the state that applications have seen differs from the cluster's. Only a new session
+    /// can repair that, and the client opens one when the cluster has ended this one.
     async fn log_is_lost(&self, error: ClientError) -> ClientError {
         if !matches!(error, ClientError::SessionFenced { .. }) {
             tracing::error!(%error, "the cluster refuses what this mount had made: it begins anew");
@@ -403,13 +409,14 @@ impl Filesystem {
     }
 }
 
-/// Whether the server may refuse a commit until its blocks are uploaded again. No name may be logged behind it before then.
+/// Returns whether the server may reject a commit until its blocks are uploaded again. No namespace operation may be
+/// logged after such a commit until it has succeeded.
 fn refers_to_blocks(mutation: &Mutation) -> bool {
     let Mutation::CommitStored { extents, .. } = mutation else { return false };
     extents.iter().any(|new| matches!(new.extent.content, ExtentContent::Block(_)))
 }
 
-/// Changes that a mount may make by itself.
+/// Returns whether a mutation is of a kind that the client can perform locally.
 fn can_be_own(mutation: &Mutation) -> bool {
     match mutation {
         Mutation::Create { .. }

@@ -1,4 +1,4 @@
-//! What of a file was acknowledged to programs and is lost, in words for the log.
+//! Describes, for the log, which of a file's acknowledged changes have been lost.
 
 use std::fmt::Display;
 
@@ -6,19 +6,19 @@ use cairn_common::ids::InodeId;
 
 use crate::open_files::FileInner;
 
-/// What is lost.
+/// The changes to a file that were lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lost {
-    /// Nothing was waiting: another task has committed it, or given it up.
+    /// Nothing was pending, because another task has already committed or discarded it.
     Nothing,
-    /// Mode, owner or times that a program has set.
+    /// A mode, an owner or times that an application had set.
     Attributes,
-    /// So many written bytes.
+    /// This number of written bytes.
     Bytes(u64),
 }
 
 impl Lost {
-    /// What is not committed of a file.
+    /// Returns the changes to a file that are not on stable storage.
     pub(crate) fn of(file: &FileInner) -> Self {
         match file.dirty.owed_bytes() {
             0 if file.pending.is_none() => Self::Nothing,
@@ -27,7 +27,7 @@ impl Lost {
         }
     }
 
-    /// Logs it for the operator, who looks for what was lost and for nothing else.
+    /// Logs the loss. Only real losses are logged as warnings or errors, because operators search the log for them.
     pub(crate) fn report(self, inode: InodeId, error: &dyn Display) {
         match self {
             Self::Nothing => tracing::debug!(%inode, %error, "a flush failed that had nothing left to write"),

@@ -1,5 +1,6 @@
-//! POSIX semantics without a kernel: what each call does, on any backend. One file a group of calls.
-//! What leases cover is answered from memory ([`from_memory`]); everything else is one request to the cluster (P1).
+//! Implements the POSIX semantics of each call, independently of the kernel and on any backend. Each submodule handles
+//! one group of calls. Whatever leases cover is served from memory ([`from_memory`]), and everything else is one
+//! request to the cluster (P1).
 
 mod accesses;
 pub mod acls;
@@ -71,23 +72,23 @@ use crate::outlive::Bound;
 use crate::recent_recalls::RecentRecalls;
 use crate::settings::MountSettings;
 
-/// Who calls, and the id that follows the call through every server.
+/// The identity of a caller, and the ID that traces its call through every server.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    /// Traces the call.
+    /// The ID that traces the call.
     pub request: RequestId,
-    /// Effective user.
+    /// The effective user ID.
     pub uid: u32,
-    /// Effective group.
+    /// The effective group ID.
     pub gid: u32,
-    /// Permission bits that what it makes is not to have, unless a default access control list decides that.
-    /// Known only of calls that make something.
+    /// The permission bits that are cleared on new inodes, unless a default access control list applies. The umask is
+    /// known only for calls that create an inode.
     pub umask: u32,
-    /// May change a file and leave suid and sgid on it (CAP_FSETID).
+    /// Whether the caller may change a file without clearing its setuid and setgid bits (CAP_FSETID).
     pub keeps_suid_sgid: bool,
 }
 
-/// A mounted file system.
+/// A mounted file system for the duration of one session. It is also called the core.
 pub struct Filesystem {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) settings: MountSettings,
@@ -110,16 +111,16 @@ pub struct Filesystem {
     page_cache: PageCache,
     neighbours: Neighbours,
     pub(crate) recent_recalls: RecentRecalls,
-    /// Tickets of recalls that are being handled.
+    /// The tickets of the recalls that are being handled.
     recalls: Mutex<BTreeSet<u64>>,
-    /// Held while the mount goes over to a new lease epoch.
+    /// Held while the client switches to a new lease epoch.
     taking_over: tokio::sync::Mutex<()>,
     newest_epoch: watch::Sender<LeaseGeneration>,
 }
 
 impl Filesystem {
-    /// A file system on a backend, with its background tasks on the current tokio runtime. `events`
-    /// are what the cluster wants of this mount.
+    /// Creates a file system on a backend, and starts its background tasks on the current tokio runtime. `events`
+    /// delivers the recalls and new lease epochs from the cluster.
     pub fn start(
         backend: Arc<dyn Backend>,
         settings: MountSettings,
@@ -158,7 +159,7 @@ impl Filesystem {
         tokio::spawn(discard::run(Arc::downgrade(&filesystem)));
         tokio::spawn(release_idle::run(Arc::downgrade(&filesystem)));
         tokio::spawn(accesses::run(Arc::downgrade(&filesystem)));
-        // Without a directory of its own a mount logs nothing.
+        // Without directory delegations, the client does not use the operation log.
         if filesystem.settings.delays_names {
             tokio::spawn(logged_mutations::run(Arc::downgrade(&filesystem)));
             tokio::spawn(logged_mutations::reserve_numbers(Arc::downgrade(&filesystem)));
@@ -167,8 +168,7 @@ impl Filesystem {
         filesystem
     }
 
-    /// From here on the caches of this kernel follow the leases. Before it is set nothing may go out
-    /// with a TTL.
+    /// Sets the kernel whose caches are invalidated when leases end. No reply may have a TTL before this is called.
     pub fn set_kernel(&self, kernel: Arc<dyn KernelCaches>) {
         *self.kernel.write() = kernel;
     }
@@ -177,57 +177,57 @@ impl Filesystem {
         self.kernel.read().clone()
     }
 
-    /// Requests answered from memory, and queries sent to the cluster.
+    /// Returns the number of requests served from memory and the number of queries sent to the cluster.
     pub fn hits_and_misses(&self) -> (u64, u64) {
         self.leases.hits_and_misses()
     }
 
-    /// Inodes that are remembered under shared leases.
+    /// Returns the number of inodes that are cached under shared leases.
     pub fn leases_held(&self) -> usize {
         self.leases.lock().len()
     }
 
-    /// The bounds of this mount.
+    /// Returns the client's settings.
     pub fn settings(&self) -> &MountSettings {
         &self.settings
     }
 
-    /// How long a program waits for a call.
+    /// Returns the timeout for an application's call.
     pub(crate) fn bound(&self) -> Bound {
         Bound::new(self.settings.call_timeout, self.backend.transport())
     }
 
-    /// Bytes that are written but not committed.
+    /// Returns the number of bytes that are written but not committed.
     pub fn dirty_bytes(&self) -> u64 {
         self.files.dirty_files().iter().map(|file| file.lock().dirty.bytes()).sum()
     }
 
-    /// Whether it makes changes of names by itself where it can.
+    /// Returns whether the client performs namespace operations locally where it can.
     pub fn makes_changes_itself(&self) -> bool {
         self.log.lock().is_on()
     }
 
-    /// How far the cluster knows of the changes that it has made by itself.
+    /// Returns how many of the locally performed operations have been sent and stored.
     pub fn log_position(&self) -> LogPosition {
         self.log.lock().position()
     }
 
-    /// Changes that it has made and the cluster does not have yet.
+    /// Returns the number of logged operations that the cluster has not stored yet.
     pub fn unsent_operations(&self) -> u64 {
         self.log.lock().unsent()
     }
 
-    /// Bytes that may be written and not committed.
+    /// Returns the size of the space reservation, which limits the written but uncommitted bytes.
     pub fn granted_bytes(&self) -> u64 {
         self.grant.granted()
     }
 
-    /// An open file.
+    /// Returns the open file with this handle number.
     pub fn handle(&self, number: u64) -> Result<Arc<FileHandle>, ClientError> {
         self.handles.get(number)
     }
 
-    /// Attributes from the cluster, as programs on this mount are to see them.
+    /// Merges attributes from the cluster with local state, and returns the attributes that applications should see.
     pub(crate) fn observe(&self, fresh: Attributes) -> Attributes {
         let fresh = self.leases.lock().accesses().shown(fresh);
         match self.files.get(fresh.inode) {
@@ -236,7 +236,7 @@ impl Filesystem {
         }
     }
 
-    /// Flushes a file if it is one that this mount has dirty bytes of.
+    /// Flushes a file if this client has buffered changes for it.
     pub(crate) async fn flush_inode(self: &Arc<Self>, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
         match self.files.get(inode) {
             Some(file) => self.flush_file(request, &file).await,
@@ -244,13 +244,13 @@ impl Filesystem {
         }
     }
 
-    /// Flushes everything that this mount has pending.
+    /// Flushes all of this client's pending changes.
     pub(crate) async fn flush_all(self: &Arc<Self>, request: RequestId) -> Result<(), ClientError> {
         let files = self.files.dirty_files();
         self.store_log_behind(files.iter().map(|file| self.flush_file(request, file))).await
     }
 
-    /// Stores files at the same time, and then the whole log, whatever became of them.
+    /// Stores files concurrently, and then stores the whole log even if some of the files failed.
     async fn store_log_behind(
         &self,
         files: impl Iterator<Item = impl Future<Output = Result<(), ClientError>>>,

@@ -1,5 +1,5 @@
-//! Calls about names. What leases cover is answered from memory; all else is one linearizable request to the metadata
-//! group.
+//! Implements lookups and namespace operations. Whatever leases cover is served from memory, and everything else is one
+//! linearizable request to the metadata group.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::{Caller, Filesystem};
 use crate::backend::unexpected;
 
 impl Filesystem {
-    /// The inode of a name.
+    /// Returns the attributes of the inode that a name refers to.
     pub async fn lookup(&self, caller: Caller, parent: InodeId, name: Name) -> Result<Attributes, ClientError> {
         if let Some(answer) = self.try_lookup(parent, &name) {
             return answer;
@@ -31,7 +31,7 @@ impl Filesystem {
         }
     }
 
-    /// Makes anything but an open file.
+    /// Creates an inode of any type without opening it.
     pub async fn make_node(
         &self,
         caller: Caller,
@@ -70,7 +70,7 @@ impl Filesystem {
         }
     }
 
-    /// A further name of a file. What this mount has written goes first: data before names (P3).
+    /// Creates a hard link. The file's buffered data is flushed first, so that data is stored before names (P3).
     pub async fn link(
         self: &Arc<Self>,
         caller: Caller,
@@ -98,17 +98,17 @@ impl Filesystem {
         Ok(())
     }
 
-    /// The last name of a file is gone. If no program has it open, here or elsewhere, nobody will ever
-    /// read what is dirty.
+    /// Discards the dirty data of a file whose last name has been removed. It does so only if no application on any
+    /// client has the file open, because the data can then never be read.
     fn discard_if_unused(&self, inode: InodeId) {
         let Some(file) = self.files.get(inode) else { return };
         {
             let mut inner = file.lock();
-            // Who opens it from here on finds that it is gone ([`OpenReference::came_too_late`]).
+            // A later open finds that the file is gone ([`OpenReference::came_too_late`]).
             if inner.is_open() || !inner.exclusive_lease.is_unseen(&self.leases.time()) {
                 return;
             }
-            // An answer of before may be on its way, and shows the file without these bytes.
+            // An older response may still be in flight, and would show the file without these bytes.
             if let Some(known) = inner.known.filter(|_| !inner.is_clean()) {
                 inner.discarded = Some(self.unlinked.keep(inner.shown(known)));
             }
@@ -118,7 +118,8 @@ impl Filesystem {
         self.files.unmark_if_clean(&file);
     }
 
-    /// Expected dentries: the directories that the kernel takes these names for. To be read before anything waits.
+    /// Returns the expected dentries: the directories that these names refer to in the kernel's cache. Must be called
+    /// before the operation first waits.
     fn expected_dentries<const N: usize>(&self, places: [(InodeId, &Name); N]) -> Vec<TakenFor> {
         let kernel = self.kernel();
         let expected = places.into_iter().filter_map(|(parent, name)| {
@@ -130,7 +131,7 @@ impl Filesystem {
     /// Removes an empty directory.
     pub async fn remove_directory(&self, caller: Caller, parent: InodeId, name: Name) -> Result<(), ClientError> {
         let expected_dentries = self.expected_dentries([(parent, &name)]);
-        // The kernel has just looked it up, so this is in memory.
+        // The kernel has just looked up the directory, so it is cached.
         let gone = self.try_lookup(parent, &name).and_then(Result::ok);
         self.submit_expecting(caller.request, Mutation::RemoveDirectory { parent, name }, expected_dentries).await?;
         if let Some(gone) = gone {
@@ -139,8 +140,8 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Renames. A file whose bytes are not committed is flushed first, so that a crash never leaves
-    /// the new name with less than the old contents or all of the new (P3).
+    /// Renames an entry. A file with uncommitted data is flushed first, so that after a crash the new name has either
+    /// its old contents or all of the new contents (P3).
     pub async fn rename(
         self: &Arc<Self>,
         caller: Caller,
@@ -157,7 +158,7 @@ impl Filesystem {
         }
         let known = |parent, name| self.try_lookup(parent, name).and_then(Result::ok);
         let replaced = if mode == RenameMode::Replace { known(new_parent, &new_name) } else { None };
-        // Onto another name of the same inode nothing changes.
+        // A rename onto another name of the same inode changes nothing.
         let moved = replaced.and_then(|_| known(parent, &name)).map(|moved| moved.inode);
         let mutation = Mutation::Rename { parent, name, new_parent, new_name, mode };
         self.submit_expecting(caller.request, mutation, expected_dentries).await?;
@@ -178,7 +179,7 @@ impl Filesystem {
         }
     }
 
-    /// Target of a symlink.
+    /// Returns the target of a symlink.
     pub async fn read_link(&self, caller: Caller, inode: InodeId) -> Result<Bytes, ClientError> {
         let target = match self.try_read_link(inode) {
             Some(target) => target,

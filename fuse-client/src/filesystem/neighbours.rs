@@ -1,6 +1,6 @@
-//! Attributes by the page. Who asks for several names of a directory one after another mostly goes on with the others:
-//! `ls -l` of a long directory, `find`, `git status`. One request then brings the attributes of many entries, with leases,
-//! and the names that follow are answered from memory.
+//! Prefetches attributes. An application that looks up several names in a directory usually continues with the others,
+//! as `ls -l` of a large directory, `find` and `git status` do. One request then fetches the attributes of a page of
+//! entries, with leases, and the following lookups are served from memory.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,25 +14,26 @@ use parking_lot::Mutex;
 use super::Filesystem;
 use super::recent_directories::RecentDirectories;
 
-/// From this request for a name of a directory on, a page of entries is requested instead.
+/// The number of cache misses in a directory at which the client starts to fetch whole pages of entries.
 const MISSES: u32 = 3;
 
-/// Directories of which names were requested a moment ago.
+/// The directories in which lookups have recently missed the cache.
 #[derive(Debug, Default)]
 pub(super) struct Neighbours(Mutex<RecentDirectories<Misses>>);
 
-/// Requests for names of a directory.
+/// The recent cache misses in one directory.
 #[derive(Debug, Default)]
 struct Misses {
     count: u32,
-    /// Held while a page is requested: others wait for that instead of requesting the same.
+    /// Held while a page is being fetched, so that other lookups wait for it instead of fetching the same page.
     fetching: Arc<tokio::sync::Mutex<()>>,
-    /// Cookies of the page that was requested last. What it did not bring is held by another mount.
+    /// The cookie range of the page that was fetched last. Attributes that were missing from it belong to inodes that
+    /// another client holds exclusively.
     brought: Range<u64>,
 }
 
 impl Neighbours {
-    /// A name is not in memory. Answers whether a page is worth it.
+    /// Counts a cache miss. Returns the directory's `fetching` lock if a page should be fetched.
     fn missed(&self, directory: InodeId) -> Option<Arc<tokio::sync::Mutex<()>>> {
         let mut directories = self.0.lock();
         let misses = directories.touch(directory)?;
@@ -44,12 +45,12 @@ impl Neighbours {
         self.0.lock().noted(directory).is_some_and(|misses| misses.brought.contains(&cookie))
     }
 
-    /// A page came. `is_found`: the name for which it was requested is known now.
+    /// Records a fetched page. `is_found` means that the name for which it was fetched is now cached.
     fn brought(&self, directory: InodeId, cookies: Range<u64>, is_found: bool) {
         if let Some(misses) = self.0.lock().noted(directory) {
             misses.brought = cookies;
             if !is_found {
-                // A program that looks at a few names of a long directory is not to read all of it.
+                // An application that looks up a few names in a large directory must not cause all of it to be read.
                 misses.count = 0;
             }
         }
@@ -57,9 +58,9 @@ impl Neighbours {
 }
 
 impl Filesystem {
-    /// A name is to be requested from the cluster. Perhaps brings it, and the entries behind it, into memory.
+    /// Prefetches a missing entry and the entries that follow it, if the directory has had enough recent misses.
     pub(super) async fn bring_neighbours(&self, request: RequestId, directory: InodeId, name: &Name) {
-        // What other mounts change would be recalled entry by entry.
+        // If other clients are changing the directory, the prefetched leases would be recalled one by one.
         if self.recent_recalls.contains(directory, self.leases.time().now) {
             return;
         }
@@ -77,7 +78,7 @@ impl Filesystem {
             limit: tunables().prefetch_page_entries,
             attributes: true,
         };
-        // Whatever is wrong, the request for the name itself finds out.
+        // Errors are ignored here, because the lookup of the name itself reports them.
         if let Ok(QueryResult::Entries { entries, .. }) = self.query(request, query).await {
             let last = entries.last().map_or(after, |entry| entry.cookie);
             let is_found = self.try_lookup(directory, name).is_some();

@@ -1,7 +1,8 @@
-//! Orphaned open registrations: the cluster keeps a file for this mount, and the mount does not know it. They arise
-//! when another mount removes a file's last name and this one does not answer whether it has the file open: the leader
-//! then registers it as a reader, because nobody may lose what is open. Once the mount answers again it takes these
-//! registrations over, and gives back what no program uses. Else such files would stay until the session ends.
+//! Releases orphaned registrations, by which the cluster keeps a file open for this client without the client's
+//! knowledge. They arise when another client removes a file's last name while this client is unresponsive. The leader
+//! cannot ask whether the file is open here, so it registers this client as a reader to protect the file. When the
+//! client is reachable again, it adopts these registrations and releases those that no application uses. Otherwise the
+//! files would remain until the session ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +17,11 @@ use super::Filesystem;
 use crate::backend::unexpected;
 use crate::open_files::OpenReference;
 
-/// Pause between looks whether the leader has heard from this mount.
+/// The interval at which the client checks whether the leader has renewed its leases.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Some of the files that the cluster keeps open for this client's readers. The server may return fewer than were requested,
-/// so only an empty response shows that there are no more.
+/// One page of the files that the cluster keeps open for this client's readers. The server may return fewer than were
+/// requested, so only an empty response shows that there are no more.
 struct RegistrationPage {
     inodes: Vec<InodeId>,
     /// The page says nothing about inodes with a larger number.
@@ -28,9 +29,10 @@ struct RegistrationPage {
 }
 
 impl Filesystem {
-    /// Takes over what was registered before the leader heard from this mount again.
+    /// Adopts the registrations that the leader made while this client was unresponsive.
     pub(super) async fn take_over_orphaned_registrations(self: Arc<Self>, generation: LeaseGeneration) {
-        // With its leases the leader says that it has: from then on it recalls, and registers nothing by itself.
+        // Valid leases show that the leader has heard from this client. From then on it sends recalls instead of
+        // registering the client automatically.
         while !self.leases.time().shared_valid() {
             if *self.newest_epoch.borrow() != generation || self.backend.is_fenced() {
                 return;
@@ -44,7 +46,7 @@ impl Filesystem {
         }
     }
 
-    /// Answers how many there were.
+    /// Adopts the orphaned registrations and returns their number.
     async fn find_orphaned_registrations(self: &Arc<Self>) -> Result<usize, ClientError> {
         let (mut after, mut count) = (InodeId(0), 0);
         loop {
@@ -52,7 +54,8 @@ impl Filesystem {
             let unknown: Vec<_> = page.inodes.iter().filter_map(|inode| self.hold_if_unregistered(*inode)).collect();
             let mut complete_to = page.complete_to;
             if !unknown.is_empty() {
-                // Now that nobody here registers or releases them: some may have been released since the first query.
+                // Query again now that the registrations are locked, because some may have been released since the
+                // first query.
                 let Some(still) = self.open_registrations(after).await? else { return Ok(count) };
                 for (reference, _registering) in
                     unknown.iter().filter(|(reference, _)| still.inodes.contains(&reference.file().inode))
@@ -67,7 +70,8 @@ impl Filesystem {
         }
     }
 
-    /// Keeps a file as it is if the cluster should not know of its readers. Where an open is in flight, it does.
+    /// Locks a file's registration if the client believes that the file is not registered for reading. Returns `None`
+    /// while an open is in flight, because that open registers the file.
     fn hold_if_unregistered(self: &Arc<Self>, inode: InodeId) -> Option<(OpenReference, OwnedMutexGuard<()>)> {
         let reference = self.files.reference(inode, OpenMode::Read);
         let registering = reference.file().registering.clone().try_lock_owned().ok()?;
@@ -75,7 +79,7 @@ impl Filesystem {
         (!is_known).then_some((reference, registering))
     }
 
-    /// The page behind `after`, or `None` if there are no more.
+    /// Returns the page that follows `after`, or `None` if there are no more.
     async fn open_registrations(&self, after: InodeId) -> Result<Option<RegistrationPage>, ClientError> {
         let query =
             Query::KeptForReaders { session: self.backend.session(), after, limit: tunables().registrations_page };

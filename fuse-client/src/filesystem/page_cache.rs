@@ -1,6 +1,6 @@
-//! What the kernel's pages of a file are worth. The kernel fills them by READs and WRITEs, and gives programs what is
-//! in them without a request. So this mount notes where a lease covers them, and has the kernel drop the others before
-//! a program gets any of them.
+//! Tracks whether the kernel's cached pages of a file are valid. The kernel fills pages with READs and WRITEs, and then
+//! serves applications from them without a request. The client therefore records which pages no lease covers, and makes
+//! the kernel drop those before an application can read them.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,33 +16,33 @@ use tokio::time::Instant;
 use super::writes::Place;
 use super::{Caller, Filesystem};
 
-/// So long after a READ pages that it has filled may be new.
+/// The time after a READ for which the pages that it filled count as possibly new.
 const READ_LATELY: Duration = Duration::from_secs(60);
-/// Files that were read, of which old ones are looked for.
+/// The number of tracked files at which expired entries are removed from `read_at`.
 const FILES_READ: usize = 1024;
-/// So long a write past the pages waits until they are dropped.
+/// The time for which a write that bypasses the page cache waits for the affected pages to be dropped.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What is known of the kernel's pages, by file.
+/// The client's knowledge of the kernel's pages, per file.
 #[derive(Debug, Default)]
 pub(super) struct PageCache {
-    /// Files of which the kernel may have pages that no lease covers.
+    /// The files for which the kernel may have pages that no lease covers.
     unleased: Mutex<HashMap<InodeId, Unleased>>,
     fills: AtomicU64,
-    /// When a READ came last that fills pages of a file.
+    /// The time of the last READ that filled pages of each file.
     read_at: Mutex<HashMap<InodeId, Instant>>,
-    /// Files that have WRITEs which wait for the cluster, and how many.
+    /// The number of WRITEs per file that are waiting for the cluster.
     writes: Arc<Mutex<HashMap<InodeId, u32>>>,
-    /// Files of which the kernel has pages from before the session.
+    /// The files for which the kernel has pages from an earlier session.
     inherited: Mutex<HashSet<InodeId>>,
-    /// Open files whose pages were recalled, and of which none has been filled under a lease since.
+    /// The open files whose pages were recalled and that have had no page filled under a lease since.
     recalled: Mutex<HashMap<InodeId, PageRecall>>,
 }
 
 /// The state of the latest recall of a file's pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PageRecall {
-    /// The number tells it from earlier recalls that are still running.
+    /// The recall is running. The number distinguishes it from earlier recalls that are still running.
     Running(u64),
     Done,
 }
@@ -50,13 +50,13 @@ enum PageRecall {
 /// Pages of a file that no lease covers.
 #[derive(Clone, Copy, Debug)]
 struct Unleased {
-    /// Number of the request that has filled the last of them.
+    /// The number of the request that filled the most recent of these pages.
     newest: u64,
-    /// The kernel was told to drop them, by an answer that it may have thrown away.
+    /// Whether a reply has told the kernel to drop the pages. The kernel may have discarded that reply.
     told: bool,
 }
 
-/// A WRITE that waits for the cluster, until it is dropped.
+/// Counts a WRITE as waiting for the cluster until this guard is dropped.
 #[derive(Debug)]
 struct WaitingWrite {
     writes: Arc<Mutex<HashMap<InodeId, u32>>>,
@@ -80,58 +80,62 @@ impl Drop for WaitingWrite {
 pub struct KernelWrite {
     /// The file.
     pub inode: InodeId,
-    /// The open file.
+    /// The handle of the open file.
     pub handle: u64,
-    /// Where it goes, unless it appends.
+    /// The offset of the write, unless it appends.
     pub offset: u64,
-    /// Its bytes are in none of the kernel's pages.
+    /// Whether the write bypasses the page cache.
     pub past_pages: bool,
-    /// It stores pages that programs have changed through a mapping: all of their bytes, changed or not.
+    /// Whether this is the writeback of pages that were modified through a memory mapping. It then contains all bytes
+    /// of those pages, including the unchanged ones.
     pub stores_mapping: bool,
-    /// The descriptor has O_APPEND now.
+    /// Whether the descriptor currently has O_APPEND.
     pub append: bool,
-    /// The descriptor has O_DIRECT now.
+    /// Whether the descriptor currently has O_DIRECT.
     pub direct: bool,
-    /// The bytes are to be on stable storage when it returns: O_SYNC, O_DSYNC or RWF_DSYNC.
+    /// Whether the data must be on stable storage when the write returns (O_SYNC, O_DSYNC or RWF_DSYNC).
     pub synchronous: bool,
 }
 
 impl KernelWrite {
-    /// Whether nobody else syncs it: Linux follows a write up with an fsync only where it goes through pages
-    /// (`fuse_cache_write_iter`).
+    /// Returns whether the client itself must sync the write. Linux sends an fsync after a synchronous write only if
+    /// the write goes through the page cache (`fuse_cache_write_iter`).
     fn must_sync(&self) -> bool {
         self.synchronous && (self.direct || self.past_pages)
     }
 
-    /// Whether it appends through the page cache, as it does when `fcntl` sets O_APPEND after the open. The kernel has then
-    /// copied the bytes to the end of the file as it last saw it, which another client may have moved since.
+    /// Returns whether the write appends through the page cache, which happens when `fcntl` sets O_APPEND after the
+    /// open. The kernel has then copied the bytes to the last end of file that it saw, and another client may have
+    /// changed the length since.
     fn appends_through_pages(&self) -> bool {
         self.append && !self.past_pages
     }
 
-    /// Offset and length of what it changes; a length of 0 goes to the end. Where the end was, the kernel need not know.
+    /// Returns the offset and length of the changed range, where a length of 0 extends to the end. An append returns
+    /// the whole file, because the kernel may not know where the file ended.
     fn range(&self, bytes: usize) -> (u64, u64) {
         if self.append { (0, 0) } else { (self.offset, bytes as u64) }
     }
 }
 
 impl PageCache {
-    /// Pages are filled that no lease covers, or lose their lease. They are dropped by the answer to the next GETATTR
-    /// that the kernel sends before it gives a program anything out of them. Until then no attributes get a TTL.
+    /// Records that a file has pages that were filled without a lease or have lost their lease. The kernel sends a
+    /// GETATTR before it serves data from them, and the reply makes it drop them. Until then, the file's attributes get
+    /// no TTL.
     pub(super) fn fills_unleased(&self, inode: InodeId) {
         let newest = self.fills.fetch_add(1, Ordering::Relaxed);
         self.unleased.lock().insert(inode, Unleased { newest, told: false });
     }
 
-    /// Number of the request that has filled the last of them, if there are any.
+    /// Returns the number of the request that filled the most recent unleased page, if there are any.
     fn newest_unleased(&self, inode: InodeId) -> Option<u64> {
         self.unleased.lock().get(&inode).map(|pages| pages.newest)
     }
 
-    /// They are gone, up to this one.
+    /// Records that the kernel has dropped the unleased pages that requests up to `newest` had filled.
     fn dropped_unleased(&self, inode: InodeId, newest: u64) {
         let mut unleased = self.unleased.lock();
-        // Nobody has read meanwhile.
+        // The entry is removed only if no pages have been filled in the meantime.
         if unleased.get(&inode).is_some_and(|pages| pages.newest == newest) {
             unleased.remove(&inode);
         }
@@ -151,28 +155,29 @@ impl PageCache {
         read_at.insert(inode, now);
     }
 
-    /// Whether pages may be new that a READ has filled.
+    /// Returns whether a READ has recently filled pages of the file.
     fn was_read_lately(&self, inode: InodeId) -> bool {
         self.read_at.lock().get(&inode).is_some_and(|at| at.elapsed() < READ_LATELY)
     }
 
-    /// The kernel has pages of a file from before the session.
+    /// Records that the kernel has pages of a file from an earlier session.
     pub(super) fn inherits(&self, inode: InodeId) {
         self.inherited.lock().insert(inode);
         self.fills_unleased(inode);
     }
 
-    /// Files of which it has.
+    /// Returns the files for which the kernel has pages from an earlier session.
     pub(super) fn inherited(&self) -> Vec<InodeId> {
         self.inherited.lock().iter().copied().collect()
     }
 
-    /// They are dropped.
+    /// Records that the kernel has dropped a file's pages from an earlier session.
     pub(super) fn dropped_inherited(&self, inode: InodeId) {
         self.inherited.lock().remove(&inode);
     }
 
-    /// Whether a WRITE would put the past over what other mounts have written.
+    /// Returns whether a WRITE contains pages from an earlier session, which would overwrite other clients' newer
+    /// writes.
     fn is_of_the_past(&self, write: &KernelWrite) -> bool {
         write.stores_mapping && self.inherited.lock().contains(&write.inode)
     }
@@ -184,8 +189,8 @@ impl PageCache {
 }
 
 impl Filesystem {
-    /// A READ has come that fills pages. To be called before any byte is read: a GETATTR that comes meanwhile waits
-    /// for it.
+    /// Records a READ that fills pages. Must be called before any data is read, because a GETATTR that arrives in the
+    /// meantime waits for the READ.
     pub fn reads_into_pages(&self, inode: InodeId) {
         self.page_cache.note_read(inode);
         self.fills_pages(inode);
@@ -199,34 +204,36 @@ impl Filesystem {
         }
     }
 
-    /// Whether the kernel may have pages of a file that it filled under a lease.
+    /// Returns whether the kernel may have pages of a file that it filled under a lease.
     pub(super) fn may_have_leased_pages(&self, inode: InodeId) -> bool {
         self.page_cache.recalled.lock().get(&inode) != Some(&PageRecall::Done)
     }
 
-    /// Whether the kernel may have pages of a file that no lease covers.
+    /// Returns whether the kernel may have pages of a file that no lease covers.
     pub(super) fn has_unleased_pages(&self, inode: InodeId) -> bool {
         self.page_cache.has_unleased(inode)
     }
 
-    /// A program reads, and the answer about the length is about to be sent. Answers whether it has to have the kernel
-    /// drop pages that no lease covers.
+    /// Returns whether a reply must make the kernel drop pages that no lease covers. This is called just before the
+    /// client replies to the GETATTR that precedes a cached read.
     pub fn answer_drops_pages(&self, inode: InodeId) -> bool {
         let mut unleased = self.page_cache.unleased.lock();
         let Some(pages) = unleased.get_mut(&inode) else { return false };
         if std::mem::replace(&mut pages.told, true) {
-            // It has thrown away one answer at most.
+            // The kernel discards at most one such reply, so the second one is enough.
             unleased.remove(&inode);
         }
         true
     }
 
-    /// Has the kernel drop them beside a WRITE that is about to be answered, because mappings show them without a
-    /// request. That begins before the answer: what the program does next may be the first to request a length that
-    /// another mount has changed, and a notification would have the kernel throw that answer away.
+    /// Makes the kernel drop the unleased pages at the end of a WRITE, because memory mappings expose them without a
+    /// request. The invalidation starts before the reply to the WRITE. The application's next call may be the first to
+    /// request a length that another client has changed, and a later notification would make the kernel discard that
+    /// reply.
     async fn drop_pages_beside_write(self: &Arc<Self>, inode: InodeId) {
         let Some(newest) = self.page_cache.newest_unleased(inode) else { return };
-        // While others wait for the cluster it would wait for their pages: the last of them does it.
+        // The invalidation would block on the pages of other WRITEs that are waiting for the cluster, so the last WRITE
+        // starts it.
         if !self.page_cache.writes.lock().contains_key(&inode) {
             let filesystem = self.clone();
             let gone = Box::new(move || filesystem.page_cache.dropped_unleased(inode, newest));
@@ -234,8 +241,8 @@ impl Filesystem {
         }
     }
 
-    /// The kernel may have forgotten an inode, and its pages with it. It may also know it from elsewhere: then they are
-    /// dropped when it is used next.
+    /// Checks whether the kernel has dropped an inode together with its pages. If the kernel still has the inode, its
+    /// unleased pages are dropped when it is next used.
     pub(super) fn forgot_pages(self: &Arc<Self>, inode: InodeId) {
         self.page_cache.recalled.lock().remove(&inode);
         let Some(newest) = self.page_cache.newest_unleased(inode) else { return };
@@ -247,16 +254,17 @@ impl Filesystem {
         });
     }
 
-    /// The lease that covers a file's pages ends.
+    /// Invalidates a file's pages because the lease that covers them is ending.
     pub(super) async fn recall_pages(&self, inode: InodeId) {
         let running = PageRecall::Running(self.page_cache.fills.fetch_add(1, Ordering::Relaxed));
-        // The kernel knows an open file, so it will forget it later, which removes the entry.
+        // The kernel has the inode of an open file, so it will send a FORGET later, which removes this entry.
         if self.files.get(inode).is_some_and(|file| file.is_open()) {
             self.page_cache.recalled.lock().insert(inode, running);
         }
         if self.page_cache.writes.lock().contains_key(&inode) {
-            // The kernel holds the pages of a WRITE until it is answered, and that may wait for the mount that waits
-            // for this. They are dropped before the kernel gives any of them to a program.
+            // The kernel locks the pages of a WRITE until the reply, and that WRITE may be waiting for the client that
+            // is waiting for this recall. The pages are instead dropped before the kernel serves them to an
+            // application.
             self.page_cache.fills_unleased(inode);
             self.kernel().invalidate_attributes(inode).await;
         } else {
@@ -267,7 +275,7 @@ impl Filesystem {
         }
     }
 
-    /// Takes a WRITE in without waiting; None if it has to wait.
+    /// Buffers a WRITE without waiting. Returns `None` if the write has to wait.
     pub fn try_write_for_kernel(
         self: &Arc<Self>,
         caller: Caller,
@@ -285,16 +293,16 @@ impl Filesystem {
         }
         let is_at_end = || self.try_attributes(write.inode).is_some_and(|shown| shown.size == write.offset);
         if write.appends_through_pages() && !is_at_end() {
-            // Its pages must be dropped, which waits.
+            // The pages of this write must be dropped, which requires waiting.
             return None;
         }
         let handle = self.handle(write.handle).ok()?;
-        // A refusal has pages to drop, which waits.
+        // After a rejected write the pages must be dropped, which requires waiting.
         let written = self
             .try_write_to(caller, handle.file(), Place::new(write.offset, write.append), data)
             .filter(Result::is_ok);
         if written.is_some() && write.past_pages && self.page_cache.was_read_lately(write.inode) {
-            // A READ has come beside it, and may have brought older bytes.
+            // A concurrent READ may have filled pages with older data.
             self.page_cache.fills_unleased(write.inode);
             let (filesystem, inode) = (self.clone(), write.inode);
             self.runtime.spawn(async move { filesystem.drop_pages_beside_write(inode).await });
@@ -302,7 +310,7 @@ impl Filesystem {
         written
     }
 
-    /// A WRITE that has to wait. A recall may leave pages that it has filled without a lease.
+    /// Handles a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
     pub async fn write_for_kernel(
         self: &Arc<Self>,
         caller: Caller,
@@ -315,7 +323,7 @@ impl Filesystem {
         let waiting = self.page_cache.write_waits(write.inode);
         let written = self.write_and_sync(caller, &write, data).await;
         if written.is_err() && !write.past_pages && !write.stores_mapping {
-            // Linux has copied the bytes into its pages first, and not every version takes them back.
+            // Linux has already copied the bytes into its pages, and not every version reverts that after an error.
             self.page_cache.fills_unleased(write.inode);
         }
         if write.appends_through_pages() {
@@ -345,18 +353,18 @@ impl Filesystem {
         Ok(written)
     }
 
-    /// Bytes were written past the pages of a file, and are about to be acknowledged. Linux has dropped the pages
-    /// before it sent them, and does so again only behind a write that its program waits for: what reads have
-    /// brought beside an asynchronous one would stay.
+    /// Drops the cached pages in a range that a write has changed while bypassing the page cache, before the write is
+    /// acknowledged. Linux drops them before it sends the write, but does so again afterwards only if the application
+    /// waits for the write. Pages that were read during an asynchronous write would otherwise stay cached.
     async fn written_past_pages(&self, inode: InodeId, (offset, length): (u64, u64)) {
-        // Who reads from here on reads what was written.
+        // Any read that starts from now on returns the new data.
         if !self.page_cache.was_read_lately(inode) {
             return;
         }
         let kernel = self.kernel();
         let dropped = tokio::time::timeout(PATIENCE, kernel.invalidate_range(inode, offset, length)).await;
         if dropped != Ok(true) {
-            // They are dropped before a program is given any of them.
+            // The pages are instead dropped before the kernel serves them to an application.
             self.page_cache.fills_unleased(inode);
         }
     }

@@ -1,5 +1,5 @@
-//! fallocate(2) and copy_file_range(2): changes of ranges that the metadata group makes alone, behind
-//! what was written before. No bytes travel.
+//! Implements fallocate(2) and copy_file_range(2). The metadata group applies these changes after all earlier writes,
+//! and no file data is transferred.
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use super::{Caller, Filesystem};
 use crate::backend::unexpected;
 use crate::open_files::{FileHandle, FileState};
 
-/// Files up to this size are copied by their bytes.
+/// The size up to which a file is copied by reading and writing its data.
 const SMALL_BYTES: u64 = 256 << 10;
 
 impl Filesystem {
-    /// Allocates, zeroes or empties a range of a file. `keep_size`: the file does not grow, and nothing is
-    /// allocated behind its end.
+    /// Allocates, zeroes or deallocates a range of a file. With `keep_size`, the file does not grow, and nothing is
+    /// allocated beyond its end.
     ///
     /// # Errors
-    /// `FileTooBig`; `NoSpace` when more is to be allocated than the cluster has free: no space is set
-    /// apart, so a later write may fail with it all the same.
+    /// Returns `FileTooBig` if the range exceeds the maximum file size, and `NoSpace` if it exceeds the cluster's free
+    /// space. No space is reserved, so a later write can still fail with `NoSpace`.
     pub async fn allocate(
         self: &Arc<Self>,
         caller: Caller,
@@ -58,11 +58,12 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Copies a range of a file to a file (perhaps the same) without moving bytes. Answers how many bytes were copied;
-    /// fewer than asked for at the end of the source, or when the range has very many extents.
+    /// Copies a range to another file, or within one file, without transferring data. Returns the number of bytes
+    /// copied. That is less than requested at the end of the source, or if the range has very many extents.
     ///
     /// # Errors
-    /// `Invalid` for ranges of one file that overlap; `FileTooBig`.
+    /// Returns `Invalid` for overlapping ranges of one file, and `FileTooBig` if the result would exceed the maximum
+    /// file size.
     pub async fn copy_range(
         self: &Arc<Self>,
         caller: Caller,
@@ -78,8 +79,8 @@ impl Filesystem {
         self.change_range(caller.request, file, mutation).await
     }
 
-    /// Whether a copy is left to the kernel, because the file is so small that it does it better: it has the pages of what
-    /// was written or read lately, and what it writes may wait in memory. Equal blocks are stored once all the same.
+    /// Returns whether a copy is left to the kernel, which is faster for small files. The kernel has recently used
+    /// pages in its cache, and its writes can be buffered. Identical blocks are still stored only once.
     pub async fn leaves_copy_to_kernel(&self, source: &FileHandle, to: &FileHandle) -> bool {
         let (from, file) = (source.file(), to.file());
         let is_small = self.try_attributes_of(from).is_some_and(|shown| shown.size <= SMALL_BYTES);
@@ -90,7 +91,8 @@ impl Filesystem {
         leaves
     }
 
-    /// The kernel sends no READ, or none for pages that it has, so it does not know that this counts as one.
+    /// Records a copy as a read of its source. The kernel sends no READ for the copy, or none for cached pages, so it
+    /// does not expect the access time to change.
     async fn is_read_by_copy(&self, source: &FileHandle) {
         self.handle_accessed(source);
         self.kernel().invalidate_attributes(source.file().inode).await;

@@ -1,5 +1,5 @@
-//! A read of a file: extents of the newest version seen, blocks, and the dirty bytes of this mount
-//! over them.
+//! Reads files. A read resolves the extents of the newest known version, fetches their blocks, and overlays this
+//! client's dirty bytes.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use crate::extent_page::ExtentPage;
 use crate::filesystem::Filesystem;
 use crate::open_files::{FileHandle, FileState};
 
-/// Reads that end before it are answered without a look at what the program may read next.
+/// Reads that end at or before this offset may be served without considering read-ahead.
 const SMALL_READ_BYTES: u64 = 128 << 10;
 
-/// What a read stands on, taken at one moment.
+/// A consistent snapshot of the file state that a read needs.
 struct View {
     end: u64,
     remote_size: u64,
@@ -28,7 +28,7 @@ struct View {
 }
 
 impl Filesystem {
-    /// Reads at most `length` bytes; fewer only at the end of the file.
+    /// Reads up to `length` bytes. Returns fewer only at the end of the file.
     pub async fn read(
         self: &Arc<Self>,
         request: RequestId,
@@ -39,7 +39,7 @@ impl Filesystem {
         let file = handle.file();
         self.handle_accessed(handle);
         let (view, mut buffer, sequential) = loop {
-            // The newest there is: a lease says that it is known, or the leader answers.
+            // This ensures that the known version is the newest, either through a lease or by asking the leader.
             self.attributes(request, file.inode).await?;
             let view = view(file, offset, u64::from(length));
             if offset >= view.end {
@@ -52,13 +52,15 @@ impl Filesystem {
                 let target = &mut buffer[..(remote_end - offset) as usize];
                 let extents = self.extents(request, file, view.version, (offset, remote_end)).await?;
                 if file.lock().remote_size() < remote_end {
-                    // The file was truncated after its length was read. What is gone must not be returned as zeros.
+                    // The file was truncated after its length was read. The truncated range must not be returned as
+                    // zeros.
                     continue;
                 }
                 let reading = self.read_extents(request, &extents, offset, target, sequential);
                 let Some(read) = self.unless_converted(request, file, &extents, reading).await else { continue };
                 match read {
-                    // Deleted: the file was changed while it was read, and needs the block no more.
+                    // The block may have been deleted because the file changed during the read and no longer references
+                    // it.
                     Err(ClientError::NoReplica { .. }) if self.has_changed(request, file, view.version).await? => {
                         continue;
                     }
@@ -77,7 +79,7 @@ impl Filesystem {
         Ok(buffer)
     }
 
-    /// Whether the file has other bytes than this version of it.
+    /// Returns whether the file's current data version differs from `version`.
     async fn has_changed(
         &self,
         request: RequestId,
@@ -88,7 +90,7 @@ impl Filesystem {
         Ok(file.lock().version() != version)
     }
 
-    /// Fills `target` with the bytes of extents; holes stay as they are (zeros).
+    /// Fills `target` with the data of the extents. Holes are left as zeros.
     async fn read_extents(
         self: &Arc<Self>,
         request: RequestId,
@@ -100,7 +102,7 @@ impl Filesystem {
         let mut fetches = Vec::new();
         let (mut rest, mut at) = (target, offset);
         for extent in extents {
-            // Extents that overlap are a defect of the server: an error of this read, and no panic.
+            // Overlapping extents indicate a bug in the server. They fail this read instead of causing a panic.
             let Some(hole) = extent.offset.checked_sub(at) else { return Err(unexpected("a query for extents")) };
             let (_, from) = rest.split_at_mut(hole as usize);
             let (part, behind) = from.split_at_mut(extent.length as usize);
@@ -117,7 +119,7 @@ impl Filesystem {
         try_join_all(fetches).await.map(|_| ())
     }
 
-    /// The extents within `[from, to)`, cut to it, of `version` or newer.
+    /// Returns the extents within `[from, to)`, clipped to that range, of `version` or a newer version.
     async fn extents(
         &self,
         request: RequestId,
@@ -134,8 +136,8 @@ impl Filesystem {
         Ok(found)
     }
 
-    /// The first of these extents, as many as one answer has, and up to where they are all: behind `from`, at most
-    /// `to`.
+    /// Returns the first extents of a range, as many as fit into one response. Also returns the offset up to which they
+    /// are complete, which is greater than `from` and at most `to`.
     pub(crate) async fn extents_page(
         &self,
         request: RequestId,
@@ -160,7 +162,7 @@ impl Filesystem {
         Ok((found, end))
     }
 
-    /// The same from memory; `None` if that does not have it.
+    /// Returns the extents within `[from, to)` from memory, or `None` if they are not cached.
     fn known_extents(&self, file: &FileState, version: DataVersion, from: u64, to: u64) -> Option<Vec<Extent>> {
         let mut inner = file.lock();
         if let Some(extents) = inner.extents.lookup(version, from, to) {
@@ -171,8 +173,8 @@ impl Filesystem {
         inner.extents.lookup(version, from, to)
     }
 
-    /// The same of a handle. Reads that end behind [`SMALL_READ_BYTES`] are not answered here: for them blocks are
-    /// fetched that the program may read next.
+    /// Like [`Self::try_read`], for a handle number. Reads that end beyond [`SMALL_READ_BYTES`] are not served here,
+    /// because they may need to start read-ahead.
     pub fn try_read_of(&self, handle: u64, offset: u64, length: u32) -> Option<Vec<u8>> {
         if offset.saturating_add(length.into()) > SMALL_READ_BYTES {
             return None;
@@ -181,7 +183,7 @@ impl Filesystem {
         self.try_read(&handle, offset, length)
     }
 
-    /// A read from memory; `None` if it needs the metadata servers, or a block that is not here.
+    /// Reads from memory. Returns `None` if the read needs the metadata servers or a block that is not in memory.
     pub fn try_read(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>> {
         let file = handle.file();
         self.try_attributes(file.inode)?;
@@ -211,7 +213,7 @@ impl Filesystem {
         Some(buffer)
     }
 
-    /// Begins to fetch the blocks behind `from`, as far as their extents are known.
+    /// Starts to fetch the blocks that follow `from`, as far as their extents are known.
     fn read_ahead(self: &Arc<Self>, request: RequestId, file: &Arc<FileState>, from: u64) {
         let span = u64::from(self.settings.read_ahead_blocks) * tunables().block_bytes;
         let extents = {
@@ -234,7 +236,7 @@ fn view(file: &FileState, offset: u64, length: u64) -> View {
     View { end, remote_size: inner.remote_size(), version: inner.version(), dirty: inner.shown_bytes(offset, end) }
 }
 
-/// Whether the dirty bytes leave no gap in `[from, to)`.
+/// Returns whether the dirty bytes cover all of `[from, to)`.
 fn covers(dirty: &[(u64, Bytes)], from: u64, to: u64) -> bool {
     let mut at = from;
     for (start, bytes) in dirty {

@@ -1,12 +1,12 @@
-//! Recalls: leases go back to the cluster, because another mount waits for them. The order is:
+//! Handles recalls, by which the leader takes back a lease that another client is waiting for. The steps are:
 //!
-//! 1. Nothing new is cached, here or in the kernel.
-//! 2. The kernel's caches are invalidated; meanwhile this mount goes on taking in writes and answering reads.
-//! 3. What is dirty is flushed, the cluster told of locks, and the exclusive lease given up.
-//! 4. The recall is answered.
+//! 1. The client stops caching new data about the inode, both in its own cache and in the kernel.
+//! 2. It invalidates the kernel's caches, while it continues to accept writes and serve reads.
+//! 3. It flushes the dirty data, reports its locks to the cluster, and releases the exclusive lease.
+//! 4. It acknowledges the recall.
 //!
-//! Each recall is a task of its own, and none waits for another: shared ones need nobody else, exclusive ones need
-//! commits that pass.
+//! Each recall runs in its own task, and no recall waits for another. A shared recall depends on no other request, and
+//! an exclusive recall depends only on commits, which do not wait for other clients.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -23,20 +23,20 @@ use super::Filesystem;
 use crate::lease::KernelCached;
 use crate::open_files::FileState;
 
-/// The leader hears this often that file data is on its way, if another mount waits for it.
+/// The interval at which the client reports upload progress to the leader while another client is waiting for the data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A recall that is being handled. If that ends halfway, the cluster's next reminder begins anew.
+/// Marks a recall as being handled. If the handling stops halfway, the leader's next retransmission starts it again.
 struct HandlingRecall<'a> {
     recalls: &'a Mutex<BTreeSet<u64>>,
     ticket: u64,
 }
 
 impl<'a> HandlingRecall<'a> {
-    /// None: it is being handled already.
+    /// Starts to handle a recall. Returns `None` if it is already being handled.
     fn begin(recalls: &'a Mutex<BTreeSet<u64>>, ticket: u64) -> Option<Self> {
         let is_new = recalls.lock().insert(ticket);
-        // Not `then_some`: what that drops would end the other one.
+        // `then_some` would create and drop a guard, which would remove the ticket of the running handler.
         is_new.then(|| Self { recalls, ticket })
     }
 }
@@ -48,13 +48,13 @@ impl Drop for HandlingRecall<'_> {
 }
 
 impl Filesystem {
-    /// Handles a recall once: the leader sends it again until it is answered.
+    /// Handles a recall and ignores duplicates. The leader resends a recall until it is acknowledged.
     pub(super) async fn handle_recall(self: Arc<Self>, event: SessionEvent) {
         let SessionEvent::Recall { inode, ticket, exclusive, last_name } = event;
         let Some(_handling) = HandlingRecall::begin(&self.recalls, ticket) else { return };
         let begun = Instant::now();
         let request = RequestId::random();
-        // From here on no answer to an earlier request counts, and nothing goes out with a TTL.
+        // From now on, responses to earlier requests are not cached, and replies to the kernel have no TTL.
         let now = self.leases.time().now;
         self.recent_recalls.note(inode, now);
         let giving_up = exclusive.then(|| self.leases.begin_giving_up(|| vec![inode]));
@@ -62,7 +62,7 @@ impl Filesystem {
             let mut leases = self.leases.lock();
             (leases.remembered(inode), leases.recall(inode, exclusive, now))
         };
-        // After that: what was answered meanwhile is among them.
+        // This follows the recall above, so that it includes delegations that arrived in the meantime.
         let held = exclusive.then(|| self.stop_logged_mutations(inode)).filter(|held| !held.inodes().is_empty());
         self.log.lock().held.seen(inode);
         if let Some(before) = before {
@@ -103,11 +103,11 @@ impl Filesystem {
         }
     }
 
-    /// Flushes a file and gives the exclusive lease on it up. New writes wait for the end of it.
+    /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.
     async fn give_lease_up(self: &Arc<Self>, request: RequestId, inode: InodeId) {
-        // Also when nothing is known of the lease here: the answer that brings it may be on its way. And with
-        // a state where there was none: who opens the file meanwhile must find there that the lease ends,
-        // because the cluster may end it after it has granted that open another.
+        // This runs even if the client does not know about the lease, because the response that includes it may be in
+        // flight. The reference creates the file's state if there is none. A concurrent open must see there that the
+        // lease is ending, because the cluster may process the release after it has given that open a new lease.
         let reference = self.files.reference(inode, OpenMode::Read);
         let file = reference.file();
         file.lock().exclusive_lease.recalled();
@@ -123,7 +123,8 @@ impl Filesystem {
         self.report_given_up(request, file).await;
     }
 
-    /// Tells the leader while file data moves: a slow mount is not a dead one.
+    /// Reports progress to the leader while file data is being transferred, so that a slow client is not considered
+    /// dead.
     async fn tell_of_progress(&self) -> Infallible {
         let Some(transport) = self.backend.transport() else { return std::future::pending().await };
         let mut moved = transport.moving(None);
@@ -138,7 +139,7 @@ impl Filesystem {
         }
     }
 
-    /// Gives the exclusive lease on a file back to the cluster; here it has ended already.
+    /// Sends the release of a file's exclusive lease to the cluster. The client has already stopped using the lease.
     pub(super) async fn report_given_up(&self, request: RequestId, file: &FileState) {
         let inode = file.inode;
         let giving_up = self.leases.begin_giving_up(|| vec![inode]);
@@ -151,12 +152,13 @@ impl Filesystem {
         file.exclusive_ended.notify_waiters();
     }
 
-    /// Until nothing is dirty any more, or is lost, which is reported where it belongs.
+    /// Flushes a file, and retries after timeouts, until it is clean or the flush fails with another error. The flush
+    /// itself reports any lost data.
     async fn flush_for_good(self: &Arc<Self>, request: RequestId, file: &Arc<FileState>) {
         while file.is_dirty() {
             match self.flush_for_other(request, file).await {
                 Ok(()) => {}
-                // The bytes are still here and still owed to the other mount.
+                // The data is still buffered, and the other client is still waiting for it.
                 Err(error @ ClientError::TimedOut { .. }) => {
                     let inode = file.inode;
                     tracing::warn!(%request, %inode, %error, "another mount waits for data that cannot be committed yet");
@@ -166,9 +168,9 @@ impl Filesystem {
         }
     }
 
-    /// Whether programs have the file open. If the recall is for the removal of the last name, the leader registers
-    /// this mount for reading by that answer, so it has to release the file when they close it; for writing it is
-    /// registered anyway.
+    /// Returns whether applications have the file open. If the recall is for the removal of the last name, a result of
+    /// true makes the leader register this client as a reader. The client must then release that registration when the
+    /// file is closed. A file that is open for writing is always registered.
     fn is_open(&self, inode: InodeId, last_name: bool) -> bool {
         let Some(file) = self.files.get(inode) else { return false };
         let mut inner = file.lock();

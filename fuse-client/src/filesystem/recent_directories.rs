@@ -1,4 +1,5 @@
-//! What is noted of directories while programs are busy there. What happens further apart has nothing to do with each other.
+//! Keeps a value for each directory in which applications are active. The value is reset after a second without
+//! activity.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -7,15 +8,15 @@ use cairn_common::ids::InodeId;
 use tokio::time::Instant;
 
 const TOGETHER: Duration = Duration::from_secs(1);
-/// Directories that are remembered.
+/// The maximum number of tracked directories.
 const DIRECTORIES_MAX: usize = 256;
 
-/// Directories in which something has happened a moment ago.
+/// The directories with recent activity, each with its value.
 #[derive(Debug, Default)]
 pub(super) struct RecentDirectories<T>(HashMap<InodeId, (Instant, T)>);
 
 impl<T: Default> RecentDirectories<T> {
-    /// Something happens in a directory. Answers what is noted of it; None: there are too many.
+    /// Records activity in a directory and returns its value. Returns `None` if too many directories are tracked.
     pub(super) fn touch(&mut self, directory: InodeId) -> Option<&mut T> {
         let now = Instant::now();
         if self.0.len() >= DIRECTORIES_MAX {
@@ -32,12 +33,12 @@ impl<T: Default> RecentDirectories<T> {
         Some(noted)
     }
 
-    /// What is noted of a directory, if anything is.
+    /// Returns the value for a directory, if it is tracked.
     pub(super) fn noted(&mut self, directory: InodeId) -> Option<&mut T> {
         self.0.get_mut(&directory).map(|(_, noted)| noted)
     }
 
-    /// The last time was long ago.
+    /// Ages a directory's entry so that its last activity no longer counts as recent.
     #[cfg(test)]
     pub(super) fn let_time_pass(&mut self, directory: InodeId) {
         self.0.get_mut(&directory).expect("it is remembered").0 -= TOGETHER;

@@ -1,6 +1,6 @@
-//! Gives registrations back that nobody uses, many in one change, a while after their last use, so that
-//! reopening is free; one for writing not before its bytes are flushed, and the exclusive lease goes
-//! with it. Also gives back shared leases that the cache has no room for.
+//! Releases unused registrations in batches. The release is delayed after the last close, so that reopening a file
+//! needs no request. A registration for writing is released only after the file has been flushed, and the exclusive
+//! lease ends with it. This module also returns the shared leases of inodes that the cache has evicted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,15 @@ use tokio::time::Instant;
 use crate::filesystem::Filesystem;
 use crate::open_files::{FileInner, FileState};
 
-/// How often idle registrations are looked at.
+/// The minimum interval between two scans of the idle registrations.
 const TICK: Duration = Duration::from_millis(25);
-/// Thousands may wait: the time between two looks is so many times what a look takes, and at most this.
+/// The ratio of the interval between scans to the duration of a scan, and the maximum interval. The ratio limits the
+/// CPU time when thousands of registrations are idle.
 const PAUSE_FOR_LOOK: (u32, Duration) = (30, Duration::from_millis(250));
 
 type Candidate = (Arc<FileState>, OpenMode, OwnedMutexGuard<()>);
 
-/// Runs until the file system is gone.
+/// Releases idle registrations until the file system is dropped.
 pub(super) async fn run(filesystem: std::sync::Weak<Filesystem>) {
     persistent::run("the releaser", || look_for_idle(filesystem.clone())).await;
 }
@@ -40,7 +41,7 @@ async fn look_for_idle(filesystem: std::sync::Weak<Filesystem>) {
     }
 }
 
-/// Releases what is idle for long enough, or (`all`) whatever is idle.
+/// Releases the registrations that have been idle for long enough, or all idle registrations if `all` is set.
 pub(super) async fn release_idle(filesystem: &Filesystem, all: bool) {
     let settings = &filesystem.settings;
     let idle = filesystem.files.take_idle();
@@ -63,7 +64,7 @@ pub(super) async fn release_idle(filesystem: &Filesystem, all: bool) {
             (registration.references > 0, registration.registered, idle_for, is_needed)
         };
         if used {
-            // Its next last user puts it here again.
+            // The registration is queued again when its last reference is dropped.
             continue;
         }
         if !registered {
@@ -81,7 +82,7 @@ pub(super) async fn release_idle(filesystem: &Filesystem, all: bool) {
         file.lock().registration(*mode).queued = true;
     }
     filesystem.files.put_back_idle(later);
-    // Somebody may have begun to use a file before its lock was taken.
+    // An application may have started to use a file before its `registering` lock was taken.
     let mut locked = Vec::new();
     batch.retain(|(file, mode, _)| {
         let mut inner = file.lock();
@@ -90,12 +91,12 @@ pub(super) async fn release_idle(filesystem: &Filesystem, all: bool) {
         let registration = inner.registration(*mode);
         let mut released = clean && registration.references == 0 && registration.registered;
         if released && *mode == OpenMode::Write && (is_needed || !filesystem.locks.end_keeping(file.inode)) {
-            // Somebody has just opened it for reading, or locked it through a descriptor for reading.
+            // An application has just opened the file for reading, or has locked it through a read-only descriptor.
             (released, registration.queued) = (false, true);
             locked.push((file.clone(), *mode));
         }
         if released && *mode == OpenMode::Write {
-            // Readers that have it open have pages under it.
+            // Applications that have the file open for reading have pages that this lease covers.
             if inner.exclusive_lease.is_held() && inner.registration(OpenMode::Read).references > 0 {
                 filesystem.page_cache.fills_unleased(file.inode);
             }
@@ -109,8 +110,8 @@ pub(super) async fn release_idle(filesystem: &Filesystem, all: bool) {
     }
 }
 
-/// Whether the file is open for reading with neither a registration nor a shared lease. It can be opened that way under
-/// the exclusive lease, and then only the registration for writing keeps it from being deleted by another client.
+/// Returns whether the file is open for reading with neither a registration nor a shared lease. A file can be opened
+/// that way under the exclusive lease. Only the registration for writing then keeps another client from deleting it.
 fn has_unknown_reader(filesystem: &Filesystem, inode: InodeId, inner: &mut FileInner) -> bool {
     let reading = inner.registration(OpenMode::Read);
     reading.references > 0 && !reading.registered && filesystem.leases.lock().remembered(inode).is_none()
@@ -122,8 +123,8 @@ async fn release(filesystem: &Filesystem, mut batch: Vec<Candidate>) {
     let opens: Vec<(InodeId, OpenMode)> = batch.iter().map(|(file, mode, _)| (file.inode, *mode)).collect();
     let count = opens.len();
     let mut released = filesystem.submit(RequestId::random(), Mutation::Release { opens }).await.map(drop);
-    // An unlink does not register a reader that is registered already. So the release of a reader must not wait in the log
-    // while the file is opened again: it would end the registration that the new reader depends on.
+    // An unlink does not register a reader that is already registered. The release of a reader therefore must not wait
+    // in the log while the file is reopened, because it would end the registration that the new reader depends on.
     if released.is_ok() && batch.iter().any(|(_, mode, _)| *mode == OpenMode::Read) {
         released = filesystem.store_whole_log().await;
     }
@@ -147,8 +148,8 @@ async fn release(filesystem: &Filesystem, mut batch: Vec<Candidate>) {
     }
 }
 
-/// Gives shared leases back, in the background. After an error nothing is remembered about these
-/// inodes any more under this generation: the leader may still take their leases.
+/// Returns evicted shared leases to the leader in the background. After an error, these inodes are not cached again in
+/// this lease epoch, because the leader may still process the request.
 fn return_surplus(filesystem: &Arc<Filesystem>) {
     let cached = filesystem.leases.lock().surplus_acls(tunables().leases_per_message);
     if !cached.is_empty() {

@@ -1,4 +1,5 @@
-//! lseek(2) with SEEK_DATA and SEEK_HOLE. Dirty bytes are committed first, so extents show everything.
+//! Implements lseek(2) with SEEK_DATA and SEEK_HOLE. Dirty bytes are committed first, so that the extents describe the
+//! whole file.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use super::Filesystem;
 use crate::open_files::FileHandle;
 
 impl Filesystem {
-    /// The first offset of data (`data`) or of a hole from `offset` on; the end of the file is a hole.
+    /// Returns the first offset at or after `offset` that contains data, or a hole if `data` is false. The end of the
+    /// file counts as a hole.
     pub async fn seek(
         self: &Arc<Self>,
         request: RequestId,

@@ -1,6 +1,6 @@
-//! What the cluster wants of this mount: recalls, and that it takes leases of a new leader. To a new lease epoch it
-//! goes over in this order: it drops its cache, invalidates the kernel's, reclaims leases of open files, and checks
-//! in. Until then the leader may change nothing.
+//! Handles the events of a session, which are recalls and new lease epochs. To switch to a new epoch, the client drops
+//! its cache, invalidates the kernel's caches, reclaims the leases on open files, and checks in, in that order. The
+//! leader may not change anything before that.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -18,10 +18,10 @@ use super::Filesystem;
 use crate::lease::KernelCached;
 use crate::open_files::FileState;
 
-/// Pause after a failed reclaim.
+/// The delay before a failed reclaim is retried.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Runs until the session or the file system is gone.
+/// Handles events until the session ends or the file system is dropped.
 pub(crate) async fn run(filesystem: Weak<Filesystem>, mut events: UnboundedReceiver<ClientEvent>) {
     while let Some(event) = events.recv().await {
         let Some(filesystem) = filesystem.upgrade() else { return };
@@ -38,7 +38,7 @@ pub(crate) async fn run(filesystem: Weak<Filesystem>, mut events: UnboundedRecei
             })),
             ClientEvent::NewGeneration(generation) => {
                 filesystem.newest_epoch.send_replace(generation);
-                // Without its end the mount would have no leases any more.
+                // The task is restarted after a panic, because the client gets no leases unless it completes.
                 tokio::spawn(persistent::run("taking leases over", move || {
                     let filesystem = filesystem.clone();
                     async move { filesystem.take_over(generation).await }
@@ -49,8 +49,9 @@ pub(crate) async fn run(filesystem: Weak<Filesystem>, mut events: UnboundedRecei
 }
 
 impl Filesystem {
-    /// The leader recalls the shared lease on a file that this client holds exclusively when it has changed the file
-    /// itself: the allocated size falls as the extents of a large truncation are collected.
+    /// Fetches new attributes after a shared recall of a file that this client holds exclusively. The leader sends such
+    /// a recall when it has changed the file itself: the allocated size falls as it collects the extents of a large
+    /// truncation.
     async fn refresh_held_attributes(&self, inode: InodeId) {
         if !self.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.is_held()) {
             return;
@@ -93,10 +94,10 @@ impl Filesystem {
         for (file, before) in versions {
             let leased = self.leases.lock().remembered(file.inode).map(|attributes| attributes.data_version);
             let exclusive = file.lock().exclusive_lease.is_held();
-            // Nobody has changed the bytes, and nobody can before this mount has answered a recall.
+            // The data has not changed, and cannot change until this client has acknowledged a recall.
             let is_unchanged = exclusive || (leased.is_some() && leased == before);
-            // A needless notification does harm: the kernel would discard the size that a read has been waiting for
-            // throughout the election, and end that read at the old size.
+            // An unnecessary notification is harmful. The kernel would discard the size that a read has been waiting
+            // for during the election, and would end that read at the old size.
             if !is_unchanged && self.may_have_leased_pages(file.inode) {
                 self.recall_pages(file.inode).await;
             }
@@ -105,7 +106,7 @@ impl Filesystem {
         if !is_first {
             tokio::spawn(self.clone().take_over_orphaned_registrations(generation));
         }
-        // Every change in the cluster waits for this.
+        // The duration is logged because every mutation in the cluster waits for the check-in.
         let (files, took) = (open.len(), begun.elapsed());
         tracing::info!(%generation, files, ?invalidated, ?reclaimed, ?took, "checks in with another leader, or anew");
     }
@@ -118,7 +119,8 @@ impl Filesystem {
         for (inode, _) in cached.iter().filter(|(_, cached)| cached.acls && !cached.attributes) {
             kernel.invalidate_acls(*inode);
         }
-        // All at once: each inode that the kernel has dropped is notified again after pauses, and `rm -r` leaves thousands.
+        // These run concurrently. The notification for an inode that the kernel has dropped is retried after delays,
+        // and `rm -r` leaves thousands of such inodes.
         let with_attributes = cached.iter().filter(|(_, cached)| cached.attributes);
         let invalidations: Vec<_> = with_attributes.map(|(inode, _)| kernel.invalidate_attributes(*inode)).collect();
         join_all(invalidations).await;
@@ -127,7 +129,7 @@ impl Filesystem {
     async fn reclaim(&self, inodes: Vec<InodeId>) -> Result<(), ClientError> {
         let in_flight_query = self.leases.begin_query();
         let reclaimed = self.backend.reclaim(RequestId::random(), inodes).await?;
-        // The old leader may have changed the allocated size of a held file without a recall.
+        // The old leader may have changed the allocated size of an exclusively leased file without a recall.
         for fresh in &reclaimed.held {
             self.observe(*fresh);
         }

@@ -1,6 +1,7 @@
-//! The setgid bit of a file that its group cannot execute. Linux clears it when a user outside that group changes the file's
-//! data or owner. The metadata server does not know the groups of a user and clears only the bit of executable files
-//! ([`cairn_common::mode::after_write`]), so the client clears this one with a separate change of mode.
+//! Clears the setgid bit of a file that its group cannot execute. Linux clears that bit when a user outside the group
+//! changes the file's data or owner. The metadata server does not know a user's groups, and clears the bit only on
+//! executable files ([`cairn_common::mode::after_write`]). The client handles the other case with a separate change of
+//! mode.
 
 use std::sync::Arc;
 
@@ -13,14 +14,14 @@ use cairn_common::protocol::metadata::{AttributeChanges, Attributes, Mutation, N
 use super::acls::CallerGroups;
 use super::{Caller, Filesystem};
 
-/// Whether only the caller's supplementary groups or capabilities can save the bit.
+/// Returns whether the bit must be cleared unless the caller's supplementary groups or capabilities preserve it.
 fn is_at_stake(caller: Caller, file: &Attributes) -> bool {
     file.kind != NodeKind::Directory && after_write(file.mode) & SETGID != 0 && file.gid != caller.gid
 }
 
 impl Filesystem {
-    /// Whether a change of an open file may clear the bit, by the last known attributes. They are current under the
-    /// exclusive lease, and just after a change that went to the server.
+    /// Returns whether a change to an open file may clear the bit, according to the last known attributes. Those are
+    /// current under the exclusive lease, and just after a change that went to the server.
     pub fn may_lose_setgid(&self, caller: Caller, inode: InodeId) -> bool {
         if caller.keeps_suid_sgid {
             return false;
@@ -30,7 +31,8 @@ impl Filesystem {
         inner.known.is_some_and(|known| is_at_stake(caller, &inner.shown(known)))
     }
 
-    /// [`Self::clear_setgid`] for an open file whose data the caller has just changed. It usually needs no query.
+    /// Calls [`Self::clear_setgid`] if necessary, for an open file whose data the caller has just changed. This usually
+    /// needs no query.
     pub async fn clear_setgid_after_change(
         self: &Arc<Self>,
         caller: Caller,
@@ -44,7 +46,7 @@ impl Filesystem {
         }
     }
 
-    /// Clears the bit unless the caller may keep it. `groups` is awaited only if that depends on it.
+    /// Clears the bit unless the caller may keep it. `groups` is awaited only if the decision depends on it.
     pub async fn clear_setgid(
         self: &Arc<Self>,
         caller: Caller,

@@ -1,5 +1,5 @@
-//! The end of a mount: flush, release, close the session, within a bound. What could not be written
-//! is reported in the log, file by file.
+//! Shuts the client down. It flushes its changes, releases its files and closes its session, each within a timeout.
+//! Changes that could not be stored are logged for each file.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,24 +13,26 @@ use super::lost::Lost;
 use super::release_idle::release_idle;
 use crate::outlive::{Bound, keep, outlive};
 
-/// How long an unmount waits for a cluster that makes no progress while something is not stored. It outlasts an election.
+/// The time for which an unmount with unstored changes waits for a cluster that makes no progress. It is longer than an
+/// election.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The mount has ended without storing everything that it had acknowledged to applications.
+/// The client has shut down without storing everything that it had acknowledged to applications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the last changes, with {bytes} written bytes, could not be stored: see the client's log")]
 pub struct Unstored {
-    /// The written bytes among the changes. Names and attributes have none.
+    /// The number of written bytes that were lost. It is 0 if only namespace operations or attributes were lost.
     pub bytes: u64,
 }
 
 impl Filesystem {
-    /// Returns whether the cluster lacks names, bytes or attributes that were acknowledged to applications.
+    /// Returns whether the cluster lacks namespace operations, data or attributes that were acknowledged to
+    /// applications.
     pub(crate) fn has_unstored(&self) -> bool {
         self.has_unstored_names() || self.files.dirty_files().iter().any(|file| Lost::of(&file.lock()) != Lost::Nothing)
     }
 
-    /// A test in constant time that is true whenever [`Self::has_unstored`] is.
+    /// Returns true whenever [`Self::has_unstored`] does, and possibly in other cases. It runs in constant time.
     pub(crate) fn may_have_unstored(&self) -> bool {
         self.files.any_dirty() || self.has_unstored_names()
     }
@@ -40,19 +42,20 @@ impl Filesystem {
         position.made > position.stored
     }
 
-    /// Stores everything that was acknowledged to applications. Time in which data moves does not count as `timeout`.
+    /// Stores everything that was acknowledged to applications. Time in which data is being transferred does not count
+    /// towards `timeout`.
     pub(crate) async fn store_within(self: &Arc<Self>, timeout: Duration) -> Result<(), ClientError> {
         let filesystem = self.clone();
         let flush = async move {
             filesystem.flush_all(RequestId::random()).await?;
-            // Calls that were in progress may have added something.
+            // Calls that were in progress may have added more changes.
             if filesystem.has_unstored() { filesystem.flush_all(RequestId::random()).await } else { Ok(()) }
         };
         outlive(self.bound().of(timeout), "the flush for an unmount", flush, keep).await
     }
 
-    /// Stores what is not stored yet, and then ends the file system within `settings.shutdown_timeout`. Only time in which
-    /// no data moves counts.
+    /// Stores all pending changes, and then shuts the file system down within `settings.shutdown_timeout`. Time in
+    /// which data is being transferred does not count towards the timeout.
     pub async fn shut_down(self: &Arc<Self>) -> Result<(), Unstored> {
         let stored = if self.has_unstored() { self.store_within(STORE_TIMEOUT).await } else { Ok(()) };
         if let Err(error) = &stored {
@@ -62,7 +65,7 @@ impl Filesystem {
         let deadline = Instant::now() + bound;
         let filesystem = self.clone();
         let release = async move {
-            // This turns bytes that fsync has put into the metadata into blocks.
+            // This flush converts the data that fsync stored inline in the metadata into blocks.
             let flushed = filesystem.flush_all(RequestId::random()).await;
             release_idle(&filesystem, true).await;
             filesystem.send_accesses(Duration::ZERO).await;
@@ -83,7 +86,7 @@ impl Filesystem {
         if is_complete { Ok(()) } else { Err(Unstored { bytes }) }
     }
 
-    /// Logs what is not stored, and returns the number of written bytes among it.
+    /// Logs the changes that are not stored, and returns the number of written bytes among them.
     fn report_losses(&self) -> u64 {
         if self.has_unstored_names() {
             tracing::error!("the last changes of names could not be stored and are lost");

@@ -1,13 +1,14 @@
-//! A mount that has lost its session goes on with another core, on a new session. What programs have open goes along
-//! where that is safe:
+//! Recovers from the loss of a session. The client starts a new core on a new session, and transfers the applications'
+//! open handles where that is safe:
 //!
-//! - a file goes on, and reports once that written bytes were lost, if any were;
-//! - a file that had locks does not, nor does one that is gone: its handles answer ESTALE. Another mount may have had the
-//!   lock meanwhile, and the program does not know;
-//! - a directory is listed on from where its listing was.
+//! - An open file stays usable. If written data was lost, each handle reports that once.
+//! - The handles of a file that had locks, or that no longer exists, fail with ESTALE. Another client may have held the
+//!   lock in the meantime without the application's knowledge.
+//! - A directory listing continues from its previous position.
 //!
-//! Pages that the kernel has of such files are of the past. They are dropped; what programs change in them through
-//! mappings before that is refused, because whole pages would overwrite what other mounts have written since.
+//! The kernel's cached pages of the transferred files may be stale, so they are dropped. Until then, the client rejects
+//! the writeback of pages that were modified through memory mappings, because whole pages would overwrite newer writes
+//! by other clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,31 +25,31 @@ use super::lost::Lost;
 use crate::lease::KernelCached;
 use crate::open_files::{FileHandle, OpenReference};
 
-/// Files that are requested at once.
+/// The number of files that are recovered concurrently.
 const FILES_AT_ONCE: usize = 64;
-/// Pause before a file is requested again.
+/// The delay before the recovery of a file is retried.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What the kernel still has of a core that is gone.
+/// The entries that the kernel may still have cached from the previous core.
 #[derive(Debug)]
 pub struct KernelLeftovers(Vec<(InodeId, KernelCached)>);
 
 impl Filesystem {
-    /// Whether the cluster has ended its session: every call fails from then on.
+    /// Returns whether the cluster has ended this core's session, after which every call fails.
     pub fn has_lost_its_session(&self) -> bool {
         self.backend.is_fenced()
     }
 
-    /// Whether that may be so: a call would find out, and fail.
+    /// Returns whether the session may have ended, in which case a call would fail.
     pub fn may_have_lost_its_session(&self) -> bool {
         self.has_lost_its_session() || self.leases.clock().is_session_uncertain()
     }
 
-    /// Takes over what programs have open in a core that has lost its session, with the numbers that the kernel knows.
-    /// Afterwards this core may serve, and the leftovers are to be [dropped](Self::drop_leftovers).
+    /// Takes over the open handles of a core that has lost its session, and keeps the handle numbers that the kernel
+    /// knows. Afterwards this core may serve requests, and the caller must [drop the leftovers](Self::drop_leftovers).
     ///
     /// # Errors
-    /// This core's session is lost, too; the other one is as it was.
+    /// Fails if this core's session is also lost. The old core is then unchanged.
     pub async fn inherit(self: &Arc<Self>, lost: &Self) -> Result<KernelLeftovers, ClientError> {
         self.first_leases().await;
         let mut files: BTreeMap<InodeId, Vec<(u64, Arc<FileHandle>)>> = BTreeMap::new();
@@ -74,19 +75,19 @@ impl Filesystem {
         Ok(KernelLeftovers(cached))
     }
 
-    /// Waits until the session has leases. Without open files it takes them over without a look at the kernel's pages,
-    /// which may be held by calls that wait for this core.
+    /// Waits until the new session has leases. As long as the core has no open files, adopting the lease epoch does not
+    /// touch the kernel's pages, which calls that are waiting for this core may have locked.
     async fn first_leases(&self) {
         let has_some = async {
             while !self.leases.time().shared_valid() && !self.has_lost_its_session() {
                 tokio::time::sleep(PAUSE / 10).await;
             }
         };
-        // A cluster that gives none is no reason to fail.
+        // Recovery continues even if the cluster issues no leases in time.
         let _ = tokio::time::timeout(2 * SHARED_LEASE, has_some).await;
     }
 
-    /// Answers whether programs can go on with the file.
+    /// Transfers the handles of one file. Returns whether applications can continue to use them.
     async fn inherit_file(
         self: &Arc<Self>,
         lost: &Self,
@@ -117,7 +118,7 @@ impl Filesystem {
         Ok(true)
     }
 
-    /// Answers whether the file is still there.
+    /// Opens a file again in the new session. Returns whether it still exists and is accessible.
     async fn keep_inherited(self: &Arc<Self>, reference: &OpenReference) -> Result<bool, ClientError> {
         loop {
             match self.keep_open(RequestId::random(), reference).await {
@@ -134,7 +135,7 @@ impl Filesystem {
         }
     }
 
-    /// Programs close files while others are taken over: what the other core does not have any more goes here, too.
+    /// Releases the handles that the old core no longer has, because applications closed them during the recovery.
     pub fn release_what_was_closed(self: &Arc<Self>, lost: &Self) {
         for (number, _) in self.handles.all() {
             if lost.handles.get(number).is_err() {
@@ -148,8 +149,8 @@ impl Filesystem {
         }
     }
 
-    /// Has the kernel forget what it has of the core before this one. Calls of programs may be in its way: they have to
-    /// be served meanwhile.
+    /// Invalidates what the kernel has cached from the previous core. Applications' calls may block the invalidation,
+    /// so this core must already be serving them.
     pub async fn drop_leftovers(self: &Arc<Self>, leftovers: KernelLeftovers) {
         self.invalidate_kernel_caches(&leftovers.0).await;
         let files = stream::iter(self.page_cache.inherited());

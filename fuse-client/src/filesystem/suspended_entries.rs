@@ -1,5 +1,5 @@
-//! Cache entries of the inodes that a local mutation touches are suspended from before it is sent until its answer:
-//! other mounts see it from the moment when the leader makes it.
+//! Suspends the cache entries of the inodes that a mutation affects, from before it is sent until its response arrives.
+//! This is necessary because other clients see the mutation as soon as the leader has applied it.
 
 use std::sync::Arc;
 
@@ -17,36 +17,36 @@ use crate::lease_book::LeaseBook;
 use crate::on_behalf_of::user;
 use crate::open_files::{OpenFiles, OpenReference};
 
-/// Those of one mutation.
+/// The suspended cache entries of one mutation.
 pub(super) struct SuspendedEntries {
     leases: Arc<LeaseBook>,
     files: Arc<OpenFiles>,
     kernel: Arc<dyn KernelCaches>,
-    /// Other mounts see what it changes as soon as the leader has made it.
+    /// Whether other clients can see the mutation's effects as soon as the leader has applied it.
     shows_others: bool,
     /// See [`SenderMemory::is_write_back`].
     is_write_back: bool,
-    /// It may take the last name of a file.
+    /// Whether the mutation may remove the last name of a file.
     removes: bool,
     expected_dentries: Vec<TakenFor>,
-    /// For whom it is.
+    /// The user on whose behalf the mutation is made.
     user: Option<u32>,
     inner: Mutex<Inner>,
 }
 
-/// What the old and the new name of a rename stand for when it is sent, if that is cached.
+/// The cached lookup results for the old and the new name of a rename, at the time when it is sent.
 pub(super) type Before = (Option<KnownName>, Option<KnownName>);
 
 struct Inner {
-    /// None: the answer has come.
+    /// The in-flight mutation, or `None` once the response has arrived.
     change: Option<(LocalMutation, Before)>,
     covered: Vec<Covered>,
-    /// Files that programs have open for reading, which the cluster may not know of.
+    /// The files that applications have open for reading, possibly without the cluster's knowledge.
     readers: Vec<OpenReference>,
 }
 
 impl SuspendedEntries {
-    /// From here on nothing is answered from memory about what the mutation touches, as far as that is known.
+    /// Suspends the entries that the mutation is known to affect, so that they are no longer served from memory.
     pub(super) fn begin(
         leases: &Arc<LeaseBook>,
         files: &Arc<OpenFiles>,
@@ -78,7 +78,8 @@ impl SuspendedEntries {
         suspended
     }
 
-    /// Who opens a file from here on needs the cluster's answer: its entry is suspended already.
+    /// Records suspended inodes and their current readers. Any later open goes to the cluster, because the entry is
+    /// already suspended.
     fn add(&self, inodes: &[InodeId]) {
         let mut inner = self.inner.lock();
         for inode in inodes {
@@ -99,17 +100,17 @@ impl SuspendedEntries {
         }
     }
 
-    /// Inodes whose entries are suspended.
+    /// Returns the inodes whose entries are suspended.
     pub(super) fn inodes(&self) -> Vec<InodeId> {
         self.inner.lock().covered.iter().map(|covered| covered.inode).collect()
     }
 
-    /// The answer has come: what becomes of the memory follows from it.
+    /// Removes and returns the in-flight mutation, so that the caller can apply the response to the cache.
     pub(super) fn take_change(&self) -> Option<(LocalMutation, Before)> {
         self.inner.lock().change.take()
     }
 
-    /// Files whose last name the change has taken are registered for those who read them.
+    /// Marks files as registered for reading if the mutation removed their last name while applications had them open.
     pub(super) async fn register_readers(&self, backend: &dyn Backend, outcome: &Result<Changed, ClientError>) {
         let readers = std::mem::take(&mut self.inner.lock().readers);
         let Ok(Changed { result: Ok(_), effects }) = outcome else { return };
@@ -167,8 +168,8 @@ fn names_before(mutation: &Mutation, cache: &mut LeaseCache, time: &LeaseTime) -
     }
 }
 
-/// Whether a file has a name, or is gone. Without an answer it counts as having none: a registration that is given
-/// back and was none is ignored.
+/// Returns whether a file still has a name or has been deleted entirely. If the query fails, the file counts as having
+/// no name. That is safe because the server ignores the release of a registration that does not exist.
 async fn has_name(backend: &dyn Backend, inode: InodeId) -> bool {
     match backend.query(RequestId::random(), Query::Attributes { inode }, false).await.map(|answer| answer.result) {
         Ok(Ok(QueryResult::Attributes(attributes))) => attributes.links > 0,

@@ -1,5 +1,6 @@
-//! fsync of a few bytes, as databases and logs do it all the time: they are put into the metadata itself, in one round
-//! instead of two, and become a block with the next flush of the file, many of them together.
+//! Implements fsync of small amounts of data, which databases and logs use constantly. The data is stored inline in the
+//! metadata, which takes one round trip instead of two. The next flush of the file combines many such writes into a
+//! block.
 
 use std::sync::Arc;
 
@@ -11,17 +12,17 @@ use cairn_common::tunables::tunables;
 use crate::filesystem::Filesystem;
 use crate::open_files::FileState;
 
-/// What a program wants to be on stable storage.
+/// The changes that an application needs on stable storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncScope {
-    /// The bytes, and a size that shows them: fdatasync.
+    /// The data and the size that makes it readable, as for fdatasync.
     Bytes,
-    /// Modes, owners and times, too: fsync.
+    /// The data and all attributes, including the mode, owner and times, as for fsync.
     Everything,
 }
 
 impl Filesystem {
-    /// What was written before is on stable storage afterwards (P2).
+    /// Puts all earlier writes to a file on stable storage (P2).
     pub(super) async fn sync_file(
         self: &Arc<Self>,
         request: RequestId,
@@ -42,13 +43,14 @@ impl Filesystem {
         }
     }
 
-    /// The same of everything that this mount has pending.
+    /// Puts all of this client's pending changes on stable storage.
     pub(super) async fn sync_all(self: &Arc<Self>, request: RequestId) -> Result<(), ClientError> {
         let files = self.files.dirty_files();
         self.store_log_behind(files.iter().map(|file| self.sync_file(request, file, SyncScope::Everything))).await
     }
 
-    /// None: it is too much, or not this mount's alone. By a caller that holds the file's `changing` lock.
+    /// Stores a file's unsynced data inline. Returns `None` if a normal flush is needed instead, for example because
+    /// there is too much data or the exclusive lease is not held. The caller holds the file's `changing` lock.
     async fn sync_inline(
         &self,
         request: RequestId,
@@ -57,7 +59,7 @@ impl Filesystem {
     ) -> Option<Result<(), ClientError>> {
         let extents = {
             let mut inner = file.lock();
-            // A small file is in the metadata anyway.
+            // A normal flush stores a small file inline anyway.
             let is_large = inner.size() > tunables().inline_bytes as u64;
             if !is_large || !inner.exclusive_lease.may_buffer(&self.leases.time()) {
                 return None;
@@ -89,7 +91,7 @@ impl Filesystem {
         let mut inner = file.lock();
         inner.dirty.synced(named.is_ok());
         named.map(|named| {
-            // What is written from here on says it again.
+            // Later writes set the flag again if they need it.
             inner.clear_suid_sgid &= inner.dirty.owed_bytes() > 0;
             self.learn(&mut inner, named.base, named.written, named.attributes);
         })

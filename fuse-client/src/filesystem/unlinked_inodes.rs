@@ -1,7 +1,7 @@
-//! Unlinked inodes that this mount's kernel still knows: directories and special files that are open, working
-//! directories, and files whose bytes were never committed. The cluster does not keep them, or not as programs saw
-//! them. So this mount answers with their attributes until the kernel forgets the inodes. Nothing of it outlives the
-//! mount.
+//! Keeps the attributes of unlinked inodes that the local kernel still references. These are open directories and
+//! special files, working directories, and files whose data was never committed. The cluster has either deleted them or
+//! has other attributes than applications saw. The client therefore serves their attributes until the kernel forgets
+//! the inodes. This state ends with the mount.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use parking_lot::Mutex;
 
 use super::Filesystem;
 
-/// Attributes of unlinked inodes.
+/// The attributes of unlinked inodes.
 #[derive(Debug, Default)]
 pub(crate) struct UnlinkedInodes {
     attributes: Mutex<HashMap<InodeId, Attributes>>,
-    /// What another mount changes, or removes, as it was before.
+    /// The last known attributes of inodes that another client is changing or removing.
     recalled: Mutex<HashMap<InodeId, Attributes>>,
 }
 
 impl Filesystem {
-    /// Another client is about to change or remove the inode that has these attributes. The cluster keeps open files, and
-    /// this client keeps the attributes of everything else until the kernel forgets the inode.
+    /// Keeps the attributes of an inode that another client is about to change or remove, until the kernel forgets the
+    /// inode. Regular files are skipped, because the cluster keeps them while they are open.
     pub(super) fn remember_recalled(self: &Arc<Self>, attributes: Attributes) {
         if attributes.kind == NodeKind::File {
             return;
@@ -34,7 +34,7 @@ impl Filesystem {
         if recalled.insert(inode, attributes).is_some() || recalled.len() <= tunables().recalled_inodes {
             return;
         }
-        // The kernel never forgets an inode that it does not have, so such entries would accumulate.
+        // The kernel sends no FORGET for an inode that it does not have, so such entries would accumulate.
         let filesystem = self.clone();
         tokio::spawn(async move {
             if !filesystem.kernel().knows(inode).await {
@@ -45,7 +45,8 @@ impl Filesystem {
 }
 
 impl UnlinkedInodes {
-    /// The last name of it has been removed. To be called before the kernel hears so: it may forget then.
+    /// Records that an inode's last name has been removed. Must be called before the reply to the kernel, which may
+    /// then forget the inode.
     pub(crate) fn add(&self, attributes: Attributes) {
         let is_directory = attributes.kind == NodeKind::Directory;
         if attributes.kind == NodeKind::File || (!is_directory && attributes.links > 1) {
@@ -54,25 +55,26 @@ impl UnlinkedInodes {
         self.keep(attributes);
     }
 
-    /// The same of a file, with what was never committed of it. Answers what it is now.
+    /// Keeps the attributes of an unlinked inode of any type, such as a file with uncommitted data. Returns the
+    /// attributes as they are after the unlink.
     pub(crate) fn keep(&self, attributes: Attributes) -> Attributes {
         let gone = Attributes { links: 0, ctime: SystemClock.wall(), ..attributes };
         self.attributes.lock().insert(gone.inode, gone);
         gone
     }
 
-    /// The cluster does not have it any more: its attributes, if they are known.
+    /// Returns the attributes of an inode that the cluster has deleted, if they are known.
     pub(crate) fn gone(&self, inode: InodeId) -> Option<Attributes> {
         let by_another = || self.recalled.lock().remove(&inode);
         self.attributes(inode).or_else(|| by_another().map(|attributes| self.keep(attributes)))
     }
 
-    /// Its attributes.
+    /// Returns the attributes of an unlinked inode.
     pub(crate) fn attributes(&self, inode: InodeId) -> Option<Attributes> {
         self.attributes.lock().get(&inode).copied()
     }
 
-    /// Changes its attributes, for those who still have it.
+    /// Changes the attributes of an unlinked inode, for the applications that still use it.
     pub(crate) fn change(&self, inode: InodeId, changes: &AttributeChanges) -> Option<Attributes> {
         let mut all = self.attributes.lock();
         let attributes = all.get_mut(&inode)?;
@@ -87,7 +89,7 @@ impl UnlinkedInodes {
         Some(*attributes)
     }
 
-    /// The kernel has forgotten it.
+    /// Removes an inode that the kernel has forgotten.
     pub(crate) fn forget(&self, inode: InodeId) {
         self.attributes.lock().remove(&inode);
         self.recalled.lock().remove(&inode);

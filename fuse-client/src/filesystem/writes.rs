@@ -1,6 +1,6 @@
-//! Writes and appends. Under the exclusive lease, and within what the leader has granted of the chunk servers'
-//! write reserve, they stay in memory until a flush: room for them is certain. Without either they are put and
-//! committed before they return, and fail with ENOSPC where that finds no room.
+//! Implements writes and appends. A write is buffered until the next flush if the client holds the exclusive lease and
+//! the write fits into its share of the chunk servers' write reserve, which guarantees space for it. Otherwise the
+//! write is uploaded and committed before it returns, and fails with ENOSPC if there is no free space.
 
 use std::sync::Arc;
 
@@ -23,12 +23,12 @@ use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::{FileHandle, FileState};
 use crate::outlive::still_wanted;
 
-/// Where a write goes.
+/// The position of a write.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Place {
-    /// To this offset.
+    /// The write starts at this offset.
     At(u64),
-    /// To the end of the file, which only the exclusive lease makes known.
+    /// The write appends to the file. The client knows where the file ends only under the exclusive lease.
     End,
 }
 
@@ -38,10 +38,11 @@ impl Place {
     }
 }
 
-/// A piece of a direct write: its offset in the file (of an append: in the write), and its bytes.
+/// A piece of an unbuffered write: its offset and its data. The offset is relative to the file, or to the write in the
+/// case of an append.
 type Piece = (u64, Arc<Upload>);
 
-/// Keeps a file from buffering anything until it is dropped. Its holder has the file's `ordering` lock.
+/// Prevents a file from buffering changes until it is dropped. Its holder has the file's `ordering` lock.
 struct DirectWrite<'f>(&'f FileState);
 
 impl<'f> DirectWrite<'f> {
@@ -58,7 +59,7 @@ impl Drop for DirectWrite<'_> {
 }
 
 impl Filesystem {
-    /// Takes a write in without waiting; None if it has to wait.
+    /// Buffers a write without waiting. Returns `None` if the write has to wait.
     pub fn try_write(
         self: &Arc<Self>,
         caller: Caller,
@@ -72,7 +73,8 @@ impl Filesystem {
         }
     }
 
-    /// The same at a place that the request decides: `fcntl` can change O_APPEND, and a mapping's pages never append.
+    /// Like [`Self::try_write`], but the request determines the position instead of the handle. `fcntl` can change
+    /// O_APPEND, and the writeback of a memory mapping never appends.
     pub(super) fn try_write_to(
         self: &Arc<Self>,
         caller: Caller,
@@ -87,10 +89,11 @@ impl Filesystem {
         self.take_in(caller, file, place, data, charge)
     }
 
-    /// Takes a write in, when there is room, or commits it.
+    /// Buffers a write, waiting for buffer space if necessary, or commits it directly.
     ///
     /// # Errors
-    /// `NoSpace`: nothing was changed. `TimedOut` may leave the write under way: it may still happen, once.
+    /// After `NoSpace`, nothing was changed. After `TimedOut`, the write may still be in flight and may be applied
+    /// later, at most once.
     pub async fn write(
         self: &Arc<Self>,
         caller: Caller,
@@ -101,7 +104,7 @@ impl Filesystem {
         self.write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data).await
     }
 
-    /// The same at a place that the request decides.
+    /// Like [`Self::write`], but the request determines the position instead of the handle.
     pub(super) async fn write_to(
         self: &Arc<Self>,
         caller: Caller,
@@ -111,11 +114,11 @@ impl Filesystem {
     ) -> Result<u32, ClientError> {
         let request = caller.request;
         if self.backend.is_fenced() {
-            // Buffered bytes could never be written.
+            // The session has ended, so buffered data could never be stored.
             self.attributes(request, file.inode).await?;
         }
         let waited = file.wait_while_ending().await;
-        // Who has just given the lease up lets the other mount have its turn.
+        // A client that has just released the lease does not request it again, so that the other client gets its turn.
         let leased = file.lock().exclusive_lease.may_buffer(&self.leases.time())
             || (!waited && self.acquire_exclusive(request, file).await?);
         if leased {
@@ -131,7 +134,7 @@ impl Filesystem {
         self.write_direct(caller, file, place, data).await
     }
 
-    /// Waits for the changes of the file that are in flight, and flushes it, if it cannot buffer a write otherwise.
+    /// Makes a file able to buffer a write, by waiting for its in-flight changes and then flushing it if necessary.
     async fn make_room(
         self: &Arc<Self>,
         request: RequestId,
@@ -145,7 +148,8 @@ impl Filesystem {
         if file.lock().has_room(bytes) { Ok(()) } else { self.flush_for_other(request, file).await }
     }
 
-    /// Room for a write of `bytes` bytes in memory; None if there is none to wait for.
+    /// Charges a write of `bytes` bytes to the space reservation, and waits for capacity if necessary. Returns `None`
+    /// if waiting cannot provide any.
     async fn charge(&self, bytes: usize) -> Result<Option<Charge>, ClientError> {
         let charging = self.grant.charge(DirtyMap::cost(bytes));
         self.bound().wait(charging).await.ok_or_else(|| ClientError::TimedOut {
@@ -155,7 +159,7 @@ impl Filesystem {
         })
     }
 
-    /// Takes bytes in if they may stay in memory.
+    /// Buffers the data if that is allowed.
     fn take_in(
         self: &Arc<Self>,
         caller: Caller,
@@ -188,7 +192,7 @@ impl Filesystem {
             if data.is_empty() {
                 return Some(Ok(0));
             }
-            // What was truncated away takes nothing with it.
+            // The flag does not carry over from earlier dirty data that is gone, for example after a truncation.
             inner.clear_suid_sgid &= !inner.dirty.is_empty();
             inner.clear_suid_sgid |= !caller.keeps_suid_sgid;
             if inner.dirty.end().is_some_and(|dirty_end| offset < dirty_end) {
@@ -220,7 +224,7 @@ impl Filesystem {
         Some(Ok(data.len() as u32))
     }
 
-    /// Puts and commits a write, behind what was written before.
+    /// Uploads and commits a write without buffering it, after all earlier writes.
     async fn write_direct(
         self: &Arc<Self>,
         caller: Caller,
@@ -237,7 +241,7 @@ impl Filesystem {
         }
         let length = data.len() as u32;
         let pieces = pieces(file, place, data);
-        // What computes is done on the runtime.
+        // Yield so that CPU-intensive work runs on the runtime.
         tokio::task::yield_now().await;
         self.store_pieces(request, file, &pieces).await?;
         let _ordering = self.log.hurry(&file.ordering).await;
@@ -252,8 +256,8 @@ impl Filesystem {
         try_join_all(pieces.iter().map(|(_, upload)| self.store(request, file, upload))).await.map(|_| ())
     }
 
-    /// Commits a direct write, by a caller that holds the file's `ordering` lock: an append at the end of the
-    /// file, wherever that is when the metadata group applies it.
+    /// Commits an unbuffered write. An append goes to the end of the file at the time when the metadata group applies
+    /// it. The caller holds the file's `ordering` lock.
     async fn commit_direct(
         &self,
         caller: Caller,
@@ -270,7 +274,7 @@ impl Filesystem {
             let end = written.last().map_or(0, Extent::end);
             let (append, minimum_size, base) = match place {
                 Place::At(_) => (false, end, file.lock().version()),
-                // Where it went is not known here.
+                // The client does not know the offset at which an append will be stored.
                 Place::End => (true, 0, None),
             };
             let inode = file.inode;
@@ -283,7 +287,8 @@ impl Filesystem {
                     return Ok(());
                 }
                 Err(error) => {
-                    // A newer table each time, newer replicas, or the default pool, so this ends.
+                    // The loop ends because each retry uses a newer partition table, newer replicas, or the default
+                    // pool.
                     let Some(refusal) = Refusal::of(&error) else { return Err(error) };
                     pieces.iter().for_each(|(_, upload)| upload.put_again(refusal));
                     self.store_pieces(request, file, pieces).await?;
@@ -294,14 +299,14 @@ impl Filesystem {
     }
 }
 
-/// Where a write ends, if a file may be that long.
+/// Returns the end offset of a write, or an error if it exceeds the maximum file size.
 fn end_of(offset: u64, bytes: usize) -> Result<u64, ClientError> {
     let end = offset.checked_add(bytes as u64).filter(|end| *end <= FILE_MAX_BYTES);
     end.ok_or_else(|| FsError::FileTooBig.into())
 }
 
-/// Cuts a direct write where blocks of large files end. It was not acknowledged to a program, so nothing is charged
-/// and the reserve is not for it.
+/// Splits an unbuffered write at block boundaries. The write has not been acknowledged to the application, so it is not
+/// charged and cannot use the write reserve.
 fn pieces(file: &FileState, place: Place, mut data: Bytes) -> Vec<Piece> {
     let (mut offset, inline) = match place {
         Place::At(offset) => {

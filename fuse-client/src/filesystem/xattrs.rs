@@ -1,4 +1,5 @@
-//! Extended attributes. Access control lists are read as some, and set by calls of their own.
+//! Implements extended attributes. Access control lists are read as extended attributes, but are set through separate
+//! calls.
 
 use std::sync::Arc;
 
@@ -15,12 +16,12 @@ use super::{Caller, Filesystem};
 use crate::backend::unexpected;
 use crate::open_files::FileState;
 
-/// Namespaces of extended attributes. Not "system.": nothing is kept there but access control lists.
+/// The supported namespaces of extended attributes. "system." is omitted because it contains only access control lists.
 const NAMESPACES: [&[u8]; 3] = [b"user.", TRUSTED, b"security."];
 const TRUSTED: &[u8] = b"trusted.";
 
 impl Filesystem {
-    /// A value.
+    /// Returns the value of an extended attribute.
     pub async fn xattr(&self, caller: Caller, inode: InodeId, name: Bytes) -> Result<Bytes, ClientError> {
         check_name(&name)?;
         if let Some(answer) = self.try_xattr(inode, &name) {
@@ -41,7 +42,8 @@ impl Filesystem {
         }
     }
 
-    /// All names, each followed by a NUL; those of `trusted.` for who may use them.
+    /// Returns all attribute names, each followed by a NUL. Names in `trusted.` are included only if `shows_trusted` is
+    /// set.
     pub async fn xattr_names(&self, caller: Caller, inode: InodeId, shows_trusted: bool) -> Result<Bytes, ClientError> {
         let remembered = self.leases.read_cached(|cache, time| cache.xattr_names(inode, time));
         let names = match remembered {
@@ -59,7 +61,7 @@ impl Filesystem {
         Ok(list.into())
     }
 
-    /// Sets a value.
+    /// Sets an extended attribute.
     pub async fn set_xattr(
         self: &Arc<Self>,
         caller: Caller,
@@ -73,7 +75,7 @@ impl Filesystem {
             return Err(FsError::TooBig.into());
         }
         if name == CAPABILITY_XATTR {
-            // Bytes of before, committed later, would take it away.
+            // Earlier writes would remove the capability if they were committed after it.
             self.flush_inode(caller.request, inode).await?;
         }
         self.mark_capability_stale(inode);
@@ -82,14 +84,15 @@ impl Filesystem {
         result.map(|_| ())
     }
 
-    /// Removes a value.
+    /// Removes an extended attribute.
     pub async fn remove_xattr(&self, caller: Caller, inode: InodeId, name: Bytes) -> Result<(), ClientError> {
         check_name(&name)?;
         self.submit(caller.request, Mutation::RemoveXattr { inode, name }).await.map(|_| ())
     }
 
-    /// A write takes a program's capabilities away before its bytes may stay in memory. Linux does that itself before
-    /// writes through its pages, but it requests them only once, and another mount may have set some since.
+    /// Removes a file's capabilities, which must happen before a write may be buffered. Linux does this itself for
+    /// writes through the page cache, but it queries the capabilities only once, and another client may have set them
+    /// since.
     pub(super) async fn take_capability(&self, caller: Caller, file: &FileState) -> Result<(), ClientError> {
         let generation = {
             let mut inner = file.lock();
@@ -112,7 +115,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// From now on another mount may have set the capability.
+    /// Records that the file's capability attribute may be set from now on.
     pub(crate) fn mark_capability_stale(&self, inode: InodeId) {
         if let Some(file) = self.files.get(inode) {
             file.lock().mark_capability_stale();
@@ -120,8 +123,8 @@ impl Filesystem {
     }
 }
 
-/// What Linux checks before a file system sees a name, and FUSE does not: that its namespace exists and
-/// something follows it. Who may use it the kernel checks itself.
+/// Checks that a name has a known namespace and is not empty after it. Linux checks this for other file systems, but
+/// not for FUSE. The kernel itself checks whether the caller may use the name.
 pub(super) fn check_name(name: &[u8]) -> Result<(), FsError> {
     if name.is_empty() || name.len() > XATTR_NAME_MAX_BYTES {
         return Err(FsError::Range);

@@ -50,7 +50,8 @@ pub struct FileState {
     inner: Mutex<FileInner>,
 }
 
-/// The mutable part of a file's state. While its lock is held, no other lock is taken and nothing waits.
+/// The mutable part of a file's state. No code waits while it holds this lock, but it may take the lock of the lease
+/// cache.
 #[derive(Debug)]
 pub struct FileInner {
     /// The newest attributes that the client has seen. All fields come from one response.

@@ -11,35 +11,39 @@ use clap::{Args, Parser, Subcommand};
 #[derive(Parser)]
 #[command(name = "cairn-meta", version = cairn_common::program_version::text(), args_conflicts_with_subcommands = true)]
 pub struct Arguments {
-    /// Anything but serving.
+    /// The maintenance command to run instead of the server.
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// What a server needs.
+    /// The options for running the server.
     #[command(flatten)]
     pub run: Option<RunArguments>,
 }
 
-/// Anything but serving.
+/// The maintenance commands, which do not start the server.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Makes a new data folder (once, before the first start).
+    /// Initialize a new data directory. Run this once, before the first start.
     Format(FormatArguments),
-    /// When most metadata servers are lost for ever: says what this one has, and has it go on alone.
+    /// Recover from the permanent loss of a majority of the metadata servers.
+    ///
+    /// Prints the last log entry that this server has. With `--alone`, also makes it the only metadata server.
     Recover(RecoverArguments),
-    /// When all metadata servers are lost: begins a new group with what `cairnctl meta backup` has written.
+    /// Restore a backup after the loss of all metadata servers.
+    ///
+    /// Creates a new metadata group from a file that `cairnctl meta backup` wrote.
     Restore(RestoreArguments),
 }
 
 /// `cairn-meta restore`
 #[derive(Args)]
 pub struct RestoreArguments {
-    /// The file of the backup, or `-` for standard input.
+    /// Backup file, or `-` for standard input.
     pub backup: PathBuf,
-    /// Configuration file (TOML) of the new server, whose data folder is empty.
+    /// Configuration file (TOML) of the new server. Its data directory must be empty.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// The file `access-list.json` from the data directory of a chunk server. It has the revocations, grants and machines
-    /// that are newer than the backup.
+    /// The file `access-list.json` from the data directory of a chunk server. It supplies the revocations, grants and
+    /// machines that were added after the backup.
     #[arg(long, value_name = "FILE")]
     pub access_list: Option<PathBuf>,
 }
@@ -47,27 +51,28 @@ pub struct RestoreArguments {
 /// `cairn-meta recover`
 #[derive(Args)]
 pub struct RecoverArguments {
-    /// Configuration file (TOML) of a server that is stopped.
+    /// Configuration file (TOML) of the server, which must be stopped.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Goes on alone. The others must never run again with the data that they have.
+    /// Make this server the only member of the group. The other metadata servers must never run again with their
+    /// existing data.
     #[arg(long)]
     pub alone: bool,
 }
 
-/// Serving.
+/// The options for running the server.
 #[derive(Args)]
 pub struct RunArguments {
     /// Configuration file (TOML).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Data folder, instead of the configuration's.
+    /// Data directory. Overrides `data` in the configuration file.
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// UDP address to serve, instead of the configuration's.
+    /// UDP address to listen on. Overrides `listen` in the configuration file.
     #[arg(long, value_name = "HOST:PORT", value_parser = address::one)]
     pub listen: Option<SocketAddr>,
-    /// TCP address of the Prometheus endpoint, instead of the configuration's.
+    /// TCP address of the Prometheus endpoint. Overrides `metrics` in the configuration file.
     #[arg(long, value_name = "HOST:PORT", value_parser = address::one)]
     pub metrics: Option<SocketAddr>,
 }
@@ -75,19 +80,22 @@ pub struct RunArguments {
 /// `cairn-meta format`
 #[derive(Args)]
 pub struct FormatArguments {
-    /// Configuration file (TOML); its `data` is formatted.
+    /// Configuration file (TOML). Its `data` setting names the directory to initialize.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Number in the metadata group, never used before; else that of the list of members.
+    /// ID of this server in the metadata group. It must never have been used before. Defaults to the ID in the
+    /// `--members` file.
     #[arg(long, value_name = "N", required_unless_present = "members")]
     pub node_id: Option<u64>,
-    /// This life of the data folder; else that of the list of members.
+    /// Unique ID of this data directory, which changes whenever the directory is initialized again. Defaults to the
+    /// incarnation in the `--members` file.
     #[arg(long, value_name = "UUID", required_unless_present = "members")]
     pub incarnation: Option<Incarnation>,
-    /// The cluster; else that of the certificate.
+    /// Cluster ID. Defaults to the cluster of the server's certificate.
     #[arg(long, value_name = "UUID")]
     pub cluster: Option<ClusterId>,
-    /// The first members of a new group (TOML); without it the server joins a group that exists.
+    /// File (TOML) that lists the initial members of a new group. Without this option, the server joins an existing
+    /// group.
     #[arg(long, value_name = "FILE")]
     pub members: Option<PathBuf>,
 }

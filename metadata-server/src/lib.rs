@@ -1,6 +1,8 @@
-//! The metadata server: names, inodes, extent maps, sessions, the cluster map, under Raft.
-//! Writes flow service → leader → raft → namespace → storage. It never touches file bytes above the inline
-//! limit. `namespace`, `placement`, `lease`, `write_reserve` and `block_gc` are pure: no tokio, clock, randomness or hash-map order.
+//! The metadata server. It replicates directory entries, inodes, extent maps, sessions and the cluster map with Raft.
+//!
+//! A write passes through the layers service → leader → raft → namespace → storage. The server never handles file data
+//! above the inline limit. `namespace`, `placement`, `lease`, `write_reserve` and `block_gc` are pure: they do not
+//! depend on tokio, a clock, randomness or the iteration order of a hash map.
 
 pub mod arguments;
 pub mod block_gc;

@@ -1,6 +1,8 @@
-//! `cairn-meta`: one member of the metadata group. It parses flags, starts and stops; what it does is
-//! in the library. A data folder is formatted once and explicitly (`cairn-meta format`): a server
-//! that came up with an empty folder and its old id would have forgotten what it voted for.
+//! `cairn-meta` runs one member of the metadata group. This file parses the flags, and starts and stops the server.
+//! Everything else is in the library.
+//!
+//! The data directory must be initialized explicitly, once, with `cairn-meta format`. A server that started with an
+//! empty directory and its old ID would have forgotten its Raft votes.
 
 use std::fs::File;
 use std::io::{BufReader, IsTerminal, Read, Write};
@@ -39,12 +41,12 @@ use cairn_meta::service::{
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Why the server stops, if nobody asked for it.
+/// The stop reason that is logged when the server fails instead of receiving a signal.
 const FAILURE: &str = "failure";
-/// Requests under way get so long to end when the server stops.
+/// The time that in-flight requests have to complete when the server stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
-// Each commit allocates in many places, on several threads.
+// The server uses mimalloc because each commit makes many allocations, on several threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -59,7 +61,7 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Whether the same start fails again until somebody changes something.
+/// Returns whether a restart would fail with the same error until an administrator changes something.
 fn is_final(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         let identity = cause.downcast_ref::<IdentityError>();
@@ -167,7 +169,7 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
 }
 
 async fn run(config: NodeConfig) -> anyhow::Result<()> {
-    // Asked for first: a signal that comes during the start must stop it in order, too.
+    // The handlers are installed first, so that a signal during startup also causes an orderly shutdown.
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     telemetry::init("cairn-meta", &config.name);
     metric_names::begin_at_zero(&[metric_names::LEASE_EVICTIONS]);
@@ -190,7 +192,7 @@ async fn run(config: NodeConfig) -> anyhow::Result<()> {
     let signal = tokio::select! {
         _ = terminate.recv() => "SIGTERM",
         _ = interrupt.recv() => "SIGINT",
-        // Its log or state cannot be trusted any more: nothing is served from it.
+        // After a failure, the log or the state cannot be trusted, so the server must not serve requests from it.
         _ = failure.wait_for(Option::is_some) => FAILURE,
     };
     tracing::info!(signal, "stopping");
@@ -202,13 +204,13 @@ async fn run(config: NodeConfig) -> anyhow::Result<()> {
     match failed {
         Some(reason) if refused => Err(GroupError::Refused(reason).into()),
         Some(reason) => bail!("the metadata group stopped on this server: {reason}"),
-        // A group that is gone without a word has failed, too.
+        // A group that stopped without reporting a reason has also failed.
         None if signal == FAILURE => bail!("the metadata group stopped on this server; see its log"),
         None => Ok(()),
     }
 }
 
-/// Everything that runs.
+/// The running components of the server.
 struct Server {
     group: Arc<MetadataGroup>,
     service: Arc<MetadataService>,
@@ -223,7 +225,7 @@ impl Server {
         let timings = service_timings()?;
         let (data, listen) = (config.data()?, config.listen()?);
         let (node, initial_members) = node_identity::load(data)?;
-        // Older releases let everybody look into it.
+        // Older releases made the data directory readable by all users.
         durable_file::create_private_folder(data)?;
         let renewed = data.join(RENEWED);
         let identity = Identity::load_renewed(&config.identity, &renewed)?;
@@ -238,7 +240,7 @@ impl Server {
             None => None,
         };
         let transport = Arc::new(QuicTransport::new(&identity)?);
-        // The stored access list must be in force before the group connects to anybody.
+        // The stored access list must be in force before the group connects to any other server.
         let running = Arc::new(OnceLock::new());
         let servers = other_servers(running.clone(), config.metadata.clone(), listen);
         follow_access_list(&identity, transport.clone(), servers, Some(data.join(ACCESS_FILE)));
@@ -302,7 +304,8 @@ impl Server {
         vec![self.group.probe(), Probe::new("service", serves)]
     }
 
-    /// The service first, so that polls return; the group last, so that what is under way ends.
+    /// Stops the service first, so that long polls return, and the group after it, so that in-flight requests can
+    /// complete.
     async fn stop(self) {
         self.service.shutdown().await;
         self.endpoint.shutdown(STOP_GRACE).await;
@@ -334,7 +337,7 @@ fn service_timings() -> anyhow::Result<ServiceTimings> {
     Ok(timings)
 }
 
-/// The certificate, the configuration and the data folder must belong together.
+/// Checks that the certificate, the configuration and the data directory belong to the same server and cluster.
 fn check_identity(
     identity: &Identity,
     config: &NodeConfig,

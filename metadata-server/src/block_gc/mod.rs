@@ -1,10 +1,11 @@
-//! Which blocks may be deleted, as the replicated state sees it: pure functions, checked as a model
-//! in `cluster-tests/tests/in_process/models/block_gc`. No tokio, clock, randomness or hash-map order.
-//! `docs/design/chunk-store-and-gc.md` describes the whole; a chunk server's half decides about single replicas.
+//! Decides from the replicated state which blocks may be deleted. The functions are pure: they do not depend on tokio,
+//! a clock, randomness or the iteration order of a hash map. The model in
+//! `cluster-tests/tests/in_process/models/block_gc` checks them. The chunk servers implement the other half of the
+//! protocol, which decides about individual replicas. `docs/design/chunk-store-and-gc.md` describes both halves.
 //!
-//! Promise: as long as a commit is judged by [`may_refer`], blocks are condemned by
-//! [`Watermark::condemn`] and chunk servers keep their half, a block that a file refers to stays on a
-//! write quorum of its owners, however late a put, a commit, a copy or a delete arrives.
+//! The guarantee is that a block that a file references stays on a write quorum of its owners, however late a put,
+//! commit, copy or delete arrives. It holds if every commit is checked with [`may_refer`], blocks are condemned (marked
+//! for deletion) with [`Watermark::condemn`], and the chunk servers follow their half of the protocol.
 
 mod verdict;
 mod watermark;

@@ -1,27 +1,27 @@
-//! Whether a commit may refer to a block that was put some time ago.
+//! Decides whether a commit may reference a block that was stored some time earlier.
 
 use cairn_common::ids::Generation;
 
 use super::Watermark;
 
-/// What `apply` answers to a commit, block by block.
+/// The decision of `apply` for one block of a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The replicas that the sender counted are there and stay.
+    /// The replicas that the sender counted exist and will not be deleted.
     Accept,
-    /// They may be gone or about to go. Nothing was changed; the sender puts the block again, with
-    /// this generation or a newer one, and commits again.
+    /// The replicas may have been deleted, or may be deleted soon. Nothing was changed. The sender must put the block
+    /// again with this generation or a newer one, and then repeat the commit.
     PutAgain {
         /// The newest generation.
         generation: Generation,
     },
 }
 
-/// Judges a reference to a block.
+/// Decides whether a commit may reference a block.
 ///
-/// `put`: the lowest generation among the replicas that the sender counts. `condemned`: the block's
-/// record, if it has one; it stays after a commit revived the block, until it is closed.
-/// `is_referenced`: whether any file refers to the block now.
+/// `put` is the lowest generation among the replicas that the sender counts. `condemned` is the generation in the
+/// block's deletion record, if it has one. The record remains until it is closed, even after a commit has referenced
+/// the block again. `is_referenced` is true if any file currently references the block.
 pub fn may_refer(
     watermark: &Watermark,
     condemned: Option<Generation>,
@@ -29,10 +29,10 @@ pub fn may_refer(
     put: Generation,
 ) -> Verdict {
     let stays = match condemned {
-        // Deletes that name this generation are under way; they do not touch what was put since.
+        // Deletes for this generation are in progress. They do not affect replicas that were put since it began.
         Some(condemned) => put >= condemned,
-        // What a file refers to was judged before, and cannot have been condemned since. All else
-        // may have been condemned, deleted and forgotten if it was put below the floor.
+        // A referenced block was checked earlier, and cannot have been condemned since. Any other block that was put
+        // below the floor may have been condemned and deleted, with no record left.
         None => is_referenced || put >= watermark.floor,
     };
     if stays { Verdict::Accept } else { Verdict::PutAgain { generation: watermark.generation } }

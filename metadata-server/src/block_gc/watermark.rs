@@ -1,21 +1,21 @@
-//! The two numbers of the whole cluster that collection needs. Replicated; 16 bytes, however many
-//! blocks were ever collected.
+//! The two cluster-wide numbers that garbage collection needs. They are replicated, and take 16 bytes regardless of how
+//! many blocks have been collected.
 
 use cairn_common::ids::Generation;
 
-/// How far condemning has come, and how much of it is over.
+/// The progress of garbage collection: the newest generation that has begun, and the newest that was closed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Watermark {
-    /// The newest generation; sent to all chunk servers.
+    /// The newest generation. The leader sends it to all chunk servers.
     pub generation: Generation,
-    /// Every generation below may have lost blocks of which no record is left.
+    /// Blocks that were put in a generation below this one may have been deleted, with no record left.
     pub floor: Generation,
 }
 
 impl Watermark {
-    /// Begins a new generation, for a block that no file refers to *when the command is applied*.
-    /// Returns what its record must say: replicas below this generation will be deleted. None if a
-    /// file does refer to it: whatever the leader saw before, it has come too late.
+    /// Begins a new generation for a block that no file references *when the command is applied*. Returns the
+    /// generation for the block's record: replicas below that generation will be deleted. Returns None if a file
+    /// references the block, which means that the leader's earlier observation is out of date.
     pub fn condemn(&mut self, is_referenced: bool) -> Option<Generation> {
         if is_referenced {
             return None;
@@ -24,8 +24,9 @@ impl Watermark {
         Some(self.generation)
     }
 
-    /// Forgets a record: every owner has said that it holds nothing below it, or a file refers to
-    /// the block again. From here on the floor remembers what the record knew.
+    /// Closes a record, either because every owner has confirmed that it has no replica below that generation, or
+    /// because a file references the block again. From then on, the floor provides the protection that the record
+    /// provided.
     pub fn close(&mut self, condemned: Generation) {
         self.floor = self.floor.max(condemned);
     }

@@ -1,5 +1,5 @@
-//! What the certificates of mounts open, whose sessions are, and which inodes lie in granted folders: every request asks,
-//! so a leader remembers it.
+//! The leader's caches for authorization: the grant of each client certificate, the certificate that owns each session,
+//! and the inodes that are inside granted directories. Every request needs this information.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -13,12 +13,12 @@ use super::context::{Context, broken};
 use crate::namespace::{access, cluster};
 use crate::storage::{ReadView, StorageError};
 
-/// Certificates and sessions that are remembered; with more, all are forgotten.
+/// The maximum number of cached certificates, and of cached sessions. A full cache is cleared.
 const REMEMBERED: usize = 100_000;
-/// The same for inodes in granted folders.
+/// The maximum number of cached inodes in granted directories. A full cache is cleared.
 const INODES: usize = 500_000;
 
-/// What is remembered.
+/// The authorization caches.
 #[derive(Default)]
 pub(crate) struct Access {
     grants: RwLock<HashMap<String, Option<Grant>>>,
@@ -27,13 +27,14 @@ pub(crate) struct Access {
     pub(crate) locations: Locations,
 }
 
-/// Finds out whether inodes lie in granted folders, and remembers it for one history of the state.
+/// Determines whether inodes are inside granted directories, and caches the results. An instance is valid for only one
+/// history of the state, so a dry run needs its own.
 #[derive(Default)]
 pub(crate) struct Locations {
     within: Mutex<Within>,
 }
 
-/// Inodes that lie in a granted folder, as long as nothing was moved.
+/// The inodes that are known to be inside a granted directory. The set is valid until something is moved.
 #[derive(Default)]
 struct Within {
     moves: u64,
@@ -41,13 +42,14 @@ struct Within {
 }
 
 impl Access {
-    /// What a mount's certificate opens.
+    /// Returns the grant of a client's certificate.
     pub(crate) fn grant_of(&self, context: &Context, certificate: &str) -> Result<Grant, ServiceError> {
         let known = self.grants.read().get(certificate).copied();
         let grant = match known {
             Some(grant) => grant,
             None => {
-                // Held while it is read: a change would be forgotten before it is remembered.
+                // The lock is held during the read. Otherwise a concurrent change could clear the cache before the old
+                // grant is inserted.
                 let mut grants = self.grants.write();
                 let grant = access::grant_of(&*context.group.view(), certificate).map_err(broken)?;
                 if grants.len() >= REMEMBERED {
@@ -62,7 +64,7 @@ impl Access {
         })
     }
 
-    /// Refuses the request of a session that another certificate has opened, or may open next.
+    /// Rejects a request for a session that another certificate has opened, or that has not been opened yet.
     pub(crate) async fn check_owner(
         &self,
         context: &Context,
@@ -76,7 +78,7 @@ impl Access {
             }
             is_owner = self.is_owner(context, session, certificate)?;
         }
-        // If the session has ended, the request finds that out.
+        // If the session has ended, the request's handler detects that.
         match is_owner.unwrap_or(true) {
             true => Ok(()),
             false => Err(ServiceError::Forbidden {
@@ -85,7 +87,7 @@ impl Access {
         }
     }
 
-    /// Whether a certificate may use a session. None: there is no such session.
+    /// Returns whether a certificate may use a session, or None if the session does not exist.
     pub(crate) fn is_owner(
         &self,
         context: &Context,
@@ -110,30 +112,30 @@ impl Access {
         Ok(Some(is_allowed))
     }
 
-    /// A mount has renewed its session from there.
+    /// Records the address from which a client has renewed its session.
     pub(crate) fn heard(&self, session: SessionId, from: Option<SocketAddr>) {
         if let Some(from) = from {
             self.heard.lock().insert(session, from);
         }
     }
 
-    /// Where a mount was heard last.
+    /// Returns the last known address of a session's client.
     pub(crate) fn address(&self, session: SessionId) -> Option<SocketAddr> {
         self.heard.lock().get(&session).copied()
     }
 
-    /// Forgets sessions that have ended.
+    /// Removes the entries of sessions that have ended.
     pub(crate) fn retain(&self, is_there: impl Fn(SessionId) -> bool) {
         self.owners.write().retain(|session, _| is_there(*session));
         self.heard.lock().retain(|session, _| is_there(*session));
     }
 
-    /// Grants have changed.
+    /// Clears the cache of grants. Must be called after a grant has changed.
     pub(crate) fn forget_grants(&self) {
         self.grants.write().clear();
     }
 
-    /// Whether an inode lies in a folder.
+    /// Returns whether an inode is inside the subtree of a directory.
     pub(crate) fn lies_within(
         &self,
         view: &dyn ReadView,
@@ -145,7 +147,7 @@ impl Access {
 }
 
 impl Locations {
-    /// Whether an inode lies in a folder.
+    /// Returns whether an inode is inside the subtree of a directory.
     pub(crate) fn lies_within(
         &self,
         view: &dyn ReadView,

@@ -1,4 +1,4 @@
-//! Derives the access list from this server's state, and puts it into force here.
+//! Derives the access list from this server's state, and enforces it on this server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Reads the list again if it may have changed, and returns it.
 ///
-/// A follower may have got a newer list from another server, and then keeps that one in force.
+/// If a follower has received a newer list from another server, it continues to enforce that list.
 pub(crate) fn refresh(context: &Context, is_leader: bool) -> Result<Lists, ServiceError> {
     let held = &context.access_lists;
     let mut counters = held.counters.lock();
@@ -42,13 +42,13 @@ pub(crate) fn refresh(context: &Context, is_leader: bool) -> Result<Lists, Servi
     Ok(lists)
 }
 
-/// Returns the list with everything that was committed before this call. Only the leader can do that.
+/// Returns a list that includes everything that was committed before this call. Only the leader can do that.
 pub(crate) async fn current(context: &Context) -> Result<Lists, ServiceError> {
     context.group.linearize().await?;
     refresh(context, true)
 }
 
-/// Keeps the list up to date, whether this server leads or not.
+/// Keeps the list up to date, whether or not this server is the leader.
 pub(crate) async fn follow_state(context: &Context, leader: &CurrentLeader) {
     loop {
         tokio::time::sleep(INTERVAL).await;

@@ -1,4 +1,4 @@
-//! The audit log of a server, and the requests that it already accounts for.
+//! A server's audit log, and the requests that it has already considered for logging.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,11 @@ use cairn_common::protocol::metadata::Stamp;
 use cairn_common::telemetry::AuditLog;
 use parking_lot::Mutex;
 
-/// The most slots that are remembered. Forgetting one can only add a line that is marked as unconfirmed.
+/// The maximum number of slots that are tracked. Dropping a slot can at worst add a log line that is marked as
+/// unconfirmed.
 const MAX_SLOTS: usize = 65_536;
 
-/// Exists if the configuration names an audit log.
+/// The audit state of a server. It exists only if the configuration specifies an audit log.
 pub(crate) struct AuditTrail {
     pub(crate) log: AuditLog,
     pub(crate) seen: SeenRequests,

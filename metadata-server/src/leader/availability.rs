@@ -1,5 +1,5 @@
-//! Says whether files can be written and read, also as it would be without some chunk servers. It goes by the owners
-//! of partitions and by the repair queue and never by all blocks, so the answer takes no longer in a full cluster.
+//! Reports whether files can be read and written, either now or if some chunk servers were stopped. The report uses
+//! only the partition owners and the repair queue. It never scans all blocks, so it is no slower in a full cluster.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -15,7 +15,7 @@ use super::redundancy::{Seen, Sight};
 use crate::namespace::missing;
 use crate::storage::{ReadView, StorageError};
 
-/// The partitions as they are, or as they would be if these servers were away.
+/// Returns the availability of the partitions, assuming that the servers in `without` are down.
 pub(crate) async fn report(
     context: &Arc<Context>,
     leader: &Leader,
@@ -29,7 +29,8 @@ pub(crate) async fn report(
     Ok(Availability { is_complete, ..read_state(read).await? })
 }
 
-/// `away`: disks that are taken for missing, and whose partitions alone count; None: all count.
+/// Computes the availability. The disks in `away` are treated as missing, and only their partitions are counted. If
+/// `away` is None, all partitions are counted.
 fn assess(view: &dyn ReadView, sight: Sight, away: Option<&BTreeSet<DiskId>>) -> Result<Availability, StorageError> {
     let present = sight.present.iter().filter(|disk| !away.is_some_and(|away| away.contains(disk)));
     let sight = Sight { present: present.copied().collect(), ..sight };
@@ -45,7 +46,8 @@ fn assess(view: &dyn ReadView, sight: Sight, away: Option<&BTreeSet<DiskId>>) ->
         let copies = sight.copies(partition, &[]);
         found.fewest_copies = found.fewest_copies.min(u8::try_from(copies).unwrap_or(u8::MAX));
         found.partitions += 1;
-        // What a folder pool does not take goes to the default one.
+        // Writes that a per-directory pool cannot accept go to the default pool, so only the default pool can block
+        // writes.
         let waits = partition.pool() == table.pool && !row.is_quorum(|disk| sight.present.contains(&disk));
         found.unwritable_partitions += u64::from(waits);
         found.moving_partitions += u64::from(!row.next.is_empty());
@@ -76,7 +78,8 @@ mod tests {
     use crate::namespace::command::Action;
     use crate::namespace::tests::machine::Machine;
 
-    /// Four servers with a disk each, of the same number; the second of two partitions moves from disk 3 to disk 4.
+    /// Creates four servers with one disk each, numbered like the server. The second of the two partitions is moving
+    /// from disk 3 to disk 1.
     fn sight(present: &[u32]) -> Sight {
         let disks = |numbers: &[u32]| numbers.iter().map(|number| DiskId(*number)).collect::<Vec<_>>();
         let at = |number: u32| DiskLocation {
@@ -119,7 +122,7 @@ mod tests {
         assert_eq!(found(&state, &[1, 2, 3], Some(&[1])), (2, 1, 1, 2, 0), "the new owners have one of three left");
         assert_eq!(found(&state, &[1, 2, 3, 4], Some(&[1, 2])), (2, 2, 1, 1, 0));
         assert_eq!(found(&state, &[], None), (2, 2, 1, 0, 0));
-        // A block of the first partition has its only good copy on disk 1.
+        // A block of the first partition has its only good replica on disk 1.
         let disks = (1..=4).map(|uuid| RegisteredDisk { uuid: DiskUuid(uuid), capacity_bytes: 1 }).collect();
         let (name, failure_domain, address) = ("chunk".to_owned(), String::new(), ([127, 0, 0, 1], 7000).into());
         let incarnation = Incarnation(1);

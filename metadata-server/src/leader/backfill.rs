@@ -1,12 +1,13 @@
-//! Brings blocks to the next owners of moving partitions. What must be there is what files refer
-//! to: the back-references, which are ordered by block, so that a partition is a range of them.
+//! Copies blocks to the next owners of moving partitions. The blocks to copy are those that files reference. They are
+//! found through the back-references, which are ordered by block, so that each partition is one key range.
 //!
-//! For each moving partition: every block of it goes into the repair queue for each new owner;
-//! commits that are applied meanwhile put theirs in, too (`namespace`); when none of them is left in
-//! the queue, and every mount has had the time to learn of the move, `next` becomes `current`.
-//! Blocks that no owner has any more hold nothing up: they stay in the queue, and [`super::repair`] looks
-//! for them elsewhere.
-//! A new leader begins again, which costs a question for each block that is there already.
+//! Every block of a moving partition is added to the repair queue for each new owner. Commits that are applied during
+//! the move add their blocks as well (see `namespace`). When none of these entries remains in the queue, and every
+//! client has had time to learn of the move, `next` becomes `current`.
+//!
+//! Blocks that no owner has any more do not delay the move. They stay in the queue, and [`super::repair`] searches
+//! other disks for them. A new leader restarts the backfill, which costs one check for each block that was already
+//! copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -28,33 +29,33 @@ use crate::namespace::command::Action;
 use crate::namespace::{cluster, missing, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
-/// Queue entries of moves that may be open at once, so that the queue stays short.
+/// No further moves are queued while unfinished moves have this many entries, so that the repair queue stays short.
 const OPEN_ENTRIES: usize = 16_384;
-/// Blocks that one read of the back-references gives.
+/// The number of blocks that one read of the back-references returns.
 const PAGE: usize = 1024;
-/// Partitions that one blocking read covers.
+/// The number of partitions that one blocking read covers.
 const PER_READ: usize = 64;
-/// Partitions that one step looks after, so that a step stays short.
+/// The maximum number of partitions that one step handles, so that a step stays short.
 const PER_STEP: usize = 8192;
 
-/// Memory of the placement task about the moves under way.
+/// The placement task's state for the moves in progress.
 #[derive(Default)]
 pub(crate) struct Backfill {
     moves: BTreeMap<PartitionId, Move>,
-    /// The last move that was looked at: the next look begins behind it, or some would never have their turn.
+    /// The last move that was checked. The next step starts after it, so that every move is eventually checked.
     looked_at: PartitionId,
 }
 
 struct Move {
     next: Vec<DiskId>,
-    /// Since when this leader knows of it.
+    /// The time at which this leader learned of the move.
     since: Duration,
-    /// Queue entries that it made; None until all were made.
+    /// The number of repair queue entries that were added for the move, or None until all have been added.
     entries: Option<usize>,
 }
 
 impl Backfill {
-    /// Takes moves further. Returns whether any is under way.
+    /// Advances the moves. Returns whether any move is in progress.
     pub(crate) async fn step(&mut self, context: &Arc<Context>, leader: &Leader) -> Result<bool, ServiceError> {
         let now = context.clock.monotonic();
         let table = context.partition_table()?;
@@ -73,7 +74,7 @@ impl Backfill {
                 (*partition, PartitionRow { current, next: Vec::new() })
             });
             if let Some(epoch) = rebalance::install(context, table.epoch, rows.collect()).await? {
-                // Both are in order.
+                // `done` is sorted, so a binary search works.
                 self.moves.retain(|partition, _| done.binary_search(partition).is_err());
                 leader.copies.queued(epoch, self.queued());
                 tracing::info!(partitions = done.len(), left = self.moves.len(), "moves are finished");
@@ -82,12 +83,12 @@ impl Backfill {
         Ok(true)
     }
 
-    /// Moving partitions whose new owners have every block that is not in the queue.
+    /// Returns the moving partitions whose new owners have every block that is not in the repair queue.
     pub(crate) fn queued(&self) -> BTreeSet<PartitionId> {
         self.moves.iter().filter(|(_, m)| m.entries.is_some()).map(|(partition, _)| *partition).collect()
     }
 
-    /// Moves that may be finished if their new owners lack nothing: every mount knows of them.
+    /// Returns the moves that every client knows about by now. They can be finished if their new owners lack no block.
     pub(crate) fn candidates(&mut self, spread: Duration, now: Duration) -> Vec<PartitionId> {
         let (before, behind) = (..=self.looked_at, (Excluded(self.looked_at), Unbounded));
         let filled = |m: &Move| m.entries.is_some() && now.saturating_sub(m.since) >= spread;
@@ -98,20 +99,20 @@ impl Backfill {
         candidates
     }
 
-    /// Moves whose blocks are not in the queue yet.
+    /// Returns the moves whose blocks are not in the repair queue yet.
     pub(crate) fn waiting(&self) -> Vec<PartitionId> {
         let waiting = self.moves.iter().filter(|(_, m)| m.entries.is_none());
         waiting.map(|(partition, _)| *partition).take(PER_STEP).collect()
     }
 
-    /// So many entries were made for a move.
+    /// Records the number of repair queue entries that were added for a move.
     pub(crate) fn enqueued(&mut self, partition: PartitionId, entries: usize) {
         if let Some(known) = self.moves.get_mut(&partition) {
             known.entries = Some(entries);
         }
     }
 
-    /// Takes in the moves that the table shows.
+    /// Updates the list of moves from the partition table.
     pub(crate) fn follow(&mut self, table: &PartitionTable, now: Duration) {
         self.moves.retain(|partition, known| table.row(*partition).next == known.next);
         for (partition, row) in table.partitions() {
@@ -125,7 +126,7 @@ impl Backfill {
         }
     }
 
-    /// Puts the blocks of partitions into the queue, as far as there is room.
+    /// Adds the blocks of waiting moves to the repair queue, until `OPEN_ENTRIES` is reached.
     async fn enqueue(&mut self, context: &Arc<Context>, table: &Arc<PartitionTable>) -> Result<(), ServiceError> {
         let mut open: usize = self.moves.values().filter_map(|m| m.entries).sum();
         let waiting = self.waiting();
@@ -150,7 +151,7 @@ impl Backfill {
         Ok(())
     }
 
-    /// Those of the partitions whose new owners lack nothing any more.
+    /// Returns those of the given partitions whose moves can be finished, because their new owners lack no block.
     async fn finished(
         &self,
         context: &Arc<Context>,
@@ -161,7 +162,7 @@ impl Backfill {
         if partitions.is_empty() {
             return Ok(partitions);
         }
-        // What was committed before this instant must be in the view.
+        // The view must include everything that was committed before this point.
         context.group.linearize().await?;
         let owners = Owners::now(&leader.chunk_servers, table, &context.options.timings, context.clock.monotonic());
         let (shared, table) = (context.clone(), table.clone());
@@ -185,14 +186,14 @@ impl Backfill {
     }
 }
 
-/// Owners that a row gets and does not have.
+/// Returns the next owners of a row that are not among its current owners.
 fn new_owners(row: &PartitionRow) -> impl Iterator<Item = DiskId> {
     row.next.iter().copied().filter(|disk| !row.current.contains(disk))
 }
 
 type Entries = Vec<(PartitionId, Vec<(BlockId, DiskId)>)>;
 
-/// For each partition every block that a file refers to, with each new owner.
+/// Returns the repair queue entries for each partition: every referenced block, paired with each new owner.
 pub(crate) fn entries_of(
     view: &dyn ReadView,
     table: &PartitionTable,
@@ -217,12 +218,13 @@ pub(crate) fn entries_of(
     Ok(found)
 }
 
-/// What the end of a move goes by.
+/// The state of the disks, which determines whether a move can finish.
 pub(crate) struct Owners {
-    /// Disks that moves wait for: those that partitions may be on. One that failed, or whose server was lost, may
-    /// have been the last owner of a partition; nothing could be written there if its return were waited for.
+    /// The disks that a move waits for, which are those on which partitions may be placed. A failed disk, or a disk of
+    /// a lost server, is excluded. It may have been the last owner of a partition, which would stay unwritable if the
+    /// move waited for that disk.
     eligible: BTreeSet<DiskId>,
-    /// Those of them that their servers have just reported.
+    /// The eligible disks that their servers have recently reported as working.
     living: BTreeSet<DiskId>,
 }
 
@@ -240,9 +242,9 @@ impl Owners {
         Self { eligible: disks.into_iter().map(|disk| disk.disk).collect(), living }
     }
 
-    /// Whether the end of the move would give up a living copy while one of the next owners is silent: it waits
-    /// until that one is back, or counts as lost and gets a successor. Where the former owners are no write quorum
-    /// any more nothing waits, because nothing can be written before the end.
+    /// Returns whether finishing the move would drop a live replica while one of the next owners is unresponsive. The
+    /// move then waits until that owner returns, or is considered lost and replaced. The move does not wait if the live
+    /// current owners no longer form a write quorum, because the partition is then unwritable until the move finishes.
     pub(crate) fn give_up_copies(&self, row: &PartitionRow) -> bool {
         let is_living = |disk: &DiskId| self.living.contains(disk);
         let gives_up = row.current.iter().any(|disk| is_living(disk) && !row.next.contains(disk));
@@ -250,7 +252,7 @@ impl Owners {
         gives_up && takes_writes && !row.next.iter().all(is_living)
     }
 
-    /// Whether a new owner of the partition lacks a block that another owner has, as far as is known.
+    /// Returns whether a new owner of the partition lacks a block that another owner has, as far as the leader knows.
     pub(crate) fn lack_anything(
         &self,
         view: &dyn ReadView,

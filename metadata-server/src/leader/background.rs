@@ -1,6 +1,6 @@
-//! What the leader does unasked: ends silent sessions, keeps the partition table in step with the
-//! disks, backfills moves, walks the repair queue, removes garbage records, deletes blocks. All of it ends with the
-//! leadership, and all of it may be repeated by the next leader without harm.
+//! The leader's background tasks. They end expired sessions, adapt the partition table to the disks, backfill moving
+//! partitions, scan the repair queue, remove garbage records and delete blocks. All tasks stop when this server is no
+//! longer the leader, and the next leader can safely repeat any of their work.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,17 +20,17 @@ use crate::namespace::cluster;
 use crate::namespace::command::Action;
 use crate::write_reserve::Ledger;
 
-/// The disks are looked at this often, even if nothing notifies of a change.
+/// The interval at which the disks are checked, even if there is no notification of a change.
 const PLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause between two steps of moves under way.
+/// The interval between two steps while moves are in progress.
 const MOVE_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause between two rounds, and between two pages, of the walk through the repair queue.
+/// The intervals between two scans of the repair queue, and between two pages of a scan.
 const WALK_INTERVAL: Duration = Duration::from_millis(250);
 const PAGE_INTERVAL: Duration = Duration::from_millis(20);
-/// Pause after an error that may go away.
+/// The delay before a retry after a possibly temporary error.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Begins and ends leaderships as the group says, for as long as the server runs.
+/// Starts and stops the leader's tasks whenever this server gains or loses the leadership. Runs until the server stops.
 pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<CurrentLeader>) {
     let mut leadership = context.group.leadership();
     loop {
@@ -53,7 +53,7 @@ pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<Curren
     }
 }
 
-/// One leadership; returns only if the group is gone.
+/// Runs the leader's tasks for one term. Returns only if the group has shut down.
 async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) {
     let leader = loop {
         match begin(context, term).await {
@@ -87,9 +87,9 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) {
     );
 }
 
-/// Sees to it that the cluster exists, and takes over what the state knows.
+/// Initializes the cluster if necessary, and builds the leader's in-memory state from the replicated state.
 async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError> {
-    // No leader before this one renews any lease from here on.
+    // No earlier leader can renew a lease after this time.
     let began = context.clock.monotonic();
     let options = &context.options;
     let (cluster, partitions, replicas) = (options.cluster, options.partitions, options.replicas);
@@ -116,7 +116,7 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
     Ok(leader)
 }
 
-/// Keeps the table in step with the disks.
+/// Adapts the partition table to the disks.
 async fn place(context: &Arc<Context>, leader: &Leader) {
     let (mut rebalance, mut backfill) = (Rebalance::default(), Backfill::default());
     loop {
@@ -140,7 +140,7 @@ async fn place(context: &Arc<Context>, leader: &Leader) {
     }
 }
 
-/// Finds work for the chunk servers.
+/// Scans the repair queue for tasks for the chunk servers.
 async fn walk_repair_queue(context: &Context, leader: &Leader) {
     loop {
         let pause = match repair::walk(context, leader).await {

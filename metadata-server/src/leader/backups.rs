@@ -1,5 +1,6 @@
-//! Backups of the metadata: an administrator reads the state as it was at one moment, page by page, while it changes. The
-//! view is this leader's; under another one the backup is begun anew. What backups need is kept until they are forgotten.
+//! Metadata backups. An administrator reads a point-in-time view of the state, page by page, while the state continues
+//! to change. The view exists only on this leader, so the backup must be restarted after a leader change. The blocks
+//! that a backup references are retained until the backup is forgotten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,13 +20,13 @@ use crate::namespace::backups;
 use crate::namespace::command::{Action, Outcome};
 use crate::storage::ReadView;
 
-/// Bytes of records in a page, about.
+/// The approximate size of the records in one page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
-/// An administrator who reads nothing for so long is gone. Until then old versions of records stay on the disk.
+/// A backup counts as abandoned if no page is read for this long. Until then, old versions of records stay on disk.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often the others are looked at.
+/// The interval between checks for expired and abandoned backups.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Pause between two of those.
+/// The pause between two commands that release blocks.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Backups that are being read.
@@ -40,7 +41,7 @@ struct Reading {
 }
 
 impl Backups {
-    /// The state that a backup is of.
+    /// Returns the view of the state that a backup reads.
     fn view(&self, backup: BackupId, now: Duration) -> Result<Arc<dyn ReadView + Send + Sync>, ServiceError> {
         let mut read = self.read.lock();
         let reading = read.get_mut(&backup).ok_or_else(|| ServiceError::Invalid {
@@ -53,7 +54,7 @@ impl Backups {
     }
 }
 
-/// Begins one.
+/// Starts a backup.
 pub(crate) async fn begin(
     context: &Context,
     being_read: &Backups,
@@ -75,7 +76,7 @@ pub(crate) async fn begin(
     Ok(BackupHead { cluster: context.options.cluster, backup, made, position: (status.term, status.applied_index) })
 }
 
-/// Reads a page.
+/// Reads one page of a backup.
 pub(crate) async fn read(
     context: &Context,
     being_read: &Backups,
@@ -88,7 +89,7 @@ pub(crate) async fn read(
     Ok(BackupPage { records: records.into(), next: next.map(Bytes::from) })
 }
 
-/// The file is complete.
+/// Records that the backup file is complete.
 pub(crate) async fn end(
     context: &Context,
     being_read: &Backups,
@@ -103,10 +104,10 @@ pub(crate) async fn end(
     Ok(())
 }
 
-/// Forgets backups when their time is over, or when nobody has finished them, and gives up the blocks that only they
-/// needed. For as long as this server leads.
+/// Forgets backups that have expired or were abandoned, and releases the blocks that only they needed. Runs while this
+/// server is the leader.
 pub(crate) async fn forget_old(context: &Arc<Context>, being_read: &Backups, group: &SecondGroup) {
-    // Blocks were looked at since these were the backups, and those that were complete.
+    // The backups, each with whether it was complete, at the time of the last full scan of the retained blocks.
     let mut settled = None;
     loop {
         if let Err(error) = look(context, being_read, group, &mut settled).await {
@@ -131,7 +132,7 @@ async fn look(
     };
     let mut kept = Vec::new();
     for status in all {
-        // Another leader may have begun it a moment ago, and its reader begins again.
+        // Another leader may have started the backup recently, and its reader will start again.
         let is_given_up = !status.is_complete && !read.contains(&status.backup) && status.made.plus(PATIENCE) < time;
         // If this group was superseded, its backup may be what the cluster was restored from.
         if (status.until < time && group.is_confirmed()) || is_given_up {

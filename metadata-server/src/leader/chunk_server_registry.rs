@@ -1,9 +1,11 @@
-//! The chunk servers as the leader knows them: their records from the state, and their last heartbeats. A server that registers under the name of another has taken its place (it was wiped, or
-//! started with another data folder): the other one is retired and its disks are gone, until it registers
-//! again. `service/admission.rs` sees to it that only one of them lives.
+//! The leader's registry of chunk servers: their records from the replicated state, and their latest heartbeats.
 //!
-//! Nobody but the partition table remembers across leaders who was lost: a server that has no partition is
-//! given none before this leader has heard it.
+//! A server that registers under the name of another server replaces it. This happens when a server is wiped or started
+//! with another data directory. The replaced server is retired, and its disks count as gone until it registers again.
+//! `service/admission.rs` ensures that only one of the two is running.
+//!
+//! Across leader changes, only the partition table shows which servers were lost. A server without partitions therefore
+//! receives none until it has reported to the current leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,7 +22,7 @@ use crate::namespace::cluster::ChunkServerRecord;
 use crate::placement::PlacementDisk;
 use crate::write_reserve::DiskReserve;
 
-/// All chunk servers but the retired ones.
+/// All chunk servers except the retired ones.
 #[derive(Default)]
 pub(crate) struct ChunkServerRegistry {
     state: Mutex<State>,
@@ -29,54 +31,56 @@ pub(crate) struct ChunkServerRegistry {
 #[derive(Default)]
 struct State {
     servers: BTreeMap<ChunkNodeId, Server>,
-    /// Those whose place another incarnation of the same name has taken, or the same one at another address takes.
+    /// The servers that were replaced by another incarnation with the same name, or whose incarnation is moving to
+    /// another address.
     retired: BTreeSet<ChunkNodeId>,
-    /// When the newest was taken in.
+    /// The time at which the set of servers or their disks last changed.
     changed: Duration,
 }
 
 /// A chunk server.
 #[derive(Clone)]
 pub(crate) struct Server {
-    /// As it registered.
+    /// The server's registration.
     pub(crate) record: ChunkServerRecord,
-    /// When it last reported to this leader.
+    /// The time of the server's last report to this leader.
     pub(crate) seen: Option<Duration>,
-    /// When it last registered with this leader.
+    /// The time of the server's last registration with this leader.
     registered: Option<Duration>,
-    /// When this leader took it in; counts for a server that it never heard.
+    /// The time at which this leader added the server. It stands in for the last message of a server that has sent
+    /// none.
     pub(crate) since: Duration,
-    /// An administrator has ended the wait for its return. Its next message clears this.
+    /// An administrator has ended the wait for the server's return. The server's next message clears this flag.
     is_given_up: bool,
-    /// Its disks as last reported.
+    /// The latest report for each of the server's disks.
     pub(crate) reports: Vec<DiskReport>,
-    /// How long syncs of its disks take, in microseconds.
+    /// The sync latency of each of the server's disks, in microseconds.
     sync_micros: Vec<(DiskId, u32)>,
 }
 
 impl Server {
-    /// Its last message to this leader.
+    /// Returns the time of the server's last message to this leader.
     fn heard(&self) -> Option<Duration> {
         self.seen.max(self.registered)
     }
 
-    /// How long it has been silent.
+    /// Returns the time that has passed since the server's last message.
     pub(crate) fn silence(&self, now: Duration) -> Duration {
         now.saturating_sub(self.heard().unwrap_or(self.since))
     }
 
-    /// Returns how much longer it keeps its partitions if it stays silent, or None if the wait is over.
+    /// Returns how much longer the server keeps its partitions if it stays unresponsive, or None if the wait is over.
     pub(crate) fn wait_left(&self, lost: Duration, now: Duration) -> Option<Duration> {
         lost.checked_sub(self.silence(now)).filter(|_| !self.is_given_up)
     }
 
-    /// Whether it has reported lately that the disk works.
+    /// Returns whether the server has reported within `timeout` that the disk works.
     fn vouches_for(&self, disk: DiskId, timeout: Duration, now: Duration) -> bool {
         let works = |report: &DiskReport| report.disk == disk && report.failure.is_none();
         self.seen.is_some() && self.silence(now) <= timeout && self.reports.iter().any(works)
     }
 
-    /// Its disks that it did not report as failed, each with its capacity.
+    /// Returns the disks that the server has not reported as failed, each with its capacity.
     pub(crate) fn working(&self) -> impl Iterator<Item = (DiskId, u64)> {
         let failed = |disk: DiskId| self.reports.iter().any(|report| report.disk == disk && report.failure.is_some());
         self.record
@@ -88,14 +92,14 @@ impl Server {
 }
 
 impl State {
-    /// The server lives: all others of its name are retired.
+    /// Retires all other servers with the same name as this server, which is known to be running.
     fn retire_others(&mut self, node: ChunkNodeId) {
         let Some(name) = self.servers.get(&node).map(|server| server.record.name.clone()) else { return };
         let others = self.servers.extract_if(.., |other, server| *other != node && server.record.name == name);
         self.retired.extend(others.map(|(other, _)| other));
     }
 
-    /// One server for each name: the one that was heard last, or else the newest.
+    /// Returns one server for each name: the server with the most recent message, or otherwise the newest server.
     fn present(&self) -> impl Iterator<Item = &Server> {
         let mut newest: BTreeMap<&str, &Server> = BTreeMap::new();
         for server in self.servers.values() {
@@ -111,7 +115,8 @@ impl State {
 }
 
 impl ChunkServerRegistry {
-    /// Takes in the records of the state. Returns whether disks came, went or changed.
+    /// Updates the registry from the records in the replicated state. Returns whether disks were added, removed or
+    /// changed.
     pub(crate) fn update(&self, mut records: Vec<ChunkServerRecord>, now: Duration) -> bool {
         let mut state = self.state.lock();
         records.retain(|record| !state.retired.contains(&record.node));
@@ -145,15 +150,15 @@ impl ChunkServerRegistry {
         changed
     }
 
-    /// The server is given up: its disks are gone until it registers again.
+    /// Retires a server. Its disks count as gone until it registers again.
     pub(crate) fn retire(&self, node: ChunkNodeId) {
         let mut state = self.state.lock();
         state.servers.remove(&node);
         state.retired.insert(node);
     }
 
-    /// Ends the wait for a server that has been silent for longer than `timeout`: placement treats it as lost until it
-    /// reports again. Returns false if the server is unknown or not silent.
+    /// Ends the wait for a server that has been unresponsive for longer than `timeout`. Placement treats the server as
+    /// lost until it reports again. Returns false if the server is unknown or has responded within `timeout`.
     pub(crate) fn give_up(&self, node: ChunkNodeId, timeout: Duration, now: Duration) -> bool {
         let mut state = self.state.lock();
         let Some(server) = state.servers.get_mut(&node).filter(|server| server.silence(now) > timeout) else {
@@ -163,12 +168,13 @@ impl ChunkServerRegistry {
         true
     }
 
-    /// A server registers: it is taken in with the next update, retired or not.
+    /// Allows the next update to add a registering server, even if it was retired.
     pub(crate) fn readmit(&self, node: ChunkNodeId) {
         self.state.lock().retired.remove(&node);
     }
 
-    /// A server has registered: it lives, and may have other disks than before it started.
+    /// Records that a server has registered. The server is running, and its disks may have changed since its last
+    /// start.
     pub(crate) fn registered(&self, node: ChunkNodeId, now: Duration) {
         let mut state = self.state.lock();
         if let Some(server) = state.servers.get_mut(&node) {
@@ -180,7 +186,7 @@ impl ChunkServerRegistry {
         state.retire_others(node);
     }
 
-    /// Takes in a report. False: no such server, or it lives on under another incarnation.
+    /// Records a server's report. Returns false if the server is unknown or is registered with another incarnation.
     pub(crate) fn report(
         &self,
         node: ChunkNodeId,
@@ -203,7 +209,7 @@ impl ChunkServerRegistry {
         true
     }
 
-    /// A server has said how long syncs of its disks take.
+    /// Records the sync latencies that a server has reported for its disks.
     pub(crate) fn synced_in(&self, node: ChunkNodeId, sync_micros: Vec<(DiskId, u32)>) {
         if let Some(server) = self.state.lock().servers.get_mut(&node) {
             server.sync_micros = sync_micros;
@@ -211,7 +217,7 @@ impl ChunkServerRegistry {
         }
     }
 
-    /// Disks that are much slower than the others, of servers that reported within `timeout`.
+    /// Returns the disks that are much slower than the others, among the servers that reported within `timeout`.
     pub(crate) fn slow_disks(&self, timeout: Duration, now: Duration) -> Vec<SlowDisk> {
         let state = self.state.lock();
         let heard = state.present().filter(|server| server.seen.is_some() && server.silence(now) <= timeout);
@@ -223,23 +229,23 @@ impl ChunkServerRegistry {
         }))
     }
 
-    /// Whether the server is known, and has the name.
+    /// Returns whether the server is known and has this name.
     pub(crate) fn is_named(&self, node: ChunkNodeId, name: &str) -> bool {
         self.state.lock().servers.get(&node).is_some_and(|server| server.record.name == name)
     }
 
-    /// Whether the server has registered from another address.
+    /// Returns whether the server is registered with a different address.
     pub(crate) fn is_elsewhere(&self, node: ChunkNodeId, address: SocketAddr) -> bool {
         self.state.lock().servers.get(&node).is_some_and(|server| server.record.address != address)
     }
 
-    /// Disks of a server; none if it is unknown.
+    /// Returns the disks of a server, or an empty set if the server is unknown.
     pub(crate) fn disks_of(&self, node: ChunkNodeId) -> BTreeSet<DiskId> {
         let state = self.state.lock();
         state.servers.get(&node).map(|s| s.record.disks.iter().map(|(disk, _, _)| *disk).collect()).unwrap_or_default()
     }
 
-    /// Disks that their server reported within `timeout`, and not as failed.
+    /// Returns the disks that their servers have reported as working within `timeout`.
     pub(crate) fn live_disks(&self, timeout: Duration, now: Duration) -> BTreeSet<DiskId> {
         let state = self.state.lock();
         let live = |server: &Server| {
@@ -249,28 +255,28 @@ impl ChunkServerRegistry {
         state.servers.values().flat_map(live).collect()
     }
 
-    /// Disks that may have what they had, whether their server is silent or not: all but the failed ones and
-    /// those that no server has any more.
+    /// Returns the disks that may still have their data, even if their server is unresponsive. These are all disks
+    /// except those that have failed or that no server lists any more.
     pub(crate) fn working_disks(&self) -> BTreeSet<DiskId> {
         self.state.lock().servers.values().flat_map(|server| server.working().map(|(disk, _)| disk)).collect()
     }
 
-    /// Disks whose data is to move to others.
+    /// Returns the disks with weight zero, whose data should move to other disks.
     pub(crate) fn drained_disks(&self) -> BTreeSet<DiskId> {
         let state = self.state.lock();
         let weights = state.servers.values().flat_map(|server| &server.record.weights);
         weights.filter(|(_, percent)| **percent == 0).map(|(disk, _)| *disk).collect()
     }
 
-    /// Whether servers with partitions may still tell this leader for the first time that they live, or that
-    /// a disk failed.
+    /// Returns whether this leader is still waiting for the first report of a server that owns partitions. That report
+    /// may show that the server is running, or that a disk has failed.
     pub(crate) fn is_learning(&self, timeout: Duration, is_named: impl Fn(DiskId) -> bool, now: Duration) -> bool {
         let has_rows = |server: &Server| server.record.disks.iter().any(|(disk, _, _)| is_named(*disk));
         let state = self.state.lock();
         state.servers.values().any(|server| server.seen.is_none() && server.silence(now) <= timeout && has_rows(server))
     }
 
-    /// Where all disks are that servers list.
+    /// Returns the location of every disk that a server lists.
     pub(crate) fn locations(&self) -> BTreeMap<DiskId, DiskLocation> {
         let state = self.state.lock();
         let of = |server: &Server| {
@@ -281,12 +287,13 @@ impl ChunkServerRegistry {
         state.servers.values().flat_map(of).collect()
     }
 
-    /// All servers, one for each name.
+    /// Returns all servers, one for each name.
     pub(crate) fn servers(&self) -> Vec<Server> {
         self.state.lock().present().cloned().collect()
     }
 
-    /// Capacity and free bytes of all disks that work and are not drained; a disk that did not report yet counts as free.
+    /// Returns the total capacity and free bytes of all working disks that are not drained. A disk without a report
+    /// counts as empty.
     pub(crate) fn space(&self) -> (u64, u64) {
         let state = self.state.lock();
         let mut space = (0u64, 0u64);
@@ -301,8 +308,8 @@ impl ChunkServerRegistry {
         space
     }
 
-    /// Reserves of the disks whose server reported within `timeout` and which have not failed. None while a
-    /// server with partitions that may live has not reported to this leader yet.
+    /// Returns the write reserves of the working disks whose servers reported within `timeout`. Returns None while this
+    /// leader is still waiting for the first report of a server that owns partitions.
     pub(crate) fn reserves(
         &self,
         timeout: Duration,
@@ -323,7 +330,8 @@ impl ChunkServerRegistry {
         Some(live)
     }
 
-    /// Whether all servers with partitions have reported since then, but for those that are taken for down.
+    /// Returns whether all servers that own partitions have reported at or after `since`, except those that are
+    /// considered down.
     pub(crate) fn have_reported(
         &self,
         since: Duration,
@@ -337,9 +345,12 @@ impl ChunkServerRegistry {
         self.state.lock().servers.values().all(|server| has_reported(server) || !has_rows(server))
     }
 
-    /// Disks that partitions may be on; `is_named`: the table names the disk. Failed ones are left out, and
-    /// servers that were given up or silent for longer than `lost`, as long as `replicas` other nodes remain. A disk
-    /// that nobody vouched for within `timeout` keeps what the table gives it and gains nothing.
+    /// Returns the disks on which partitions may be placed. `is_named` returns whether the partition table lists a
+    /// disk.
+    ///
+    /// Failed disks are excluded. Lost servers are also excluded, provided that `replicas` other servers remain. A
+    /// server is lost if it has been unresponsive for longer than `lost`, or if an administrator has ended the wait for
+    /// it. A disk that was not reported as working within `timeout` keeps its partitions but receives no new ones.
     pub(crate) fn placement_disks(
         &self,
         replicas: u8,
@@ -367,12 +378,12 @@ impl ChunkServerRegistry {
         candidates.into_iter().filter(|(is_lost, _)| !(*is_lost && drop_lost)).flat_map(|(_, disks)| disks).collect()
     }
 
-    /// How long no server has been taken in.
+    /// Returns the time that has passed since the set of servers or their disks last changed.
     pub(crate) fn settled_for(&self, now: Duration) -> Duration {
         now.saturating_sub(self.state.lock().changed)
     }
 
-    /// This server did not run for `gap`: all deadlines move.
+    /// Extends all deadlines by `gap`, the time during which this metadata server was not running.
     pub(crate) fn extend_deadlines(&self, gap: Duration) {
         for server in self.state.lock().servers.values_mut() {
             server.since += gap;
@@ -401,7 +412,7 @@ mod tests {
         }
     }
 
-    /// Disks that partitions may be on, with whether they may gain; the table names these disks.
+    /// Returns the placement disks, each with whether it may receive partitions. `named` are the disks in the table.
     fn placed(registry: &ChunkServerRegistry, replicas: u8, named: &[u32], second: u32) -> Vec<(u32, bool)> {
         let is_named = |disk: DiskId| named.contains(&disk.0);
         let disks = registry.placement_disks(replicas, SECOND * 3, SECOND * 60, is_named, SECOND * second);
@@ -442,7 +453,7 @@ mod tests {
         register(3, 3);
         assert!(!hear(&registry, 1, 4), "the former self must register");
         assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(20), DiskId(30)]));
-        // The data folder was not mounted, and is now: what it has counts again.
+        // The data directory was not mounted before and is mounted now, so its disks count again.
         register(1, 5);
         assert!(hear(&registry, 1, 6) && !hear(&registry, 3, 6));
         assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(10), DiskId(20)]));
@@ -485,7 +496,7 @@ mod tests {
         (2..=4).for_each(|node| assert!(hear(&registry, node, 2)));
         assert!(!registry.is_learning(SECOND * 3, |disk| named.contains(&disk.0), SECOND * 2), "1 is not waited for");
         assert_eq!(placed(&registry, 3, &named, 2), [(20, true), (30, true), (40, true)]);
-        // Another one goes. The first does not come back for that.
+        // A second server becomes unresponsive. That does not bring the first one back into the placement.
         (3..=4).for_each(|node| assert!(hear(&registry, node, 200)));
         assert_eq!(placed(&registry, 3, &named, 200), [(20, false), (30, true), (40, true)]);
         assert!(hear(&registry, 1, 200));

@@ -1,5 +1,5 @@
-//! What collection keeps in memory for one leadership: batches of condemned blocks, blocks to condemn that the state does
-//! not know of, and how much space each disk has given back.
+//! The in-memory state of block garbage collection for one leader's term. It contains the batches of condemned blocks,
+//! the discarded blocks that the replicated state does not know about, and the space that each disk has reclaimed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,13 +12,13 @@ use tokio::sync::Notify;
 
 use super::condemned_batches::CondemnedBatches;
 
-/// Most discarded blocks that are remembered: the inventory finds the others.
+/// The maximum number of discarded blocks that are kept in memory. The inventory finds any others.
 const DISCARDS_MAX: usize = 262_144;
-/// The rate at which space comes back is taken over this time, from samples so far apart.
+/// The window over which the rate of reclaimed space is averaged, and the interval between samples.
 const RATE_SPAN: Duration = Duration::from_secs(10);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The memory of [`super::collector`].
+/// The in-memory state of [`super::collector`].
 #[derive(Default)]
 pub(crate) struct Collection {
     pub(crate) batches: Mutex<CondemnedBatches>,
@@ -26,32 +26,32 @@ pub(crate) struct Collection {
     pub(crate) condemned: Notify,
     discarded: Mutex<BTreeSet<BlockId>>,
     space: Mutex<BTreeMap<DiskId, DiskSpace>>,
-    /// Bytes given back until some moments of the last seconds.
+    /// Recent samples of the total number of reclaimed bytes, each with its time.
     returned: Mutex<VecDeque<(Duration, u64)>>,
-    /// When a newer table was last made for mounts that wait for one.
+    /// The time at which a newer partition table was last created for clients that wait for one.
     renewed: Mutex<Option<Duration>>,
 }
 
 impl Collection {
-    /// A mount has put these blocks and will never commit them.
+    /// Records blocks that a client has stored and will never commit.
     pub(crate) fn discard(&self, blocks: Vec<BlockId>) {
         let mut discarded = self.discarded.lock();
         let room = DISCARDS_MAX.saturating_sub(discarded.len());
         discarded.extend(blocks.into_iter().take(room));
     }
 
-    /// Some of the discarded blocks, which are forgotten here.
+    /// Removes and returns at most `limit` discarded blocks.
     pub(crate) fn take_discarded(&self, limit: usize) -> Vec<BlockId> {
         let mut discarded = self.discarded.lock();
         std::iter::from_fn(|| discarded.pop_first()).take(limit).collect()
     }
 
-    /// Generations whose blocks are being deleted.
+    /// Returns the generations whose blocks are being deleted.
     pub(crate) fn going(&self) -> BTreeSet<Generation> {
         self.batches.lock().going()
     }
 
-    /// Whether a newer table may be made for a mount that waits for one: not if there is one that new.
+    /// Returns whether a newer table may be created for a waiting client, which is allowed once per `interval`.
     pub(crate) fn may_renew_table(&self, now: Duration, interval: Duration) -> bool {
         let mut renewed = self.renewed.lock();
         let is_due = renewed.is_none_or(|last| now >= last + interval);
@@ -61,7 +61,7 @@ impl Collection {
         is_due
     }
 
-    /// A chunk server says what blocks take on its disks.
+    /// Records a chunk server's report of the space that blocks use on its disks.
     pub(crate) fn note_space(&self, space: Vec<DiskSpace>, now: Duration) {
         let total = {
             let mut known = self.space.lock();
@@ -77,16 +77,16 @@ impl Collection {
         }
     }
 
-    /// Bytes that the disks have given back a second, lately.
+    /// Returns the number of bytes per second that the disks have reclaimed during the last `RATE_SPAN`.
     pub(crate) fn returned_per_second(&self) -> u64 {
         let returned = self.returned.lock();
         let (Some((first, before)), Some((last, after))) = (returned.front(), returned.back()) else { return 0 };
-        // A server that has started again counts from 0.
+        // A restarted server counts from 0 again, so the total can decrease.
         let (span, bytes) = (last.saturating_sub(*first).as_secs_f64(), after.saturating_sub(*before));
         if span > 0.0 { (bytes as f64 / span) as u64 } else { 0 }
     }
 
-    /// What blocks take on each disk that has said so.
+    /// Returns the space that blocks use on each disk that has reported it.
     pub(crate) fn space(&self) -> Vec<DiskSpace> {
         self.space.lock().values().copied().collect()
     }

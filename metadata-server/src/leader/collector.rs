@@ -1,6 +1,9 @@
-//! Deletes blocks that no file refers to: condemns them in the replicated state, asks every owner to delete its replicas,
-//! and forgets them when all have. One loop changes the state, the other one talks to chunk servers. The rules are in
-//! [`crate::block_gc`] and `docs/design/chunk-store-and-gc.md`. Below the feature level that brings them, nothing happens.
+//! Deletes the blocks that no file references. The leader condemns them (marks them for deletion) in the replicated
+//! state, asks every owner to delete its replicas, and removes the records when all owners have done so. One loop
+//! changes the state, and another sends the requests to the chunk servers.
+//!
+//! The rules are in [`crate::block_gc`] and `docs/design/chunk-store-and-gc.md`. Nothing is deleted until the cluster's
+//! feature level supports block garbage collection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -26,39 +29,42 @@ use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::BLOCK_GC_LEVEL;
 use crate::namespace::{condemned, feature_level};
 
-/// Pause between two steps.
+/// The pause between two steps.
 const STEP: Duration = Duration::from_millis(100);
-/// Blocks are condemned this often. Each batch costs commands, and syncs of every chunk server, however small it is.
+/// The interval between batches of condemned blocks. Even a small batch costs Raft commands and a sync on every chunk
+/// server.
 const CONDEMN_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while more wait than one batch takes. This bounds how fast blocks are deleted, because programs feel it.
+/// The interval between batches while there are enough blocks to fill them. It limits the deletion rate, because
+/// deletion slows down applications.
 const CONDEMN_PAUSE: Duration = Duration::from_millis(300);
-/// Pause while the cluster does not collect.
+/// The pause between checks while block garbage collection is disabled.
 const IDLE: Duration = Duration::from_secs(1);
-/// After a step passes at least so many times its length.
+/// The pause after a step is this multiple of the step's duration, but at least `STEP` and at most `IDLE`.
 const REST: u32 = 4;
-/// Batches that one step forgets.
+/// The maximum number of batches that one step closes.
 const CLOSED_PER_STEP: usize = 8;
-/// Every chunk server hears of the newest generation this often, and of a new one at once: puts may be waiting for it.
+/// The interval at which every chunk server is sent the newest generation. A new generation is sent immediately,
+/// because puts may be waiting for it.
 const TELL_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest wait for an answer: a server syncs its index before it confirms.
+/// The timeout of a request to a chunk server, which syncs its index before it responds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a request that has failed.
+/// The pause after a failed request.
 const RETRY: Duration = Duration::from_secs(1);
-/// A chunk server that was silent for so long is not waited for.
+/// The leader does not wait for a chunk server that has been unresponsive for this long.
 const SILENT: Duration = Duration::from_secs(10);
 
-/// Whether the cluster deletes blocks.
+/// Returns whether the cluster's feature level allows deleting blocks.
 pub(crate) fn is_on(context: &Context) -> Result<bool, ServiceError> {
     Ok(feature_level::in_force(&*context.group.view()).map_err(broken)? >= BLOCK_GC_LEVEL)
 }
 
-/// Condemns blocks and forgets them, for as long as this server leads.
+/// Condemns blocks and closes finished batches while this server is the leader.
 pub(crate) async fn condemn(context: &Arc<Context>, leader: &Leader) {
     let mut condemned = Condemned::default();
     loop {
         let begun = context.clock.monotonic();
         let pause = match condemn_step(context, leader, &mut condemned).await {
-            // Where much was deleted lately, to look for more takes a while.
+            // After many recent deletions, the search for more unreferenced blocks is slow.
             Ok(true) => STEP.max((context.clock.monotonic().saturating_sub(begun) * REST).min(IDLE)),
             Ok(false) => IDLE,
             Err(error) => {
@@ -70,16 +76,16 @@ pub(crate) async fn condemn(context: &Arc<Context>, leader: &Leader) {
     }
 }
 
-/// How far condemning has come.
+/// The progress of condemning blocks.
 #[derive(Default)]
 struct Condemned {
     /// The last block that was condemned because it had lost a reference.
     cursor: Option<BlockId>,
-    /// Not before then are others.
+    /// The earliest time for the next batch.
     next: Duration,
 }
 
-/// Returns whether the cluster collects at all.
+/// Performs one step. Returns whether block garbage collection is enabled.
 async fn condemn_step(
     context: &Arc<Context>,
     leader: &Leader,
@@ -115,14 +121,14 @@ async fn condemn_step(
     Ok(true)
 }
 
-/// Counts what a command has condemned. Returns its generation.
+/// Adds the blocks that a command has condemned to the metrics. Returns their generation.
 pub(crate) fn note(outcome: &Outcome) -> Option<Generation> {
     let Outcome::Condemned { generation, blocks } = outcome else { return None };
     metrics::counter!(names::BLOCKS_CONDEMNED).increment(u64::from(*blocks));
     *generation
 }
 
-/// Takes in new batches of the state, and the blocks of those whose deletion begins.
+/// Reads new batches from the state, and loads the blocks of the batches whose deletion can start.
 fn take_in_batches(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
     let table = context.partition_table()?;
     let view = context.group.view();
@@ -140,28 +146,28 @@ fn take_in_batches(context: &Context, leader: &Leader) -> Result<(), ServiceErro
     Ok(())
 }
 
-/// How this leader gets on with a chunk server.
+/// The state of this leader's exchange with one chunk server.
 #[derive(Default)]
 struct Peer {
-    /// Its run, once it has said so.
+    /// The ID of the server's current run, once the server has reported it.
     run: Option<Run>,
-    /// When it is next told of the newest generation, at the latest.
+    /// The latest time at which the server is next sent the newest generation.
     next: Duration,
-    /// The newest generation when it was last told.
+    /// The generation that was last sent to the server.
     told: Generation,
-    /// It is not asked before then.
+    /// No request is sent to the server before this time.
     rests_until: Duration,
-    /// Its program deletes nothing.
+    /// The server runs a release that does not delete blocks.
     is_old: bool,
-    /// It has not answered yet.
+    /// A request to the server is in flight.
     is_busy: bool,
-    /// Its disks, as it last reported them.
+    /// The disks in the server's latest report.
     disks: BTreeSet<DiskId>,
 }
 
 type Answer = Result<ChunkReply, TransportError>;
 
-/// Tells chunk servers what to delete, for as long as this server leads.
+/// Sends delete requests to the chunk servers while this server is the leader.
 pub(crate) async fn delete(context: &Arc<Context>, leader: &Leader) {
     let mut peers: BTreeMap<ChunkNodeId, Peer> = BTreeMap::new();
     let mut exchanges = FuturesUnordered::new();
@@ -195,18 +201,18 @@ pub(crate) async fn delete(context: &Arc<Context>, leader: &Leader) {
     }
 }
 
-/// It has reported to this leader, and lately.
+/// Returns whether the server has reported to this leader within `SILENT`.
 fn is_there(server: &Server, now: Duration) -> bool {
     server.seen.is_some() && server.silence(now) <= SILENT
 }
 
-/// Looks which batches are done.
+/// Determines which batches are done.
 fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Peer>, now: Duration) {
     let mut runs: BTreeMap<DiskId, Run> = BTreeMap::new();
     for server in servers.iter().filter(|server| is_there(server, now)) {
         let run = match peers.get(&server.record.node) {
             Some(peer) if peer.is_old => None,
-            // Before it has said so, no run is the right one.
+            // Until the server has reported its run, 0 is used, which matches no confirmation.
             peer => Some(peer.and_then(|peer| peer.run).unwrap_or(0)),
         };
         for report in server.reports.iter().filter(|report| report.failure.is_none()) {
@@ -217,7 +223,7 @@ fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Pee
 }
 
 impl Peer {
-    /// What to send now, if it is time.
+    /// Returns the next request for the server, if one is due.
     fn next_request(
         &mut self,
         leader: &Leader,
@@ -249,7 +255,7 @@ impl Peer {
                 if current == run {
                     leader.collection.batches.lock().answered(deletes, &done, run);
                 } else {
-                    // It has started since, and took nothing in.
+                    // The server is in a different run than the request assumed, and has ignored the request.
                     leader.collection.batches.lock().restarted(&self.disks);
                     (self.run, self.next) = (Some(current), now);
                 }
@@ -260,8 +266,9 @@ impl Peer {
     }
 }
 
-/// One request. The server names its run first; then this server makes sure that it still leads, and reads what it sends:
-/// nothing that a chunk server carries out is older than its start.
+/// Sends one request. The chunk server has reported its run before this call. The leader then confirms that it is still
+/// the leader, and only then reads the watermark to send. A chunk server therefore never executes a request that is
+/// older than its own start.
 async fn collect(context: &Context, address: SocketAddr, run: Run, deletes: &[DeleteReplicas]) -> Answer {
     let failed = |error: ServiceError| TransportError::Refused { address, error };
     context.group.linearize().await.map_err(failed)?;

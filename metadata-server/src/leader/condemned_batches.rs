@@ -1,6 +1,6 @@
-//! What this leader knows of blocks that are condemned and not forgotten: a batch for each command that condemned some.
-//! Says which replicas to delete now, on which disks, and which batches are over. The blocks are in the replicated state;
-//! only those of a few batches at once are in memory.
+//! Tracks the condemned blocks whose records are still open, with one batch for each command that condemned blocks. The
+//! module decides which replicas to delete now on which disks, and which batches can be closed. The blocks are in the
+//! replicated state, and only those of a few batches are in memory at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,28 +9,31 @@ use cairn_common::block::BlockId;
 use cairn_common::ids::{DiskId, Generation};
 use cairn_common::protocol::block_gc::{DeleteReplicas, MAX_DELETES};
 
-/// Batches whose blocks are being deleted at once.
+/// The maximum number of batches whose blocks are deleted concurrently.
 const UNDER_WAY: usize = 8;
-/// Nothing is deleted this soon: reads of replaced blocks end, and a commit that is in flight finds its replicas.
+/// The delay before deletion starts. It lets reads of replaced blocks finish, and lets in-flight commits find their
+/// replicas.
 const DELETE_AFTER: Duration = Duration::from_secs(1);
-/// A delete that was not confirmed is sent again after this long.
+/// The time after which an unconfirmed delete is sent again.
 const SEND_AGAIN: Duration = Duration::from_secs(1);
-/// A batch stays this long, so that uploads in flight need not be repeated for a raised floor.
+/// The time for which a batch stays open. Closing it raises the floor, which would force in-flight uploads to be
+/// repeated.
 const KEPT_FOR: Duration = Duration::from_secs(120);
-/// Most batches that are kept for that reason only.
+/// The maximum number of batches that stay open only because of `KEPT_FOR`.
 const KEPT: usize = 512;
-/// Most batches that are open at all: no more are condemned, and the oldest one ends unconfirmed.
+/// The maximum number of open batches. At this limit, no more blocks are condemned, and the oldest batch is closed even
+/// if it is unconfirmed.
 pub(crate) const OPEN_MAX: usize = 1024;
 
-/// One run of a chunk server: what it confirmed counts until it starts again.
+/// Identifies one run of a chunk server process. A server's confirmations are valid only until it restarts.
 pub(crate) type Run = u64;
 
-/// How a disk stands with the collection.
+/// Whether a disk currently takes part in garbage collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// Its server answers.
+    /// The disk's server responds, and is in this run.
     Answers(Run),
-    /// Its server is silent, or deletes nothing: it is not waited for.
+    /// The disk's server is unresponsive or does not delete blocks, so the leader does not wait for it.
     Skipped,
 }
 
@@ -38,32 +41,32 @@ pub(crate) enum Reach {
 #[derive(Default)]
 pub(crate) struct CondemnedBatches {
     open: BTreeMap<Generation, Batch>,
-    /// Disks that are no owners and have a block all the same.
+    /// The blocks of each batch that are on disks that do not own them.
     strays: BTreeMap<Generation, BTreeMap<DiskId, Vec<BlockId>>>,
 }
 
 struct Batch {
-    /// When this leader first saw it.
+    /// The time at which this leader first saw the batch.
     seen: Duration,
-    /// Blocks to delete from each disk, while that is under way.
+    /// The blocks to delete from each disk, while the deletion is in progress.
     targets: Option<BTreeMap<DiskId, Vec<BlockId>>>,
-    /// When each disk was last told.
+    /// The time at which the deletes were last sent to each disk.
     sent: BTreeMap<DiskId, Duration>,
-    /// Disks that have confirmed, and in which run.
+    /// The disks that have confirmed the deletion, each with the run of its server.
     confirmed: BTreeMap<DiskId, Run>,
-    /// Disks that were not waited for.
+    /// The disks that the leader did not wait for.
     skipped: BTreeSet<DiskId>,
-    /// Every other disk has confirmed.
+    /// All disks that were not skipped have confirmed the deletion.
     is_done: bool,
 }
 
 impl CondemnedBatches {
-    /// The newest batch that is known; the state is read from behind it.
+    /// Returns the newest known batch. The caller reads only later batches from the state.
     pub(crate) fn newest(&self) -> Option<Generation> {
         self.open.last_key_value().map(|(generation, _)| *generation)
     }
 
-    /// Batches that some disk has not confirmed.
+    /// Returns the batches that some disk has not confirmed.
     pub(crate) fn going(&self) -> BTreeSet<Generation> {
         self.open.iter().filter(|(_, batch)| !batch.is_done).map(|(generation, _)| *generation).collect()
     }
@@ -72,7 +75,7 @@ impl CondemnedBatches {
         self.open.len()
     }
 
-    /// The state has this batch open.
+    /// Adds a batch that is open in the replicated state.
     pub(crate) fn take_in(&mut self, generation: Generation, now: Duration) {
         self.open.entry(generation).or_insert(Batch {
             seen: now,
@@ -84,14 +87,17 @@ impl CondemnedBatches {
         });
     }
 
-    /// Blocks of a batch are also on a disk that does not own them.
+    /// Records that blocks of a batch are also on disks that do not own them.
     pub(crate) fn add_strays(&mut self, generation: Generation, strays: BTreeMap<DiskId, Vec<BlockId>>) {
         self.strays.insert(generation, strays);
     }
 
-    /// Batches whose blocks must be read from the state, so that their deletion can begin: the newest and the oldest in
-    /// turn. A new leader, and a chunk server that starts, go through all open batches again, most of which are gone
-    /// already. The newest have the space, and must not wait for that; the oldest must be done before any is closed.
+    /// Returns the batches whose blocks must be read from the state so that their deletion can start. It alternates
+    /// between the newest and the oldest batches.
+    ///
+    /// After a leader change or a chunk server restart, all open batches are processed again, although most are already
+    /// deleted. The newest batches must not wait for that, because their blocks still use space. The oldest must not
+    /// wait either, because batches are closed in order.
     pub(crate) fn to_load(&self, now: Duration) -> Vec<Generation> {
         let busy = self.open.values().filter(|batch| batch.targets.is_some()).count();
         let is_due = |batch: &Batch| batch.targets.is_none() && !batch.is_done && now >= batch.seen + DELETE_AFTER;
@@ -101,12 +107,12 @@ impl CondemnedBatches {
             .collect()
     }
 
-    /// The blocks of a batch, with the owners of each.
+    /// Sets the blocks of a batch, each with its owners.
     pub(crate) fn load(&mut self, generation: Generation, blocks: impl IntoIterator<Item = (BlockId, Vec<DiskId>)>) {
         let Some(batch) = self.open.get_mut(&generation) else { return };
         let mut targets: BTreeMap<DiskId, BTreeSet<BlockId>> = BTreeMap::new();
         for (block, owners) in blocks {
-            // Disks that were away have what they had, also if others own it by now.
+            // A disk that was skipped may still have the block, even if other disks own it by now.
             for disk in owners.into_iter().chain(batch.skipped.iter().copied()) {
                 targets.entry(disk).or_default().insert(block);
             }
@@ -117,7 +123,7 @@ impl CondemnedBatches {
         batch.targets = Some(targets.into_iter().map(|(disk, blocks)| (disk, blocks.into_iter().collect())).collect());
     }
 
-    /// What the disks of a server are to delete now, oldest first.
+    /// Returns the deletes to send now for a server's disks, oldest batch first.
     pub(crate) fn take_deletes(&mut self, disks: &BTreeSet<DiskId>, run: Run, now: Duration) -> Vec<DeleteReplicas> {
         let mut deletes = Vec::new();
         for (generation, batch) in &mut self.open {
@@ -139,7 +145,7 @@ impl CondemnedBatches {
         deletes
     }
 
-    /// A server has answered deletes: `done` says for each whether the replicas are gone.
+    /// Records a server's response. For each delete, `done` says whether the replicas were removed.
     pub(crate) fn answered(&mut self, deletes: &[DeleteReplicas], done: &[bool], run: Run) {
         let mut all: BTreeMap<(Generation, DiskId), bool> = BTreeMap::new();
         for (number, delete) in deletes.iter().enumerate() {
@@ -153,7 +159,7 @@ impl CondemnedBatches {
         }
     }
 
-    /// Looks which of the batches under way are done, and which are not any more: a disk that was not waited for is back.
+    /// Marks batches as done when their disks have confirmed. A batch is no longer done if a skipped disk has returned.
     pub(crate) fn settle(&mut self, reach: impl Fn(DiskId) -> Reach) {
         for batch in self.open.values_mut() {
             let Some(targets) = &batch.targets else {
@@ -173,7 +179,7 @@ impl CondemnedBatches {
         }
     }
 
-    /// The server of these disks has started again: what it confirmed before counts no more.
+    /// Discards the confirmations of these disks, because their server has restarted.
     pub(crate) fn restarted(&mut self, disks: &BTreeSet<DiskId>) {
         for batch in self.open.values_mut() {
             let before = batch.confirmed.len();
@@ -182,14 +188,14 @@ impl CondemnedBatches {
         }
     }
 
-    /// The oldest batch, if it may be forgotten.
+    /// Returns the oldest batch if it can be closed.
     pub(crate) fn to_close(&self, now: Duration) -> Option<Generation> {
         let (generation, batch) = self.open.first_key_value()?;
         let is_over = batch.is_done && (now >= batch.seen + KEPT_FOR || self.open.len() > KEPT);
         (is_over || self.open.len() >= OPEN_MAX).then_some(*generation)
     }
 
-    /// The state has forgotten a batch.
+    /// Removes a batch that was closed in the replicated state.
     pub(crate) fn closed(&mut self, generation: Generation) {
         self.open.remove(&generation);
         self.strays.retain(|kept, _| *kept > generation);
@@ -212,7 +218,7 @@ mod tests {
         ids.iter().map(|id| DiskId(*id)).collect()
     }
 
-    /// Batch 2 with one block on disks 1 and 2, loaded at second 1.
+    /// Creates batch 2 with one block on disks 1 and 2, loaded at second 1.
     fn one() -> CondemnedBatches {
         let mut batches = CondemnedBatches::default();
         batches.take_in(Generation(2), Duration::ZERO);
@@ -223,7 +229,7 @@ mod tests {
         batches
     }
 
-    /// Sends disk by disk, and has the server confirm.
+    /// Sends the deletes for one disk and confirms them. Returns their number.
     fn delete(batches: &mut CondemnedBatches, disk: u32, run: Run, second: u32) -> usize {
         let deletes = batches.take_deletes(&disks(&[disk]), run, SECOND * second);
         batches.answered(&deletes, &vec![true; deletes.len()], run);
@@ -293,7 +299,7 @@ mod tests {
             open.extend((3 * term..3 * term + 3).map(Generation));
             let mut batches = CondemnedBatches::default();
             open.iter().for_each(|generation| batches.take_in(*generation, Duration::ZERO));
-            // It has time for one round.
+            // Each leader has time for only one round.
             for generation in batches.to_load(SECOND) {
                 batches.load(generation, []);
                 deleted.insert(generation);

@@ -1,4 +1,5 @@
-//! What requests and background work share: the group, the way to other servers, the clock, the options.
+//! The resources that request handlers and background tasks share: the Raft group, the transport, the clock and the
+//! options.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,7 +20,7 @@ use crate::namespace::command::{Action, Outcome};
 use crate::raft::MetadataGroup;
 use crate::storage::{ReadView, StorageError};
 
-/// Shared by all handlers and background tasks.
+/// The resources of all handlers and background tasks.
 pub(crate) struct Context {
     pub(crate) group: Arc<MetadataGroup>,
     pub(crate) transport: Arc<dyn Transport>,
@@ -27,13 +28,13 @@ pub(crate) struct Context {
     pub(crate) options: ServiceOptions,
     pub(crate) table: TableCache,
     pub(crate) access_lists: AccessLists,
-    /// For the report to administrators; a simulated server has none.
+    /// The certificates that are reported to administrators. A simulated server has none.
     pub(crate) certificates: OnceLock<KnownCertificates>,
-    /// If the configuration wants one.
+    /// The audit log, if one is configured.
     pub(crate) audit: OnceLock<AuditTrail>,
-    /// For the report to administrators; a simulated server has none.
+    /// The data directory, whose free space is reported to administrators. A simulated server has none.
     pub(crate) data: OnceLock<DataFolder>,
-    /// If the configuration names one.
+    /// The joining CA, if one is configured.
     pub(crate) joining: OnceLock<JoiningAuthority>,
 }
 
@@ -49,42 +50,42 @@ impl Context {
         Self { group, transport, clock, options, table, access_lists, certificates, audit, data, joining }
     }
 
-    /// Returns the authority with which this server issues certificates.
+    /// Returns the CA with which this server issues certificates.
     pub(crate) fn joining_authority(&self) -> Result<&JoiningAuthority, ServiceError> {
         let reason = "this metadata server has no [joining] in its configuration: `cairnctl cluster joining` says how";
         self.joining.get().ok_or_else(|| ServiceError::Invalid { reason: reason.to_owned() })
     }
 
-    /// A view that shows all that was committed before this call.
+    /// Returns a view that includes everything that was committed before this call.
     pub(crate) async fn fresh_view(&self) -> Result<Box<dyn ReadView + Send + Sync>, ServiceError> {
         self.group.linearize().await?;
         Ok(self.group.view())
     }
 
-    /// The partition table as this server's state has it.
+    /// Returns the partition table in this server's current state.
     pub(crate) fn partition_table(&self) -> Result<Arc<PartitionTable>, ServiceError> {
         let view = self.group.view();
         self.table.table(&*view).map_err(broken)
     }
 
-    /// Proposes on behalf of nobody's request.
+    /// Proposes an action that does not belong to any request.
     pub(crate) async fn propose(&self, action: Action) -> Result<Outcome, ServiceError> {
         self.group.propose(RequestId::random(), action).await
     }
 }
 
-/// A storage error on the way to a client. The server's log has it, too.
+/// Logs a storage error and converts it to an error for the caller.
 pub(crate) fn broken(error: StorageError) -> ServiceError {
     tracing::error!(%error, "the state cannot be read");
     ServiceError::Internal { reason: format!("the metadata state cannot be read: {error}; see this server's log") }
 }
 
-/// An outcome that does not belong to the action.
+/// Returns the error for an outcome that does not match the proposed action.
 pub(crate) fn unexpected(outcome: &Outcome) -> ServiceError {
     ServiceError::Internal { reason: format!("the state machine answered with {outcome:?}") }
 }
 
-/// Reads much of the state, on a thread that may block.
+/// Runs a large read of the state on a thread that may block.
 pub(crate) async fn read_state<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, ServiceError> {

@@ -1,6 +1,7 @@
-//! Brings the blocks of files to the pool that their folder asks for: the new owners take the bytes from the old ones, and
-//! when all of them have, a command lets the extents name the new block. The old one is collected like any other. The queue
-//! is replicated, so another leader goes on where this one was.
+//! Moves the blocks of files to the pool that their directory's replication factor requires. The new owners copy the
+//! data from the old owners. When all of them have it, a command makes the extents reference the new block, and the old
+//! block is garbage-collected as usual. The queue of files is replicated, so a new leader continues where the previous
+//! one stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,20 +26,20 @@ use crate::namespace::folder_pools;
 use crate::namespace::{cluster, condemned};
 use crate::storage::{ReadView, StorageError};
 
-/// Pause while there is nothing to do, or nothing can be done.
+/// The pause while there is no work, or while the work is blocked.
 const IDLE: Duration = Duration::from_millis(500);
-/// Pause between two steps.
+/// The pause between two steps.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Files of one step.
+/// The maximum number of files in one step.
 const FILES_AT_ONCE: usize = 256;
-/// Bytes that one step has stored, about.
+/// The approximate maximum number of bytes that one step copies.
 const STEP_BYTES: u64 = 128 << 20;
-/// Blocks that are on their way at once.
+/// The maximum number of blocks that are copied concurrently.
 const BLOCKS_AT_ONCE: usize = 8;
-/// Longest wait for an owner, which may have to ask several others.
+/// The timeout of a request to a new owner, which may have to try several sources.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Converts for as long as this server leads.
+/// Converts files while this server is the leader.
 pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
     loop {
         let goes_on = round(context, leader).await.unwrap_or_else(|error| {
@@ -49,8 +50,8 @@ pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
     }
 }
 
-/// One step for each queued file, so that none holds the others up, and one for directories. Returns whether more can be
-/// done at once.
+/// Performs one step for each queued file, so that no file delays the others, and one step for the queued directories.
+/// Returns whether more work can be done immediately.
 async fn round(context: &Arc<Context>, leader: &Leader) -> Result<bool, ServiceError> {
     let (mut from, mut waits_for) = (InodeId(0), None);
     loop {
@@ -71,7 +72,7 @@ async fn round(context: &Arc<Context>, leader: &Leader) -> Result<bool, ServiceE
     Ok(goes_on)
 }
 
-/// What needs no chunk server.
+/// Returns the pending actions that need no chunk server.
 fn chores(view: &dyn ReadView) -> Result<Vec<Action>, StorageError> {
     let mut actions = Vec::new();
     if !folder_pools::queued(view, true, InodeId(0), 1)?.is_empty() {
@@ -89,7 +90,7 @@ fn chores(view: &dyn ReadView) -> Result<Vec<Action>, StorageError> {
 #[derive(Default)]
 struct Step {
     files: Vec<InodeId>,
-    /// Blocks to be made, where their bytes are, and for which files.
+    /// The blocks to create, each with its source block and the files that need it.
     blocks: BTreeMap<BlockId, (BlockReference, Vec<InodeId>)>,
 }
 
@@ -119,7 +120,7 @@ impl Step {
     }
 }
 
-/// Carries a step out. Returns why a block of it could not be stored.
+/// Executes a step. If a block could not be stored, returns the reason.
 async fn convert(context: &Context, leader: &Leader, step: Step) -> Result<Option<String>, ServiceError> {
     let table = context.partition_table()?;
     let generation = condemned::watermark(&*context.group.view()).map_err(broken)?.generation;
@@ -141,16 +142,17 @@ async fn convert(context: &Context, leader: &Leader, step: Step) -> Result<Optio
     }
     let stored = ConvertedBlocks { blocks: blocks.clone(), table: table.epoch, generation };
     context.propose(Action::ConvertFiles { files: step.files, stored }).await?;
-    // Those that no file has taken after all are deleted.
+    // New blocks that no file references in the end are deleted.
     leader.collection.discard(blocks.into_iter().collect());
-    // A mount that remembers the old blocks finds out by itself, but only after it has asked their owners in vain.
+    // A client that has cached the old block references would recover without a recall, but only after failed reads
+    // from the old owners.
     let view = context.group.view();
     converted.retain(|file| matches!(cluster::exclusive_holder(&*view, *file), Ok(None)));
     leader.leases.with(|leases| leases.recall_shared(&converted, context.clock.monotonic()));
     Ok(waits_for)
 }
 
-/// Who stores the blocks of a step.
+/// Stores the blocks of a step on their new owners.
 struct NewOwners<'s> {
     context: &'s Context,
     table: &'s PartitionTable,
@@ -159,8 +161,8 @@ struct NewOwners<'s> {
 }
 
 impl NewOwners<'_> {
-    /// Has every owner take a block from another pool. A quorum is not enough: copies that exist would be given up for
-    /// fewer.
+    /// Makes every owner copy a block from another pool. A quorum is not enough, because the existing replicas would
+    /// then be replaced by fewer replicas.
     async fn store(&self, block: BlockId, from: PoolId) -> Result<(), String> {
         let replicas = self.table.replicas_of(block.pool);
         let row = self

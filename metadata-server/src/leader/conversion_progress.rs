@@ -1,14 +1,14 @@
-//! What administrators are told of the conversion of files to other pools.
+//! The progress of converting files to other pools, as reported to administrators.
 
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 
-/// Of one leadership.
+/// The progress during one leader's term.
 #[derive(Default)]
 pub(crate) struct ConversionProgress {
-    /// Bytes of blocks that were stored in another pool.
+    /// The total size of the blocks that were stored in another pool, in bytes.
     pub(crate) bytes: AtomicU64,
-    /// Why a block could not be, in the last round through the queue.
+    /// The reason why a block could not be stored during the last pass through the queue.
     pub(crate) waits_for: Mutex<Option<String>>,
 }

@@ -1,5 +1,5 @@
-//! Room on the file system of this server's data folder. When it is full, the log takes no entries any more, and the
-//! server stops.
+//! Monitors the free space on the file system of this server's data directory. If that file system is full, the Raft
+//! log cannot accept entries, and the server stops.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,20 +8,20 @@ use cairn_common::protocol::programs::DataRoom;
 use cairn_common::telemetry::metric_names as names;
 use tokio::task::JoinHandle;
 
-/// The gauges are set this often.
+/// The interval at which the gauges are updated.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// A metadata server's data folder.
+/// A metadata server's data directory.
 #[derive(Clone, Debug)]
 pub struct DataFolder(PathBuf);
 
 impl DataFolder {
-    /// The folder at this path.
+    /// Creates a handle for the data directory at this path.
     pub fn new(path: PathBuf) -> Self {
         Self(path)
     }
 
-    /// Sets the gauges for as long as the runtime lives, whether the server leads or not.
+    /// Updates the gauges until the runtime shuts down, whether or not this server is the leader.
     pub fn watch(&self) -> JoinHandle<()> {
         let folder = self.clone();
         tokio::spawn(async move {
@@ -35,10 +35,10 @@ impl DataFolder {
         })
     }
 
-    /// What there is; None if the file system does not say it.
+    /// Returns the capacity and the free space, or None if the file system does not report them.
     pub(crate) async fn room(&self) -> Option<DataRoom> {
         let path = self.0.clone();
-        // A disk that hangs must not hold anybody else up.
+        // A disk that hangs must not block other tasks.
         let space = cairn_common::blocking::run(move || rustix::fs::statvfs(&path)).await.ok()?.ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
         Some(DataRoom { capacity_bytes: bytes(space.f_blocks), free_bytes: bytes(space.f_bavail) })

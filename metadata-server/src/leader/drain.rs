@@ -1,5 +1,5 @@
-//! Weights of chunk servers and disks, and the end of a server that was drained. What is refused here would cost copies,
-//! or could never end.
+//! Sets the weights of chunk servers and disks, and removes drained servers. The leader rejects requests that would
+//! lose replicas or could never complete.
 
 use std::collections::BTreeSet;
 
@@ -16,12 +16,14 @@ use crate::namespace::feature_level::{self, WEIGHTS_LEVEL};
 use crate::namespace::{cluster, weights};
 use crate::placement::{PlacementDisk, may_drain};
 
-/// Counts of copies that a removal waits for, at most: each takes up to a second.
+/// The maximum number of times that a removal asks again for a complete replica count. Each attempt takes up to a
+/// second.
 const COUNTS: usize = 10;
-/// Data that comes to a disk must leave so much of its free space, as one part of so many.
+/// The data that a drain moves to a disk must leave at least 1/`SPARE_PART` of that disk's free space unused.
 const SPARE_PART: u64 = 10;
 
-/// Says how much of the capacity of servers or disks counts. Where nothing does, their data moves to others.
+/// Sets the percentage of the capacity of servers or disks that counts for placement. At 0, their data moves to other
+/// disks.
 pub(crate) async fn set_weight(
     context: &Context,
     leader: &Leader,
@@ -48,7 +50,7 @@ pub(crate) async fn set_weight(
     leader.reload_chunk_servers(context)
 }
 
-/// Servers and disks that count for less than they have.
+/// Returns the servers and disks that have a reduced weight.
 pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<WeightStatus>, ServiceError> {
     let known = weights::weights(&*context.fresh_view().await?).map_err(broken)?;
     if known.is_empty() {
@@ -70,7 +72,7 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Weigh
     Ok(status.collect())
 }
 
-/// Takes a drained server out of the cluster for good.
+/// Permanently removes a drained server from the cluster.
 pub(crate) async fn remove(
     context: &Context,
     leader: &Leader,
@@ -85,7 +87,7 @@ pub(crate) async fn remove(
         return Err(invalid(reason));
     }
     check_copies(context, leader, &name).await?;
-    // No row may begin to name its disks meanwhile.
+    // The lock prevents the server's disks from being added to a row in the meantime.
     let _unchanged = leader.table_changes.lock().await;
     let lives: Vec<_> = {
         let view = context.fresh_view().await?;
@@ -111,7 +113,7 @@ pub(crate) async fn remove(
     }
 }
 
-/// An error while the cluster needs a disk of this server.
+/// Returns an error if the cluster still needs this disk of the server.
 pub(crate) async fn check_disk_removal(
     context: &Context,
     leader: &Leader,
@@ -161,7 +163,7 @@ fn disks_of(servers: &[Server], of: &Weighed) -> Result<BTreeSet<DiskId>, Servic
     }
 }
 
-/// Partitions that have an owner among the disks, or will have.
+/// Returns the number of partitions that have a current or next owner among the disks.
 fn partitions_of(table: &PartitionTable, disks: &BTreeSet<DiskId>) -> u32 {
     table.all_rows().filter(|row| disks.iter().any(|disk| row.owns(*disk))).count() as u32
 }
@@ -173,7 +175,7 @@ pub(crate) fn placement_disks(context: &Context, leader: &Leader) -> Result<Vec<
     Ok(leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now))
 }
 
-/// An error if other disks, as they are now, cannot take over what these have.
+/// Returns an error if the other disks cannot currently take over the data of the `drained` disks.
 fn check_others(
     leader: &Leader,
     replicas: u8,
@@ -182,7 +184,7 @@ fn check_others(
     drained: &BTreeSet<DiskId>,
 ) -> Result<(), String> {
     let is_drained = |disk: &PlacementDisk| disk.weight == 0 || drained.contains(&disk.disk);
-    // A silent one may not come back.
+    // An unresponsive disk may not return, so it does not count.
     let there = disks.iter().filter(|disk| disk.gains || is_drained(disk));
     let then: Vec<PlacementDisk> = there
         .map(|disk| PlacementDisk { weight: if is_drained(disk) { 0 } else { disk.weight }, ..disk.clone() })
@@ -220,7 +222,7 @@ fn check_others(
     Ok(())
 }
 
-/// Why no data leaves drained disks now.
+/// Returns the reason why data cannot currently move away from drained disks, if there is one.
 fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Result<Option<String>, ServiceError> {
     if !may_drain(&placement_disks(context, leader)?, table.most_replicas()) {
         let reason = "too few other chunk servers are left for all copies: add one, or start one that is down";
@@ -239,7 +241,8 @@ fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Resu
     }))
 }
 
-/// An error unless the other servers have every copy of every block: what this one still has may be the last one.
+/// Returns an error unless the other servers have every replica of every block. The server or disk that is being
+/// removed might otherwise have the last replica.
 async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<(), ServiceError> {
     let mut copies = leader.copies.report(context).await;
     for _ in 0..COUNTS {

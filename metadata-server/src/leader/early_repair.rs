@@ -1,8 +1,9 @@
-//! The wait for chunk servers that are down: how long it still lasts, and how an administrator ends it.
+//! The leader waits for a chunk server that is down before it re-replicates that server's data. This module reports the
+//! remaining time, and lets an administrator end the wait.
 //!
-//! Ending it early has the same effect on placement as its expiry. Nothing is deleted: a server that returns keeps each
-//! copy until the block's owners have it, and blocks that only this server has are copied from there. The wait before a
-//! server is admitted at another address is not shortened.
+//! Ending the wait early has the same effect on placement as its expiry. Nothing is deleted: a server that returns
+//! keeps each replica until the block's owners have it, and serves as the source of blocks that only it has. The
+//! separate wait before a server is admitted at another address is not shortened.
 
 use std::time::Duration;
 
@@ -21,8 +22,8 @@ pub(crate) fn outlook(context: &Context, leader: &Leader) -> Result<RepairOutloo
     Ok(outlook_of(&leader.chunk_servers.servers(), &table, &context.options.timings, now))
 }
 
-/// Gives up the named servers, or all that are down if none is named. Returns the names of those that own partitions.
-/// A refusal changes nothing.
+/// Ends the wait for the named servers, or for all servers that are down if `names` is empty. Returns the names of
+/// those that own partitions. A rejected request changes nothing.
 pub(crate) fn start(context: &Context, leader: &Leader, names: &[String]) -> Result<Vec<String>, ServiceError> {
     leader.second_group.check()?;
     let (table, timings, now) = (context.partition_table()?, &context.options.timings, context.clock.monotonic());
@@ -64,7 +65,7 @@ pub(super) fn outlook_of(
     }
 }
 
-/// Returns the servers to give up, or the reason why the request is refused.
+/// Returns the servers whose wait should end, or the reason why the request is rejected.
 pub(super) fn choose<'s>(
     servers: &'s [Server],
     names: &[String],

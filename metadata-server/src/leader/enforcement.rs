@@ -1,4 +1,4 @@
-//! Puts revocations and grants into force: it ends the sessions that they affect, and records the names that grants need.
+//! Enforces revocations and grants. It ends the affected sessions, and builds the index of file names that grants need.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,21 +13,22 @@ use super::session_end;
 use crate::namespace::command::Action;
 use crate::namespace::{access, cluster};
 
-/// Sessions whose certificates opened something else when they began are looked for this often.
+/// The interval between checks for sessions whose certificate was revoked or got a different grant.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// Names that one command records, and the pause between two.
+/// The number of names that one command adds to the index, and the pause between two commands.
 const INDEXED_AT_ONCE: u32 = 2000;
 const INDEX_PAUSE: Duration = Duration::from_millis(10);
 
-/// Ends sessions that were opened before their certificate was revoked, or granted something else: their mounts, if they
-/// may, open others.
+/// Ends the sessions that were opened before their certificate was revoked or its grant was changed. Their clients open
+/// new sessions if they are still allowed to.
 pub(crate) async fn enforce(context: &Context, leader: &Leader) {
     let mut enforced = Changes::new();
     loop {
         match overdue(context, &enforced) {
             Ok(None) => {}
             Ok(Some((changes, sessions))) => {
-                // Whoever proposed the change may have given up before it was made.
+                // The request that proposed the change may have timed out before the change was applied, without
+                // clearing the cache.
                 leader.access.forget_grants();
                 let mut is_done = true;
                 for session in sessions {
@@ -47,10 +48,10 @@ pub(crate) async fn enforce(context: &Context, leader: &Leader) {
     }
 }
 
-/// By certificate, when something was said of it last.
+/// The time of the latest revocation or grant change for each certificate.
 type Changes = BTreeMap<String, Timestamp>;
 
-/// What has changed since then, and the sessions that are older; None: nothing has.
+/// Returns the current changes and the sessions that predate them, or None if nothing has changed since `enforced`.
 fn overdue(context: &Context, enforced: &Changes) -> Result<Option<(Changes, Vec<SessionId>)>, ServiceError> {
     let view = context.group.view();
     let (mut changes, mut sessions) = (Changes::new(), Vec::new());
@@ -73,7 +74,7 @@ fn overdue(context: &Context, enforced: &Changes) -> Result<Option<(Changes, Vec
     Ok(Some((changes, sessions)))
 }
 
-/// Records the names of inodes that are older than the feature level.
+/// Adds to the index the names of inodes that were created before the feature level that introduced the index.
 pub(crate) async fn index_names(context: &Context) {
     loop {
         let is_done = access::names_are_indexed(&*context.group.view()).map_err(broken);

@@ -1,5 +1,5 @@
-//! The cluster's feature level: what the state machine may do and store. It rises only when the program
-//! of every metadata server can apply the new level, because all of them apply the same log.
+//! The cluster's feature level determines what the state machine may do and store. All metadata servers apply the same
+//! log, so the level is raised only when every one of them supports the new level.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, OFFERED_FEATURE_LEVEL
 use crate::namespace::{cluster, feature_level};
 use crate::raft::MemberStatus;
 
-/// Longest wait for a member's answer.
+/// The timeout of a request to a member.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two tries to raise the level of a cluster without files.
+/// The pause between two attempts to raise the level of a cluster without files.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What this server's program can do.
+/// Returns the capabilities of this server's release.
 pub(crate) fn abilities(context: &Context) -> Abilities {
     Abilities {
         node: context.group.status().member.node,
@@ -29,7 +29,7 @@ pub(crate) fn abilities(context: &Context) -> Abilities {
     }
 }
 
-/// The level in force, and which members keep it from the newest.
+/// Returns the current level, and the members that prevent raising it to the newest level.
 pub(crate) async fn status(context: &Context) -> Result<FeatureLevelStatus, ServiceError> {
     let level = feature_level::in_force(&*context.fresh_view().await?).map_err(broken)?;
     let group = context.group.status();
@@ -39,7 +39,7 @@ pub(crate) async fn status(context: &Context) -> Result<FeatureLevelStatus, Serv
     Ok(FeatureLevelStatus { level, newest: OFFERED_FEATURE_LEVEL, older: older.collect() })
 }
 
-/// Raises the level to the newest that all members can.
+/// Raises the level to the newest one that all members support.
 pub(crate) async fn raise(context: &Context, request: RequestId) -> Result<FeatureLevelStatus, ServiceError> {
     let before = status(context).await?;
     let mut level = before.newest;
@@ -58,8 +58,8 @@ pub(crate) async fn raise(context: &Context, request: RequestId) -> Result<Featu
     Ok(FeatureLevelStatus { level, ..before })
 }
 
-/// A cluster without files takes the newest level unasked: a new one begins with all features. One that has
-/// files waits for its administrator, who may want to go back to older programs.
+/// Raises the level automatically if the cluster has no files, so that a new cluster starts with all features. A
+/// cluster with files waits for its administrator, who may want to roll back to an older release.
 pub(crate) async fn raise_while_empty(context: &Context) {
     while is_behind_and_empty(context).unwrap_or(true) {
         match raise(context, RequestId::random()).await {
@@ -77,7 +77,7 @@ fn is_behind_and_empty(context: &Context) -> Result<bool, ServiceError> {
     Ok(is_behind && cluster::has_only_the_root(&*view).map_err(broken)?)
 }
 
-/// Name and newest level of a member; None if it does not answer.
+/// Returns a member's name and the newest level that it supports. The level is None if the member does not respond.
 async fn newest_level_of(context: &Context, status: &MemberStatus) -> (String, Option<u32>) {
     let answer = transport::request::<_, AdminReply>(
         &*context.transport,

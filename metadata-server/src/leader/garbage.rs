@@ -14,15 +14,16 @@ use crate::namespace::command::Action;
 use crate::namespace::{self, cluster};
 use crate::storage::StorageError;
 
-/// Garbage is looked for this often; while there is some, the pause is short.
+/// The interval between checks for garbage, and the minimum pause between steps while there is garbage.
 const INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(10);
-/// The pause after a step is at least this many times its duration, because applications notice the load.
+/// The pause after a step is this multiple of the step's duration, within the bounds above, because the load slows down
+/// applications.
 const REST: u32 = 9;
 
-/// Collects garbage for as long as this server leads.
+/// Collects garbage while this server is the leader.
 pub(super) async fn run(context: &Context, leader: &Leader) {
-    // It outlives a step: a command that timed out may still be applied.
+    // The set is kept across steps, because a command that timed out may still be applied.
     let mut collecting = BTreeSet::new();
     loop {
         let begun = context.clock.monotonic();
@@ -51,7 +52,8 @@ async fn step(context: &Context, leader: &Leader, collecting: &mut BTreeSet<Inod
     Ok(has_garbage)
 }
 
-/// Recalls the attributes of the files that have no garbage left. If the leader changes first, clients read them again anyway.
+/// Recalls the attributes of the files that have no garbage left. If the leader changes before that, clients read the
+/// attributes again anyway.
 fn recall_finished(context: &Context, leader: &Leader, collecting: &mut BTreeSet<InodeId>) -> Result<(), StorageError> {
     let view = context.group.view();
     for file in collecting.clone() {

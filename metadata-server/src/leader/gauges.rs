@@ -1,4 +1,4 @@
-//! Gauges that only the leader knows.
+//! The gauges whose values only the leader knows.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use super::reserve::WriteReserve;
 use crate::namespace::cluster;
 use crate::raft::MemberRole;
 
-/// Gauges are set this often.
+/// The interval at which the gauges are updated.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Sets them for as long as this server leads.
+/// Updates the gauges while this server is the leader.
 pub(crate) async fn run(context: &Context, leader: &Leader) {
     let mut counted = Partitions::default();
     loop {
@@ -44,7 +44,7 @@ fn set(context: &Context, leader: &Leader) {
     }
 }
 
-/// The partitions that were counted last. They are many, and seldom change.
+/// The inputs of the last partition count. There are many partitions, so they are counted again only after a change.
 #[derive(Default)]
 struct Partitions {
     table: Option<TableEpoch>,
@@ -57,13 +57,13 @@ fn set_servers(context: &Context, leader: &Leader, counted: &mut Partitions) {
     let silent = group.members.iter().filter(|member| !group.hears(member)).count();
     metrics::gauge!(names::METADATA_SERVERS_DOWN).set(silent as f64);
     let voters: Vec<_> = group.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
-    // A leader that is cut off goes on to lead, and nobody can change anything.
+    // A leader that is cut off from the majority still considers itself the leader, but cannot commit anything.
     let has_majority = voters.iter().filter(|member| group.hears(member)).count() > voters.len() / 2;
     metrics::gauge!(names::METADATA_QUORUM).set(f64::from(u8::from(has_majority)));
     let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
     metrics::gauge!(names::SLOW_DISKS).set(leader.chunk_servers.slow_disks(timeout, now).len() as f64);
     let Ok(table) = context.partition_table() else { return };
-    // A server that may still report for the first time is not called down.
+    // A server whose first report may still arrive is not counted as down.
     if leader.chunk_servers.is_learning(timeout, |disk| table.disks.contains_key(&disk), now) {
         return;
     }
@@ -85,7 +85,8 @@ fn set_servers(context: &Context, leader: &Leader, counted: &mut Partitions) {
     *counted = Partitions { table: Some(table.epoch), present, drained };
 }
 
-/// This server does not lead any more: the next leader sets them. `replicas`: what blocks should have.
+/// Resets the gauges when this server stops being the leader. The next leader sets them. `replicas` is the highest
+/// replication factor.
 pub(crate) fn clear(replicas: u8) {
     redundancy::set_gauges(&vec![0; usize::from(replicas)]);
     metrics::gauge!(names::METADATA_QUORUM).set(0.0);

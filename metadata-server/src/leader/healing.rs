@@ -1,6 +1,6 @@
-//! The leader's placement, backfill and repair against machines whose disks are replaced, fail, come back, are
-//! switched off and wiped, in a random order with leaders that change. The state machine and all decisions are
-//! the real ones; the machines, and the loop around the decisions, are the test's.
+//! Tests the leader's placement, backfill and repair. Disks are replaced, fail and return, machines are switched off
+//! and wiped, and leaders change, all in random order. The state machine and all decisions are the production code. The
+//! test simulates the machines and the loop that drives the decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,7 +41,7 @@ const TICK: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 struct Disk {
     uuid: DiskUuid,
-    /// Its number; 0 before the registration.
+    /// The disk's ID, or 0 before the registration.
     id: DiskId,
     failed: bool,
     blocks: BTreeSet<BlockId>,
@@ -57,7 +57,7 @@ struct Machine {
     is_registered: bool,
 }
 
-/// What one leader keeps in memory.
+/// The in-memory state of one leader.
 #[derive(Default)]
 struct Leader {
     chunk_servers: ChunkServerRegistry,
@@ -67,7 +67,7 @@ struct Leader {
     queued: (TableEpoch, BTreeSet<cairn_common::ids::PartitionId>),
 }
 
-/// A put that a quorum has confirmed, and whose commit is on its way.
+/// A put that a quorum has confirmed, and whose commit is in flight.
 struct Sent {
     block: BlockId,
     table: TableEpoch,
@@ -143,7 +143,7 @@ impl World {
         Arc::new(cluster::partition_table(&self.state.base).unwrap())
     }
 
-    /// Disks that work, of machines that are on.
+    /// Returns the working disks of the machines that are switched on.
     fn living(&self) -> BTreeMap<DiskId, &Disk> {
         let on = self.machines.iter().filter(|machine| machine.is_on);
         on.flat_map(|machine| &machine.disks).filter(|disk| !disk.failed).map(|disk| (disk.id, disk)).collect()
@@ -154,7 +154,7 @@ impl World {
         on.flat_map(|machine| &mut machine.disks).find(|disk| disk.id == id && !disk.failed)
     }
 
-    /// A mount puts a block; its commit follows at some later time.
+    /// Simulates a client that puts a block. The commit follows later.
     fn write(&mut self) {
         let table = self.table();
         let hash = blake3::hash(&self.number().to_le_bytes());
@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    /// What a machine says and does in half a second.
+    /// Simulates half a second of a machine's reports and repairs.
     fn serve(&mut self, index: usize) {
         if !self.machines[index].is_on {
             return;
@@ -245,7 +245,7 @@ impl World {
         self.leader.chunk_servers.registered(node, self.now);
     }
 
-    /// The records of the state, with the weights of drained machines.
+    /// Returns the chunk server records from the state, with weight zero for drained machines.
     fn servers(&self) -> Vec<ChunkServerRecord> {
         let mut servers = cluster::chunk_servers(&self.state.base).unwrap();
         let drained: BTreeSet<String> = self.drained.iter().map(|index| format!("chunk{index}")).collect();
@@ -264,7 +264,7 @@ impl World {
             }
             match self.disk(source).map(|disk| disk.blocks.contains(&task.block)) {
                 Some(true) => found = true,
-                // An owner that should have it reports that it does not.
+                // An owner that should have the block reports that it is missing.
                 Some(false) if table.row_of(&task.block).is_some_and(|row| row.current.contains(&source)) => {
                     self.state.act(Action::RecordDamage { damaged: vec![(task.block, source)] });
                 }
@@ -279,7 +279,7 @@ impl World {
         }
     }
 
-    /// What the leader does in half a second.
+    /// Simulates half a second of the leader's work.
     fn lead(&mut self) {
         let table = self.table();
         let Leader { chunk_servers, rebalance, .. } = &mut self.leader;
@@ -302,7 +302,7 @@ impl World {
         let table = self.table();
         self.leader.backfill.follow(&table, self.now);
         let waiting = self.leader.backfill.waiting();
-        // Not all at once.
+        // Only a random subset of the moves is queued in each step.
         let some: Vec<_> = waiting.into_iter().filter(|_| self.dice.random_bool(0.5)).collect();
         for (partition, entries) in backfill::entries_of(&self.state.base, &table, &some).unwrap() {
             self.leader.backfill.enqueued(partition, entries.len());
@@ -330,7 +330,7 @@ impl World {
         }
     }
 
-    /// What status says, right after every machine that is on has reported.
+    /// Returns the redundancy status immediately after every running machine has reported.
     fn status(&self) -> Redundancy {
         let (table, timeout) = (self.table(), self.timings.chunk_timeout);
         let is_named = |disk| table.disks.contains_key(&disk);
@@ -341,7 +341,7 @@ impl World {
         Redundancy { is_complete, ..count_all(&self.state.base, &sight) }
     }
 
-    /// Committed blocks, each with its copies on disks that live.
+    /// Returns the committed blocks, each with its number of replicas on live disks.
     fn copies(&self) -> Vec<(BlockId, usize)> {
         let living = self.living();
         let copies = |block: &BlockId| living.values().filter(|disk| disk.blocks.contains(block)).count();
@@ -352,7 +352,7 @@ impl World {
         self.copies().into_iter().filter(|(_, copies)| *copies == 0).count() as u64
     }
 
-    /// Status never says more than there is.
+    /// Checks that the status never reports more replicas than exist.
     fn check_status(&self) -> Redundancy {
         let status = self.status();
         if status.is_complete {
@@ -367,7 +367,7 @@ impl World {
         self.dice.random_range(0..self.machines.len())
     }
 
-    /// An empty disk in place of another, or an empty machine in place of another; it starts anew.
+    /// Replaces a random disk or machine with an empty one, and restarts the machine.
     fn replace(&mut self) {
         let index = self.some_machine();
         if self.dice.random_bool(0.2) {
@@ -384,7 +384,7 @@ impl World {
         }
     }
 
-    /// Another machine with the same identity comes from another address; the one that was there is off.
+    /// Replaces a machine that is switched off with a machine that has the same identity but another address.
     fn take_over(&mut self, index: usize, other: &mut Machine) {
         let former = &self.machines[index];
         let gone = former.disks.iter().map(|disk| disk.id).collect();
@@ -418,7 +418,7 @@ impl World {
         }
     }
 
-    /// Time to heal: every block that any living disk has gets all its copies.
+    /// Lets the cluster heal, and checks that every block that is on any live disk has all its replicas.
     fn heal(&mut self) {
         self.run(400);
         let (table, living) = (self.table(), self.living());
@@ -434,12 +434,12 @@ impl World {
     }
 }
 
-/// `CAIRN_HEALING_SEEDS` for a long run.
+/// Returns the number of seeds. Set `CAIRN_HEALING_SEEDS` for a longer run.
 fn seeds() -> u64 {
     std::env::var("CAIRN_HEALING_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(6)
 }
 
-/// Whoever takes a disk away only when status says that every block has its copies loses nothing.
+/// No data is lost if a disk is removed only when the status shows that every block has all its replicas.
 #[test]
 fn disks_replaced_one_after_another_cost_nothing() {
     for seed in 0..seeds() {
@@ -465,7 +465,8 @@ fn disks_replaced_one_after_another_cost_nothing() {
     }
 }
 
-/// Whatever happens to the disks: what has a copy in the end is made whole, and data can be written.
+/// After any sequence of disk failures, every block that still has a replica is fully repaired, and data can be
+/// written.
 #[test]
 fn whatever_has_a_copy_is_made_whole() {
     for seed in 0..seeds() {
@@ -482,7 +483,7 @@ fn whatever_has_a_copy_is_made_whole() {
                 0 => world.replace(),
                 1 => world.change_leader(),
                 2 => world.machines[index].disks[0].failed = true,
-                // Mounted again: what it had is there.
+                // The disk is mounted again, with its data intact.
                 3 => {
                     let machine = &mut world.machines[index];
                     machine.disks[0].failed = false;
@@ -495,7 +496,7 @@ fn whatever_has_a_copy_is_made_whole() {
                 }
             }
         }
-        // One may stay away for good, and leaders go on changing.
+        // One machine stays off, and the leader changes again.
         let away = world.some_machine();
         for (index, machine) in world.machines.iter_mut().enumerate() {
             machine.is_on = index != away;
@@ -511,7 +512,8 @@ fn whatever_has_a_copy_is_made_whole() {
     }
 }
 
-/// The last known owner of partitions is off for good: others take over, and what only it had comes back with it.
+/// The last known owner of some partitions stays off. Other disks take over, and the blocks that only it had become
+/// available when it returns.
 #[test]
 fn the_last_owner_that_is_lost_holds_nothing_up() {
     let mut world = World::new(2);
@@ -519,7 +521,7 @@ fn the_last_owner_that_is_lost_holds_nothing_up() {
         world.traffic();
         world.run(1);
     }
-    // All others are wiped at once, and then it goes, too.
+    // All other machines are wiped at once, and then the last owner is switched off.
     for index in 1..MACHINES {
         world.machines[index] = world.new_machine();
     }
@@ -531,7 +533,8 @@ fn the_last_owner_that_is_lost_holds_nothing_up() {
     assert!(world.copies().iter().any(|(_, copies)| *copies >= 3), "what it had is there again");
 }
 
-/// A new machine gets its share while another one is silent: a partition that has three living copies keeps them.
+/// A new machine receives its share while another is unresponsive. A partition with three live replicas keeps all
+/// three.
 #[test]
 fn a_move_gives_up_no_living_copy_while_an_owner_is_silent() {
     for seed in 0..seeds() {
@@ -547,7 +550,7 @@ fn a_move_gives_up_no_living_copy_while_an_owner_is_silent() {
         let machine = world.new_machine();
         world.machines.push(machine);
         let (mut most, mut filled) = (BTreeMap::new(), 0);
-        // Less than after which it counts as lost.
+        // This is less than the time after which the machine counts as lost.
         for _ in 0..100 {
             world.run(1);
             let (table, living) = (world.table(), world.living());
@@ -566,8 +569,9 @@ fn a_move_gives_up_no_living_copy_while_an_owner_is_silent() {
     }
 }
 
-/// An older copy of a machine takes its place when it is lost, and the other way round: neither is believed to have
-/// what only the other one was given. There are too few machines for others to take the partitions over.
+/// An older clone of a machine replaces it when it is lost, and later the reverse happens. The cluster must not assume
+/// that either has the blocks that only the other received. There are too few machines for others to take over the
+/// partitions.
 #[test]
 fn a_copy_of_a_machine_is_believed_to_have_nothing() {
     for seed in 0..seeds() {
@@ -597,7 +601,7 @@ fn a_copy_of_a_machine_is_believed_to_have_nothing() {
     }
 }
 
-/// A machine that is off for good stays out, whoever leads: one more failure does not stop the writes.
+/// A machine that stays off is not given partitions by any leader, so one more failure does not stop writes.
 #[test]
 fn a_lost_machine_stays_lost_over_changes_of_leader() {
     let mut world = World::new(1);

@@ -1,4 +1,4 @@
-//! Asks chunk servers which blocks a disk has, and how new its replicas are.
+//! Asks chunk servers which blocks a disk has, and for the generations of their replicas.
 
 use std::time::Duration;
 
@@ -11,21 +11,22 @@ use cairn_common::transport::{TransportError, request};
 
 use super::context::Context;
 
-/// Longest wait for an answer: a commit or a heartbeat waits for it.
+/// The timeout of the request. It is short, because a commit or a heartbeat waits for the response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is known of the replicas on a disk.
+/// The result of asking for the replicas on a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Held {
-    /// The generation of each; None: the disk does not have it.
+    /// The generation of each replica, or None if the disk does not have the block.
     Replicas(Vec<Option<Generation>>),
-    /// The program there is too old to say so. It never deletes anything.
+    /// The server runs a release that cannot report generations. Such a server never deletes blocks.
     Unknown,
-    /// Nobody answers.
+    /// The server does not respond.
     Silent,
 }
 
-/// Asks about blocks that the table gives to a disk. Older replicas are raised to the generation beside each block.
+/// Queries blocks that the table assigns to a disk. The server raises older replicas to the generation that is given
+/// with each block.
 pub(crate) async fn held(
     context: &Context,
     table: &PartitionTable,

@@ -1,4 +1,4 @@
-//! The access list of this server's state, held for the programs that ask for it.
+//! Caches the access list of this server's state for the processes that request it.
 
 use std::sync::Arc;
 
@@ -6,12 +6,12 @@ use cairn_common::identity::AccessList;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The list as the different roles get it.
+/// The versions of the list that the different roles receive.
 #[derive(Clone, Default)]
 pub(crate) struct Lists {
-    /// For servers and administrators.
+    /// The whole list, for servers and administrators.
     pub(crate) whole: Arc<AccessList>,
-    /// For mounts.
+    /// The entries about servers, for clients.
     pub(crate) of_servers: Arc<AccessList>,
 }
 
@@ -19,7 +19,7 @@ pub(crate) struct Lists {
 #[derive(Default)]
 pub(crate) struct AccessLists {
     pub(super) lists: watch::Sender<Lists>,
-    /// The counters of the state that `lists` was read from. The lock also keeps two readers in order.
+    /// The change counters of the state from which `lists` was read. The lock also serializes concurrent refreshes.
     pub(super) counters: Mutex<Option<[u64; 3]>>,
 }
 

@@ -1,7 +1,8 @@
-//! Compares what chunk servers have with what files refer to, one disk after another. Blocks that nothing refers to are
-//! condemned when they are old enough that no upload can need them: a server that was away while they were deleted brings
-//! them back, and a mount that died leaves some behind. Blocks that an owner should have and has not go into the repair
-//! queue.
+//! Compares the blocks on the chunk servers with the blocks that files reference, one disk at a time.
+//!
+//! Unreferenced blocks are condemned once they are so old that no upload can still need them. Such blocks remain when a
+//! server is disconnected during their deletion, or when a client crashes. Blocks that are missing from an owner are
+//! added to the repair queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -26,29 +27,29 @@ use crate::namespace::command::Action;
 use crate::namespace::{cluster, condemned, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
-/// Pause between two pages.
+/// The pause between two pages.
 const PAGE_INTERVAL: Duration = Duration::from_millis(20);
-/// Pause between two disks, and between two looks whether one has its turn.
+/// The pause between two disks, and between two checks for a disk that is due.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Longest wait for a page.
+/// The timeout of a request for a page.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A chunk server that was silent for so long may have missed deletes.
+/// A chunk server that was unresponsive for this long may have missed deletes.
 const SILENT: Duration = Duration::from_secs(10);
-/// Most blocks that are remembered because nothing refers to them; the next rounds find the others.
+/// The maximum number of unreferenced blocks that are kept in memory. Later rounds find the others.
 const ORPHANS_MAX: usize = 262_144;
-/// The inventory puts nothing into a repair queue that is as long as this; a later round finds it again.
+/// The inventory adds nothing to a repair queue of this length. A later round finds the missing blocks again.
 const QUEUE_MAX: u64 = 16_384;
-/// A disk has its turn again this soon if the repair queue was too long.
+/// The delay before a disk is compared again if the repair queue was too long.
 const AGAIN: Duration = Duration::from_secs(60);
-/// The same if its server did not answer.
+/// The delay before a disk is compared again if its server did not respond.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Looks at disks for as long as this server leads.
+/// Compares disks while this server is the leader.
 pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
     let mut rounds = Rounds::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        // A second group knows no file, and would condemn every block.
+        // A group that the chunk servers' data does not belong to may know no file, and would condemn every block.
         if !collector::is_on(context).unwrap_or(false) || leader.second_group.check().is_err() {
             continue;
         }
@@ -71,17 +72,17 @@ pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
     }
 }
 
-/// When disks have their turns, and what was found on them.
+/// The schedule of the comparisons, and the unreferenced blocks that they have found.
 #[derive(Default)]
 struct Rounds {
-    /// When each disk has its next turn; at once if it is not here.
+    /// The time of each disk's next comparison. A disk without an entry is due immediately.
     due: BTreeMap<DiskId, Duration>,
-    /// Blocks that nothing referred to when they were first found, and disks that have them.
+    /// The unreferenced blocks, each with the time at which it was first found and the disks that have it.
     orphans: BTreeMap<BlockId, (Duration, Vec<DiskId>)>,
 }
 
 impl Rounds {
-    /// A disk whose server is silent has its turn when it is back.
+    /// Makes the disks of unresponsive servers due as soon as their servers return.
     fn note_silence(&mut self, servers: &[Server], now: Duration) {
         for server in servers.iter().filter(|server| server.silence(now) > SILENT) {
             for (disk, _, _) in &server.record.disks {
@@ -90,7 +91,7 @@ impl Rounds {
         }
     }
 
-    /// The disk whose turn it is.
+    /// Returns the next disk that is due.
     fn next(&self, servers: &[Server], now: Duration) -> Option<(DiskId, SocketAddr)> {
         let there = servers.iter().filter(|server| server.seen.is_some() && server.silence(now) <= SILENT);
         let disks = there.flat_map(|server| {
@@ -113,7 +114,7 @@ impl Rounds {
         }
     }
 
-    /// Some blocks that were found so long ago.
+    /// Removes and returns one batch of the blocks that were found at least `age` ago.
     fn take_old(&mut self, age: Duration, now: Duration) -> BTreeMap<BlockId, Vec<DiskId>> {
         let old = self.orphans.iter().filter(|(_, (found, _))| now >= *found + age);
         let blocks: Vec<BlockId> = old.map(|(block, _)| *block).take(tunables().blocks_per_command).collect();
@@ -121,7 +122,8 @@ impl Rounds {
     }
 }
 
-/// Condemns blocks that nothing refers to any more; the disks that have them delete them, owners or not.
+/// Condemns those of the blocks that are still unreferenced. Every disk that has one deletes it, even if it is not an
+/// owner.
 async fn condemn(
     context: &Context,
     leader: &Leader,
@@ -129,7 +131,7 @@ async fn condemn(
 ) -> Result<(), ServiceError> {
     {
         let view = context.group.view();
-        // Metadata servers that know no file at all may have lost their data.
+        // If the namespace is empty, the metadata servers may have lost their data, so nothing is deleted.
         if cluster::has_only_the_root(&*view).map_err(broken)? {
             return Ok(());
         }
@@ -153,8 +155,8 @@ async fn condemn(
     Ok(())
 }
 
-/// What each disk has of the blocks that were condemned in a generation. Not of the others: a commit that came before the
-/// command refers to them.
+/// Returns, for each disk, those of its `orphans` that were condemned in this generation. The other blocks are omitted,
+/// because a commit that was applied before the command references them.
 fn strays(
     view: &dyn ReadView,
     generation: Generation,
@@ -168,7 +170,7 @@ fn strays(
     Ok(strays)
 }
 
-/// Compares a whole disk, page by page. Returns whether everything that it lacks is in the repair queue.
+/// Compares a whole disk, page by page. Returns whether all its missing blocks are in the repair queue.
 async fn compare(
     context: &Arc<Context>,
     leader: &Leader,
@@ -178,7 +180,8 @@ async fn compare(
 ) -> Result<bool, CompareError> {
     let (mut after, mut missed, mut is_complete) = (None, 0, true);
     loop {
-        // The view is older than the page: what is committed between the two is on the disk, or in the repair queue.
+        // The view is taken before the page is read. A block that is committed in between is either on the disk or in
+        // the repair queue.
         context.group.linearize().await?;
         let (view, table, going) = (context.group.view(), context.partition_table()?, leader.collection.going());
         let (held, end) = page(context, address, disk, after).await?;
@@ -205,7 +208,7 @@ async fn compare(
     Ok(is_complete)
 }
 
-/// Why what a disk has is not known.
+/// The reason why the contents of a disk could not be compared.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CompareError {
     #[error(transparent)]
@@ -231,18 +234,18 @@ pub(crate) async fn page(
     }
 }
 
-/// What a disk has too much, and too little.
+/// The unreferenced and the missing blocks of a disk.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Differences {
-    /// Blocks that no file refers to and that no delete under way removes.
+    /// The blocks that no file references and that no deletion in progress will remove.
     pub(crate) orphans: Vec<BlockId>,
-    /// Blocks that files refer to, and that the disk owns and has not, or not whole.
+    /// The referenced blocks that the disk owns, but that are missing or damaged on it.
     pub(crate) missing: Vec<BlockId>,
 }
 
-/// Compares `held`, which is all that a disk has behind the first block and up to the second one (None: from the
-/// beginning, to the end), with what files refer to. `going`: generations whose blocks were being deleted when the disk
-/// was asked. Stops looking for missing blocks when it has found `room`.
+/// Compares `held` with the blocks that files reference. `held` must contain all blocks on the disk that are greater
+/// than `after` and not greater than `upto`, where None means no bound. `going` contains the generations whose blocks
+/// were being deleted when the disk was queried. At most `room` missing blocks are returned.
 pub(crate) fn differences(
     view: &dyn ReadView,
     table: &PartitionTable,
@@ -252,7 +255,7 @@ pub(crate) fn differences(
     room: usize,
 ) -> Result<Differences, StorageError> {
     let mut found = Differences::default();
-    // Whether each block is whole, whether a file refers to it, and how new it is.
+    // For each block, this records whether it is intact, whether a file references it, and its generation.
     let mut held: BTreeMap<BlockId, (bool, bool, Generation)> =
         held.iter().map(|held| (held.block, (!held.is_damaged, false, held.generation))).collect();
     for (run, mut from) in owned_runs(table, disk, (after, upto)) {
@@ -283,8 +286,8 @@ pub(crate) fn differences(
         }
     }
     for (block, (_, _, generation)) in held.into_iter().filter(|(_, (_, is_referenced, _))| !is_referenced) {
-        // An upload was late and has put the block again since it was condemned; or a repair was, or a move, and brought
-        // a copy after the disk had confirmed that it has none.
+        // A condemned block can remain on the disk in two cases. A late upload may have put it again after it was
+        // condemned. Or a late repair or move may have copied it to the disk after the disk had confirmed the deletion.
         let stays = |condemned| generation >= condemned || !going.contains(&condemned);
         let stays = condemned::recorded(view, &block)?.is_none_or(stays);
         if stays && !condemned::is_referenced(view, &block)? {
@@ -296,8 +299,8 @@ pub(crate) fn differences(
 
 type Runs = Vec<(Range<u32>, Option<BlockId>)>;
 
-/// Partitions that the disk owns in a range of blocks, as runs that follow each other, and the block behind which each
-/// begins.
+/// Returns the partitions that the disk owns within a range of blocks, as runs of consecutive partitions. Each run
+/// comes with the block after which its scan starts.
 fn owned_runs(table: &PartitionTable, disk: DiskId, (after, upto): (Option<BlockId>, Option<BlockId>)) -> Runs {
     let count = table.rows.len() as u32;
     if count == 0 {
@@ -329,7 +332,7 @@ mod tests {
         BlockId { pool: PoolId::DEFAULT, hash: BlockHash([first; 32]) }
     }
 
-    /// A state in which a file refers to these blocks.
+    /// Creates a state in which a file references these blocks.
     fn referring(blocks: &[u8]) -> Machine {
         let mut machine = Machine::with(4, 1);
         machine.act(Action::RaiseFeatureLevel { level: BLOCK_GC_LEVEL });

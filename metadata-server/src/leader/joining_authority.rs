@@ -1,11 +1,11 @@
-//! The authority with which metadata servers let machines join that have a token. The key of the cluster's own authority
-//! is not here. That authority can be replaced while the server runs, so nothing about it is cached.
+//! The joining CA, with which metadata servers issue certificates to machines that have a token. This module does not
+//! have the key of the cluster's own CA. That CA can be replaced while the server runs, so nothing about it is cached.
 
 use cairn_common::config::JoiningFiles;
 use cairn_common::identity::{AuthorityPin, ClusterAuthority, Identity, IdentityError};
 use cairn_common::protocol::ServiceError;
 
-/// The authority with which this server lets others join.
+/// The CA with which this server issues certificates to joining machines.
 pub struct JoiningAuthority {
     pub(crate) authority: ClusterAuthority,
     /// The identity of this server.
@@ -13,7 +13,7 @@ pub struct JoiningAuthority {
 }
 
 impl JoiningAuthority {
-    /// Loads the files of a configuration.
+    /// Loads the certificate and the key that the configuration specifies.
     pub fn load(files: &JoiningFiles, identity: &Identity) -> Result<Self, IdentityError> {
         let authority = ClusterAuthority::load(&files.certificate, &files.key)?;
         let own = identity.peer().cluster;
@@ -24,7 +24,7 @@ impl JoiningAuthority {
         Ok(Self { authority, identity: identity.clone() })
     }
 
-    /// Returns the authority by which a machine without a certificate recognizes the cluster.
+    /// Returns the pin of the CA by which a machine without a certificate recognizes the cluster.
     pub(crate) fn pin(&self) -> Result<AuthorityPin, ServiceError> {
         let identity = self.refreshed();
         identity.pin().ok_or_else(|| ServiceError::Invalid {
@@ -36,12 +36,12 @@ impl JoiningAuthority {
         })
     }
 
-    /// Returns the authorities that every member trusts.
+    /// Returns the CA certificates that every member trusts.
     pub(crate) fn trusted_pem(&self) -> String {
         self.refreshed().trusted_pem()
     }
 
-    /// Issues a certificate with `sign`, and refuses to hand it out if the cluster would not accept it.
+    /// Issues a certificate with `sign`. Returns an error instead if the cluster would not accept the certificate.
     pub(crate) fn issue(
         &self,
         sign: impl FnOnce(&ClusterAuthority) -> Result<String, IdentityError>,
@@ -58,7 +58,7 @@ impl JoiningAuthority {
         checked.map_err(|error| ServiceError::Invalid { reason: error.to_string() })
     }
 
-    /// An administrator may have replaced the files a moment ago.
+    /// Returns the identity after refreshing it, because an administrator may have just replaced its files.
     fn refreshed(&self) -> &Identity {
         self.identity.refresh();
         &self.identity

@@ -1,29 +1,30 @@
-//! What a leader remembers about changes of the access list.
+//! The leader's in-memory state for changes to the access list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A metadata server that has joined counts as a member for this long. `cairnctl join` waits as long for it to start.
+/// The time for which a joining metadata server is counted as a member before it has entered the group. `cairnctl join`
+/// waits equally long for it to start.
 const JOINING_FOR: Duration = Duration::from_secs(600);
 
 /// The leader's state for changes of the access list.
 #[derive(Default)]
 pub(crate) struct KeyChanges {
-    /// Held from the check of a change until it is applied.
+    /// This lock is held from the validation of a change until the change is applied.
     pub(crate) lock: tokio::sync::Mutex<()>,
     /// Metadata servers that have their certificates, but are not members yet.
     joining: parking_lot::Mutex<BTreeMap<String, Instant>>,
 }
 
 impl KeyChanges {
-    /// Notes that a metadata server has got its certificate.
+    /// Records that a metadata server has received its certificate.
     pub(crate) fn is_joining(&self, name: &str) {
         self.joining.lock().insert(name.to_owned(), Instant::now());
     }
 
-    /// Notes that it has become a member.
+    /// Records that a joining metadata server has become a member.
     pub(crate) fn has_entered(&self, name: &str) {
         self.joining.lock().remove(name);
     }

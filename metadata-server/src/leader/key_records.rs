@@ -1,5 +1,6 @@
-//! How keys get into the cluster's records. Machines that join are recorded as they join. Certificates that were issued
-//! by hand are recorded when they first connect to the leader, so that they can later be revoked by their key.
+//! Adds keys to the cluster's records. The keys of a machine that joins with a token are recorded when it joins. The
+//! key of a manually issued certificate is recorded when it is first used to connect to the leader, so that the
+//! certificate can later be revoked by its key.
 
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ pub(crate) async fn record(
     }
 }
 
-/// Returns the keys that this server has admitted without a record, including its own, as far as `list` still admits them.
+/// Returns the keys that this server has admitted without a record and that `list` still admits, including its own key.
 pub(crate) fn unrecorded(context: &Context, list: &AccessList) -> Vec<NamedKey> {
     let Some(certificates) = context.certificates.get() else { return Vec::new() };
     // After a restore the leader itself may be unknown. The administrator who restored the backup chose it.
@@ -68,7 +69,7 @@ pub(crate) async fn record_seen(context: &Context, only: Option<(Role, &str)>) -
     }
 }
 
-/// Records keys at their first use, for as long as this server leads.
+/// Records keys at their first use while this server is the leader.
 pub(crate) async fn record_first_uses(context: &Context, leader: &Leader) {
     loop {
         tokio::time::sleep(INTERVAL).await;

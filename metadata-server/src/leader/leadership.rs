@@ -1,6 +1,5 @@
-//! What a leader keeps in memory for one leadership. Nothing here is replicated and nothing must
-//! be: a new leader starts all timers anew, learns the rest from the next reports, and finds the
-//! work of repair in the state.
+//! The leader's in-memory state for one term. None of it is replicated, and none needs to be. A new leader restarts all
+//! timers, finds the pending repairs in the replicated state, and learns everything else from the next reports.
 
 use std::sync::Arc;
 
@@ -29,43 +28,43 @@ use crate::namespace::cluster::{self, ClusterRecord};
 use crate::raft::MetadataGroup;
 use crate::write_reserve::Ledger;
 
-/// Memory of one leadership.
+/// The in-memory state of one leader's term.
 pub(crate) struct Leader {
-    /// What the cluster is.
+    /// The cluster's identity and settings.
     pub(crate) cluster: ClusterRecord,
-    /// What certificates open, and whose sessions are.
+    /// The cached grants of certificates and owners of sessions.
     pub(crate) access: Access,
-    /// Orders the changes of the access list.
+    /// Serializes the changes to the access list.
     pub(crate) keys: KeyChanges,
-    /// Which programs mounts run.
+    /// The release that each client runs.
     pub(crate) mount_programs: MountPrograms,
-    /// When sessions last sent a request.
+    /// The time of each session's last request.
     pub(crate) sessions: SessionActivity,
-    /// Leases of mounts, and recalls.
+    /// The clients' leases and the outstanding recalls.
     pub(crate) leases: Leases,
-    /// What mounts may acknowledge before it is committed.
+    /// The clients' space reservations, which limit the writes that they may acknowledge before a commit.
     pub(crate) reserve: WriteReserve,
-    /// Mounts that wait for locks.
+    /// The lock requests that are waiting.
     pub(crate) locks: LockWaits,
     /// Clients that are being asked whether they still hold a lock.
     pub(crate) release_checks: ReleaseChecks,
-    /// Chunk servers and what they reported.
+    /// The chunk servers and their latest reports.
     pub(crate) chunk_servers: ChunkServerRegistry,
-    /// Work for chunk servers.
+    /// The repair tasks for the chunk servers.
     pub(crate) repair: RepairTasks,
     /// Blocks that are being deleted.
     pub(crate) collection: Collection,
     /// Backups of the metadata that are being read.
     pub(crate) backups: Backups,
-    /// How far blocks have come to the pools of their folders.
+    /// The progress of moving blocks to the pools of their directories.
     pub(crate) conversion: ConversionProgress,
-    /// How many copies blocks have.
+    /// Counts the replicas of blocks.
     pub(crate) copies: CopyCounter,
-    /// Held by whoever changes rows of the partition table, or needs them to stay as they are.
+    /// A task holds this lock while it changes rows of the partition table, or needs them to stay unchanged.
     pub(crate) table_changes: Mutex<()>,
-    /// Wakes the placement task: the set of disks may have changed.
+    /// Wakes the placement task when the set of disks may have changed.
     pub(crate) disks_changed: Notify,
-    /// Whether this group must serve nobody.
+    /// Detects that the chunk servers' data belongs to another group, in which case this group must not serve requests.
     pub(crate) second_group: SecondGroup,
     closed: watch::Sender<bool>,
 }
@@ -95,7 +94,7 @@ impl Leader {
         }
     }
 
-    /// Takes the state's records of chunk servers in, and wakes the placement if disks came or went.
+    /// Reloads the chunk server records from the state, and wakes the placement task if the disks have changed.
     pub(crate) fn reload_chunk_servers(&self, context: &Context) -> Result<(), ServiceError> {
         let records = {
             let view = context.group.view();
@@ -107,12 +106,12 @@ impl Leader {
         Ok(())
     }
 
-    /// The leadership is over.
+    /// Signals that this server is no longer the leader.
     fn close(&self) {
         self.closed.send_replace(true);
     }
 
-    /// Returns when the leadership is over.
+    /// Waits until this server is no longer the leader.
     pub(crate) async fn ended(&self) {
         let mut closed = self.closed.subscribe();
         // The sender lives in self, so the wait ends only with `true`.
@@ -120,7 +119,7 @@ impl Leader {
     }
 }
 
-/// The current leadership, if this server leads.
+/// Holds the leader's state while this server is the leader.
 pub(crate) struct CurrentLeader {
     group: Arc<MetadataGroup>,
     leader: RwLock<Option<Arc<Leader>>>,
@@ -131,11 +130,11 @@ impl CurrentLeader {
         Self { group, leader: RwLock::new(None) }
     }
 
-    /// The memory of the leadership, or a redirection.
+    /// Returns the leader's state, or an error that redirects the caller to the leader.
     pub(crate) fn get(&self) -> Result<Arc<Leader>, ServiceError> {
         self.leader.read().clone().ok_or_else(|| {
             let status = self.group.status();
-            // This server may lead already but not have set up yet: the caller asks again.
+            // This server may already be the leader without having finished its setup. The caller then retries.
             let leader = status.leader.filter(|leader| leader.node != status.member.node);
             ServiceError::NotLeader { leader: leader.map(|member| member.address) }
         })
@@ -146,7 +145,7 @@ impl CurrentLeader {
         self.leader.read().as_ref().map_or(Ok(()), |leader| leader.second_group.check_not_superseded())
     }
 
-    /// Begins or ends a leadership; requests that wait under the old one return.
+    /// Sets or clears the leader's state. Requests that are waiting on the previous state return.
     pub(crate) fn set(&self, leader: Option<Arc<Leader>>) {
         let old = std::mem::replace(&mut *self.leader.write(), leader);
         if let Some(old) = old {

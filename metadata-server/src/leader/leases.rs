@@ -1,5 +1,6 @@
-//! The leader's lease table, and who waits for it: polls and keep-alives of sessions, pending mutations. The table says
-//! whom to notify. The rules are in [`crate::lease`]; every call takes the one lock for a moment and waits for nothing.
+//! Wraps the leader's lease table, and wakes the requests that wait for it: polls, keep-alives and pending mutations.
+//! The table decides which of them to wake. The rules are in [`crate::lease`]. Every call holds a single lock briefly,
+//! and never waits while it holds that lock.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::lease::{LeaseTable, MutationId, Output};
 
-/// The leases of a leadership.
+/// The leases during one leader's term.
 pub(crate) struct Leases {
     state: Mutex<State>,
     /// Sessions that must be ended.
@@ -23,9 +24,9 @@ pub(crate) struct Leases {
 
 struct State {
     table: LeaseTable,
-    /// For polls and keep-alives of a session: its recalls or its renewal have changed, or it is gone.
+    /// Wakes a session's polls and keep-alives when its recalls or its renewal have changed, or when it has ended.
     sessions: HashMap<SessionId, Arc<Notify>>,
-    /// For a mutation that waits: it may poll again.
+    /// Wakes a waiting mutation when it should poll again.
     mutations: HashMap<MutationId, Arc<Notify>>,
 }
 
@@ -35,7 +36,7 @@ impl Leases {
         Self { state: Mutex::new(state), evictions: Mutex::default(), evict_notify: Notify::new() }
     }
 
-    /// Does something with the table, then notifies those whom it concerns.
+    /// Runs `work` on the table, and then wakes the affected requests.
     pub(crate) fn with<T>(&self, work: impl FnOnce(&mut LeaseTable) -> T) -> T {
         let mut state = self.state.lock();
         let result = work(&mut state.table);
@@ -68,7 +69,8 @@ impl Leases {
         }
     }
 
-    /// Begins a mutation of a session that is not being ended, and does the first work for it under the same lock.
+    /// Begins a mutation and runs `work` for it under the same lock. Returns None if the session is unknown or is being
+    /// ended.
     pub(crate) fn begin<T>(
         &self,
         sender: SessionId,
@@ -82,12 +84,13 @@ impl Leases {
         })
     }
 
-    /// Notifies when the mutation may poll again. Take it before the poll: then nothing is missed.
+    /// Returns the `Notify` that signals when the mutation should poll again. Get it before polling, so that no
+    /// notification is missed.
     pub(crate) fn mutation_notify(&self, id: MutationId) -> Arc<Notify> {
         self.state.lock().mutations.entry(id).or_default().clone()
     }
 
-    /// The mutation is over: does the last work for it.
+    /// Runs the final `work` for a mutation, and removes its `Notify`.
     pub(crate) fn end<T>(&self, id: MutationId, work: impl FnOnce(&mut LeaseTable) -> T) -> T {
         let mut state = self.state.lock();
         let result = work(&mut state.table);
@@ -96,13 +99,13 @@ impl Leases {
         result
     }
 
-    /// Notifies when recalls or the renewal of the session have changed, or it is gone. Take `notified()` of it before
-    /// the check.
+    /// Returns the `Notify` that signals when the session's recalls or renewal have changed, or when it has ended. Call
+    /// `notified()` on it before checking the table.
     pub(crate) fn session_notify(&self, session: SessionId) -> Arc<Notify> {
         self.state.lock().sessions.entry(session).or_default().clone()
     }
 
-    /// The recalls that a session is to be sent now.
+    /// Returns the recalls to send to a session now.
     pub(crate) fn take_recalls(&self, session: SessionId, now: Duration) -> Vec<SessionEvent> {
         let recalls = self.with(|table| table.take_recalls(session, now));
         if !recalls.is_empty() {
@@ -111,7 +114,7 @@ impl Leases {
         recalls
     }
 
-    /// The session was ended in the state.
+    /// Removes a session that has ended in the replicated state.
     pub(crate) fn end_session(&self, session: SessionId) {
         let mut state = self.state.lock();
         state.table.end_session(session);
@@ -119,7 +122,7 @@ impl Leases {
         state.sessions.remove(&session);
     }
 
-    /// Forgets sessions that are not in the state any more.
+    /// Wakes and removes the waiters of sessions that are no longer in the replicated state.
     pub(crate) fn retain(&self, exists: impl Fn(SessionId) -> bool) {
         let mut state = self.state.lock();
         state.sessions.retain(|session, notify| {
@@ -131,7 +134,7 @@ impl Leases {
         });
     }
 
-    /// The next session that must be evicted.
+    /// Waits for the next session that must be evicted.
     pub(crate) async fn next_eviction(&self) -> SessionId {
         loop {
             if let Some(session) = self.evictions.lock().pop() {

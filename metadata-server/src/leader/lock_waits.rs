@@ -1,5 +1,5 @@
-//! The queue of those who wait for locks. It is checked when a lock goes, when a wait or a session ends, and whenever a
-//! mount repeats that it waits.
+//! The leader's queue of waiting lock requests. The queue is checked when a lock is released, when a wait or a session
+//! ends, and whenever a waiting client polls.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::context::{Context, broken};
 use crate::lock_queue::{LockQueue, Ticket};
 use crate::namespace::{cluster, locks};
 
-/// Waits of a leadership.
+/// The waiting lock requests during one leader's term.
 #[derive(Default)]
 pub(crate) struct LockWaits {
     state: Mutex<State>,
@@ -24,12 +24,12 @@ pub(crate) struct LockWaits {
 #[derive(Default)]
 struct State {
     queue: LockQueue,
-    /// Polls under way: notified when it may be the turn of their wait.
+    /// The polls in progress. Each is notified when it may be its waiter's turn.
     polls: HashMap<Ticket, Arc<Notify>>,
 }
 
 impl LockWaits {
-    /// The locks of a file may have changed.
+    /// Wakes the waiters whose turn has come, after the locks of a file may have changed.
     fn check(&self, context: &Context, inode: InodeId) {
         let mut state = self.state.lock();
         let view = context.group.view();
@@ -39,17 +39,17 @@ impl LockWaits {
                     poll.notify_one();
                 }
             }
-            // Each poll checks again by itself.
+            // Each poll checks again later, so logging the error is enough.
             Err(error) => tracing::error!(%error, %inode, "the locks of a file cannot be read"),
         }
     }
 
-    /// Who waits, for locks of one file or of all.
+    /// Returns the waiting requests for one file or for all files.
     pub(crate) fn waiting(&self, inode: Option<InodeId>) -> Vec<(SessionId, LockRequest)> {
         self.state.lock().queue.waiting(inode)
     }
 
-    /// A wait is over.
+    /// Removes a waiter from the queue.
     pub(crate) fn leave(&self, context: &Context, ticket: Ticket) {
         let left = self.state.lock().queue.leave(ticket);
         if let Some(inode) = left {
@@ -57,7 +57,7 @@ impl LockWaits {
         }
     }
 
-    /// A session has ended in the state, with its locks.
+    /// Updates the queue after a session has ended in the state and its locks were released.
     pub(crate) fn end_session(&self, context: &Context, session: SessionId) {
         let files = {
             let mut state = self.state.lock();
@@ -67,8 +67,8 @@ impl LockWaits {
         files.into_iter().for_each(|inode| self.check(context, inode));
     }
 
-    /// What a change of a lock is proposed as: behind another, if it is that one's turn. Who does not wait
-    /// may come in between.
+    /// Returns the mutation to propose. A `SetLock` is marked as `behind` if it is the turn of an earlier, conflicting
+    /// waiter. A non-blocking request, which has no ticket, may bypass the queue.
     pub(crate) fn enqueue(&self, context: &Context, session: SessionId, mutation: Mutation) -> Mutation {
         match mutation {
             Mutation::SetLock { lock, ticket, behind: _ } => {
@@ -80,7 +80,7 @@ impl LockWaits {
         }
     }
 
-    /// A change was made or refused.
+    /// Updates the queue after a mutation was applied or rejected.
     pub(crate) fn changed(
         &self,
         context: &Context,
@@ -93,7 +93,7 @@ impl LockWaits {
                 if matches!(result, Ok(MutationResult::Done)) {
                     self.leave(context, (session, *ticket));
                 }
-                // What was downgraded, or given up to be asked for anew.
+                // The request may have downgraded a lock, or released it in order to request it again.
                 self.check(context, lock.inode);
             }
             Mutation::Unlock { inode, .. } => self.check(context, *inode),
@@ -101,7 +101,7 @@ impl LockWaits {
         }
     }
 
-    /// Begins a poll of a wait; it is notified when it may be the wait's turn.
+    /// Starts a poll for a waiter. The poll is notified when it may be the waiter's turn.
     pub(crate) fn subscribe(&self, ticket: Ticket) -> LockPoll<'_> {
         let notify = Arc::new(Notify::new());
         self.state.lock().polls.insert(ticket, notify.clone());
@@ -109,7 +109,7 @@ impl LockWaits {
     }
 }
 
-/// A poll of a mount that waits for a lock.
+/// A poll by a client that waits for a lock.
 pub(crate) struct LockPoll<'w> {
     waits: &'w LockWaits,
     ticket: Ticket,
@@ -117,9 +117,10 @@ pub(crate) struct LockPoll<'w> {
 }
 
 impl LockPoll<'_> {
-    /// Where the wait stands now.
+    /// Returns the current state of the wait.
     pub(crate) fn check(&self, context: &Context, lock: &LockRequest) -> Result<LockWait, ServiceError> {
-        // A turn that this poll finds for another waiter is not found again, so that waiter must be notified now.
+        // This poll may start another waiter's turn. The queue reports a new turn only once, so that waiter must be
+        // notified now.
         self.waits.check(context, lock.inode);
         let session = self.ticket.0;
         let mut state = self.waits.state.lock();
@@ -131,7 +132,7 @@ impl LockPoll<'_> {
         state.queue.wait(self.ticket, lock, now, &|inode| locks::held(&*view, inode)).map_err(broken)
     }
 
-    /// Returns when it may be the wait's turn.
+    /// Waits until it may be the waiter's turn.
     pub(crate) async fn notified(&self) {
         self.notify.notified().await;
     }
@@ -140,7 +141,7 @@ impl LockPoll<'_> {
 impl Drop for LockPoll<'_> {
     fn drop(&mut self) {
         let mut state = self.waits.state.lock();
-        // A later poll of the same wait has put its own in.
+        // A later poll for the same ticket may have replaced the entry, which must then stay.
         if state.polls.get(&self.ticket).is_some_and(|notify| Arc::ptr_eq(notify, &self.notify)) {
             state.polls.remove(&self.ticket);
         }

@@ -1,4 +1,5 @@
-//! Which programs servers and mounts run. Servers are asked; mounts have said it by themselves.
+//! Reports the release that each server and client runs. The leader queries the servers, while clients report their
+//! release on their own initiative.
 
 use std::time::Duration;
 
@@ -17,15 +18,15 @@ use crate::namespace::cluster;
 use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, OFFERED_FEATURE_LEVEL};
 use crate::raft::MemberStatus;
 
-/// Longest wait for a server.
+/// The timeout of a request to a server.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// This server's program.
+/// Returns the description of this server's release.
 pub(crate) fn own_program() -> Program {
     Program::own(Some(OFFERED_FEATURE_LEVEL))
 }
 
-/// Room in this server's data folder; a simulated server has none.
+/// Returns the capacity and free space of this server's data directory. A simulated server has no data directory.
 pub(crate) async fn own_room(context: &Context) -> Option<DataRoom> {
     match context.data.get() {
         Some(folder) => folder.room().await,
@@ -33,7 +34,7 @@ pub(crate) async fn own_room(context: &Context) -> Option<DataRoom> {
     }
 }
 
-/// Metadata servers, chunk servers and mounts, in this order.
+/// Returns the metadata servers, chunk servers and clients, in that order.
 pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Member>, ServiceError> {
     let group = context.group.status();
     let metadata = join_all(group.members.iter().map(|member| metadata_server(context, member, &group.member.name)));

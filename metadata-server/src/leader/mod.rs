@@ -1,6 +1,7 @@
-//! What the leader knows and does unasked, for as long as it leads. [`background`] begins and ends
-//! leaderships; [`leadership`] is the memory of one, which is not replicated: the next leader builds its own from the
-//! state and from what others report. All work may be repeated by the next leader without harm.
+//! The leader's in-memory state and background tasks. [`background`] starts and stops the tasks when the leadership
+//! changes. [`leadership`] contains the state for one term. That state is not replicated: the next leader rebuilds it
+//! from the replicated state and from the reports of servers and clients. The next leader can safely repeat any of the
+//! work.
 
 pub(crate) mod access;
 pub(crate) mod access_lists;

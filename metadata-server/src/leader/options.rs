@@ -1,5 +1,4 @@
-//! What the service needs to know besides the group, with every interval in one place so that a
-//! test can shorten them.
+//! The options of the metadata service. The intervals are defined in one place, so that a test can shorten them.
 
 use std::time::Duration;
 
@@ -8,39 +7,41 @@ use cairn_common::limits::{CHUNK_SERVER_TIMEOUT, SESSION_TIMEOUT};
 
 use crate::lease::LeaseRules;
 
-/// What the service needs to know.
+/// The options of the metadata service.
 #[derive(Clone, Debug)]
 pub struct ServiceOptions {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// Partitions of a new cluster, a power of two; an existing cluster keeps its own.
+    /// The number of partitions for a new cluster, which must be a power of two. An existing cluster keeps its number.
     pub partitions: u32,
-    /// Replicas of a new cluster's default pool; an existing cluster keeps its own.
+    /// The replication factor of a new cluster's default pool. An existing cluster keeps its replication factor.
     pub replicas: u8,
-    /// Intervals.
+    /// The timeouts and intervals.
     pub timings: ServiceTimings,
 }
 
-/// Intervals of the leader's work.
+/// The timeouts and intervals of the leader.
 #[derive(Clone, Debug)]
 pub struct ServiceTimings {
-    /// A session that was silent for so long is ended.
+    /// A session expires if its client sends no request for this long.
     pub session_timeout: Duration,
-    /// Durations and bounds of leases.
+    /// The durations and limits of leases.
     pub leases: LeaseRules,
-    /// A chunk server that was silent for so long is shown as down.
+    /// A chunk server is shown as down if it sends no report for this long.
     pub chunk_timeout: Duration,
-    /// Fewer nodes than replicas: the first table is made when no further one registered for so long.
+    /// If there are fewer chunk servers than replicas, the first table is created once no further server has registered
+    /// for this long.
     pub first_table_grace: Duration,
-    /// Every mount fetches a new table within this time; a move is not finished earlier.
+    /// The time within which every client fetches a new partition table. A move does not finish earlier.
     pub table_spread: Duration,
-    /// A task of repair that was handed out is handed out again after this long.
+    /// The time after which an unfinished repair task is sent again.
     pub repair_retry: Duration,
-    /// A chunk server that was silent for so long is replaced by others, if there are enough.
+    /// If a chunk server sends no report for this long, other servers take over its partitions, provided that there are
+    /// enough of them.
     pub chunk_lost: Duration,
-    /// Disks are compared with what files refer to this often.
+    /// The interval at which each disk is compared with the blocks that files reference.
     pub inventory_interval: Duration,
-    /// A block that no file refers to is deleted this long after it was found: an upload may need it.
+    /// The delay between finding an unreferenced block and deleting it. An upload in progress may still need the block.
     pub orphan_age: Duration,
 }
 

@@ -1,5 +1,6 @@
-//! Keeps the partition table in step with the disks: the first table, and moves when disks come or
-//! go ([`plan`]). A move sets `next`; [`super::backfill`] brings the blocks there and then makes it `current`.
+//! Adapts the partition table to the disks. It creates the first table, and starts moves when disks are added or
+//! removed ([`plan`]). A move sets `next`. [`super::backfill`] then copies the blocks to those owners and makes them
+//! `current`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,18 +17,18 @@ use crate::namespace::command::{Action, Outcome};
 use crate::namespace::folder_pools;
 use crate::placement::{PlacementDisk, Plan, plan};
 
-/// Rows in one proposal: well below `MAX_ENTRY_BYTES`.
+/// The maximum number of rows in one proposal, which keeps it well below `MAX_ENTRY_BYTES`.
 const ROWS_PER_PROPOSAL: usize = 8192;
 
-/// Memory of the placement task.
+/// The state of the placement task.
 #[derive(Default)]
 pub(crate) struct Rebalance {
-    /// Disks that the table in force was computed for.
+    /// The disks for which the current table was computed.
     placed: Option<Vec<PlacementDisk>>,
 }
 
 impl Rebalance {
-    /// Computes and installs rows if the disks are not those of the last time.
+    /// Computes and installs new rows if the disks have changed since the last computation.
     pub(crate) async fn step(&mut self, context: &Context, leader: &Leader) -> Result<(), ServiceError> {
         let (partitions, replicas) = (leader.cluster.partitions, leader.cluster.replicas);
         leader.second_group.check()?;
@@ -60,7 +61,7 @@ impl Rebalance {
         Ok(())
     }
 
-    /// The disks to compute the table for, if it was not computed for them.
+    /// Returns the disks for which to compute the table, or None if no computation is due.
     pub(crate) fn disks_to_place(
         &self,
         chunk_servers: &ChunkServerRegistry,
@@ -82,17 +83,17 @@ impl Rebalance {
         is_due.then_some(disks)
     }
 
-    /// The table has been computed for these disks.
+    /// Records that the table has been computed for these disks.
     pub(crate) fn placed(&mut self, disks: Vec<PlacementDisk>) {
         self.placed = Some(disks);
     }
 }
 
-/// What must change in the default pool and these folder pools. They share the room that the table has.
+/// Returns the changes for the default pool and the given per-directory pools. All pools share the table's size limit.
 fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, folder_pools: &[PoolId]) -> Plan {
     let mut room = table.room_for_owners(table.disks.len() + disks.len());
     let mut all = Plan::default();
-    // The small ones first, or they would wait for all moves of the default pool.
+    // The small pools come first, because they would otherwise wait for all moves of the default pool.
     for pool in folder_pools.iter().copied().chain([PoolId::DEFAULT]) {
         let (numbers, rows) = (pool.partitions(partitions), table.rows_of(pool));
         let Some(left) = room.checked_sub(if rows.is_empty() { table.room_of_pool(pool) } else { 0 }) else {
@@ -100,7 +101,8 @@ fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, 
             continue;
         };
         let part = plan(disks, numbers.len() as u32, table.replicas_of(pool), rows, left);
-        // A majority of fewer owners is no majority of the replicas. Until there are rows, mounts use the default pool.
+        // A new pool must start with all its owners, because a majority of fewer owners is not a majority of the
+        // replicas. Until the pool has rows, clients use the default pool.
         let is_short = |row: &PartitionRow| row.current.len() < table.replicas_of(pool).into();
         if pool != PoolId::DEFAULT && rows.is_empty() && part.changes.iter().any(|(_, row)| is_short(row)) {
             continue;
@@ -111,8 +113,8 @@ fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, 
     all
 }
 
-/// Whether partitions are still to be taken from disks that are gone. Some may keep them: those that too few others
-/// could have.
+/// Returns whether partitions still have to be removed from the disks in `gone`. These disks keep the partitions for
+/// which there are too few other disks.
 pub(crate) async fn are_leaving(
     context: &Context,
     leader: &Leader,
@@ -128,7 +130,7 @@ pub(crate) async fn are_leaving(
     cairn_common::blocking::run(compute).await.map_err(|e| ServiceError::Internal { reason: format!("placement: {e}") })
 }
 
-/// Whether a table for `disks` takes partitions from those that are gone.
+/// Returns whether a table computed for `disks` would remove partitions from the disks in `gone`.
 pub(crate) fn leave(table: &PartitionTable, disks: &[PlacementDisk], gone: &BTreeSet<DiskId>) -> bool {
     let owned = |row: &PartitionRow| gone.iter().filter(|disk| row.owns(**disk)).count();
     table.pools().any(|pool| {
@@ -141,17 +143,17 @@ pub(crate) fn leave(table: &PartitionTable, disks: &[PlacementDisk], gone: &BTre
     })
 }
 
-/// Whether the first table may be made of these disks. Servers of a new cluster register one after
-/// another: all that the replicas need are waited for briefly, a write quorum of them for as long as it
-/// takes, because rows with fewer owners would take in data that one failure can lose (P2).
+/// Returns whether the first table can be created from these disks. The servers of a new cluster register one after
+/// another. The leader waits briefly for one server per replica. It waits indefinitely for a write quorum of disks,
+/// because rows with fewer owners would accept data that a single failure could lose.
 fn suffice_for_first_table(disks: &[PlacementDisk], replicas: u8, waits_briefly: bool) -> bool {
     let nodes = disks.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
     let quorum = usize::from(replicas) / 2 + 1;
     disks.len() >= quorum && (nodes >= usize::from(replicas) || !waits_briefly)
 }
 
-/// Installs rows, a batch at a time. Returns the new epoch, or None if the table had changed
-/// meanwhile; batches that went in stay.
+/// Installs rows in batches. Returns the new epoch, or None if the table was changed concurrently. Batches that were
+/// already installed remain.
 pub(crate) async fn install(
     context: &Context,
     mut base: TableEpoch,
@@ -167,7 +169,7 @@ pub(crate) async fn install(
     Ok(Some(base))
 }
 
-/// Raises the table's epoch and changes nothing else: mounts fetch it again.
+/// Increments the table's epoch without changing any row, so that clients fetch the table again.
 pub(crate) async fn renew(context: &Context, base: TableEpoch) -> Result<(), ServiceError> {
     context.propose(Action::InstallRows { base, rows: Vec::new() }).await.map(drop)
 }

@@ -1,7 +1,9 @@
-//! Counts copies: a disk has a block of its partition if it reports, works, and is not in the repair queue for
-//! it. Where all owners of a partition do, only the queue must be looked at; where one is missing, every block
-//! that files refer to. The count is made anew for each question, in pages, beside everything else, and after
-//! every server has reported once more: what an administrator has just done to a disk must be in it.
+//! Counts the replicas of blocks. An owner counts as having a block if the disk is reported as working and the repair
+//! queue has no entry for that block and disk. If all owners of a partition are working, only the queue must be read.
+//! If an owner is missing, every referenced block of the partition must be visited.
+//!
+//! Each request starts a new count, which runs in the background, page by page. The count first waits for a new report
+//! from every server, so that it reflects what an administrator has just done to a disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -22,25 +24,26 @@ use super::context::{Context, broken, read_state};
 use crate::namespace::{folder_pools, missing, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
-/// A count waits so long for the next reports of all servers.
+/// The maximum time that a count waits for the next reports of all servers.
 const REPORTS_PATIENCE: Duration = Duration::from_millis(700);
-/// Who asks waits so long for a new count.
+/// The maximum time that a request waits for a new count.
 const PATIENCE: Duration = Duration::from_millis(900);
-/// Blocks are counted this often although nobody asks, so that the log names lost ones.
+/// The interval at which blocks are counted without a request, so that lost blocks appear in the log.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// Between two counts so many times the length of the last one passes.
+/// The pause after a count is this multiple of the count's duration.
 const REST: u32 = 4;
-/// Between two looks whether servers have reported.
+/// The interval between checks of whether the servers have reported.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Blocks that one blocking read covers.
+/// The number of blocks that one blocking read covers.
 const PAGE: usize = 8192;
 
-/// The newest count, and what it needs to know.
+/// The latest count, and the inputs for the next one.
 pub(crate) struct CopyCounter {
     replicas: u8,
-    /// Moving partitions whose new owners have all that is not in the queue, in the table of that epoch.
+    /// A table epoch, and the moving partitions in that table whose new owners have every block that is not in the
+    /// repair queue.
     queued: Mutex<(TableEpoch, BTreeSet<PartitionId>)>,
-    /// When somebody last asked.
+    /// The time of the last request for a count.
     asked: Mutex<Duration>,
     wake: Notify,
     latest: watch::Sender<Option<Count>>,
@@ -63,12 +66,12 @@ impl CopyCounter {
         }
     }
 
-    /// All blocks of these moving partitions are in the queue for their new owners, or on them.
+    /// Records the moving partitions whose blocks are all either on the new owners or in the repair queue for them.
     pub(crate) fn queued(&self, epoch: TableEpoch, partitions: BTreeSet<PartitionId>) {
         *self.queued.lock() = (epoch, partitions);
     }
 
-    /// How many copies there are now. Waits a moment for the count, and for servers that have not reported yet.
+    /// Returns the current replica counts. Waits briefly for a new count, and for servers that have not reported yet.
     pub(crate) async fn report(&self, context: &Context) -> Redundancy {
         let asked = context.clock.monotonic();
         let mut latest = self.latest.subscribe();
@@ -84,7 +87,7 @@ impl CopyCounter {
         }
     }
 
-    /// Counts whenever somebody asks, for as long as this server leads.
+    /// Runs a count on each request, and periodically, while this server is the leader.
     pub(crate) async fn run(&self, context: &Arc<Context>, chunk_servers: &ChunkServerRegistry) {
         let mut logged = 0;
         loop {
@@ -96,7 +99,8 @@ impl CopyCounter {
                     let took = context.clock.monotonic().saturating_sub(begun);
                     self.latest.send_replace(Some(count));
                     tokio::time::sleep((took * REST).min(INTERVAL)).await;
-                    // Whoever asked meanwhile is not answered yet.
+                    // A request that arrived during the count needs a new count, so the loop waits only if there was
+                    // none.
                     if *self.asked.lock() <= begun {
                         let _ = tokio::time::timeout(INTERVAL, self.wake.notified()).await;
                     }
@@ -128,7 +132,8 @@ impl CopyCounter {
         Ok(Count { begun, result: Redundancy { is_converting, ..tally.result(is_complete) } })
     }
 
-    /// Looks which disks are there, after every server has reported `since` then, or has had time to.
+    /// Determines which disks are present. First waits, for a limited time, until every server has reported after
+    /// `since`.
     pub(crate) async fn see(
         &self,
         context: &Context,
@@ -148,7 +153,7 @@ impl CopyCounter {
         let is_complete = have_reported(&table);
         let mut present = chunk_servers.live_disks(timeout, begun);
         if chunk_servers.is_learning(timeout, |disk| table.disks.contains_key(&disk), begun) {
-            // A server that has not reported yet is not called lost.
+            // A server that has not sent its first report yet is not counted as lost.
             present.extend(chunk_servers.working_disks());
         }
         let (epoch, mut queued) = self.queued.lock().clone();
@@ -159,14 +164,14 @@ impl CopyCounter {
     }
 }
 
-/// Sets how many blocks have 0, 1, … copies, where that is too few.
+/// Sets the gauges for the number of under-replicated blocks with 0, 1, … replicas.
 pub(crate) fn set_gauges(blocks_by_copies: &[u64]) {
     for (copies, blocks) in blocks_by_copies.iter().enumerate() {
         metrics::gauge!(BLOCKS_BY_COPIES, "copies" => copies.to_string()).set(*blocks as f64);
     }
 }
 
-/// Writes to the log that blocks were lost, when their number changes.
+/// Logs lost blocks when their number changes. Returns the number that was last logged.
 fn log_lost_blocks(result: &Redundancy, logged: u64) -> u64 {
     let lost = result.blocks_by_copies.first().copied().unwrap_or(0);
     if !result.is_complete || lost == logged {
@@ -183,26 +188,26 @@ fn log_lost_blocks(result: &Redundancy, logged: u64) -> u64 {
     lost
 }
 
-/// The disks at one moment.
+/// The state of the disks at one point in time.
 pub(crate) struct Seen {
     begun: Duration,
-    /// Every server has reported that is not taken for down.
+    /// Every server that is not considered down has reported.
     pub(crate) is_complete: bool,
     pub(crate) sight: Sight,
 }
 
-/// What a count goes by.
+/// The inputs of a count.
 pub(crate) struct Sight {
     pub(crate) table: Arc<PartitionTable>,
     pub(crate) replicas: u8,
-    /// Disks that report and work.
+    /// The disks that are reported as working.
     pub(crate) present: BTreeSet<DiskId>,
-    /// Moving partitions whose new owners have all that is not in the queue.
+    /// The moving partitions whose new owners have every block that is not in the repair queue.
     pub(crate) queued: BTreeSet<PartitionId>,
 }
 
 impl Sight {
-    /// Copies of a block of the partition that these disks lack.
+    /// Returns the number of replicas of a block in the partition, given the disks that lack the block.
     pub(super) fn copies(&self, partition: PartitionId, lacking: &[DiskId]) -> usize {
         let row = self.table.row(partition);
         let has = |disk: &&DiskId| self.present.contains(disk) && !lacking.contains(disk);
@@ -211,7 +216,8 @@ impl Sight {
         row.current.iter().filter(has).count() + filled
     }
 
-    /// Runs of partitions; true: every block must be looked at, because too few owners are there.
+    /// Returns runs of consecutive partitions. The flag is true if every block in the run must be visited, because too
+    /// few owners are present.
     fn runs(&self) -> Vec<(Range<u32>, bool)> {
         self.table.pools().flat_map(|pool| self.runs_of(pool)).collect()
     }
@@ -220,7 +226,7 @@ impl Sight {
         let (partitions, replicas) = (pool.partitions(self.table.rows.len() as u32), self.table.replicas_of(pool));
         let lacks = |partition: u32| self.copies(PartitionId(partition), &[]) < usize::from(replicas);
         if partitions.clone().filter(|partition| lacks(*partition)).count() > partitions.len() / 8 {
-            // One walk through everything is shorter than thousands of small ones.
+            // One scan of all blocks is faster than thousands of small scans.
             return vec![(partitions, true)];
         }
         let mut runs: Vec<(Range<u32>, bool)> = Vec::new();
@@ -234,7 +240,7 @@ impl Sight {
     }
 }
 
-/// The count of a whole view at once, for tests.
+/// Counts a whole view in one call, for tests.
 #[cfg(test)]
 pub(crate) fn count_all(view: &dyn ReadView, sight: &Sight) -> Redundancy {
     let mut tally = Tally::new(sight);
@@ -250,14 +256,14 @@ pub(crate) fn count_all(view: &dyn ReadView, sight: &Sight) -> Redundancy {
     tally.result(true)
 }
 
-/// Numbers while they grow.
+/// The running totals of a count.
 struct Tally {
     table: Arc<PartitionTable>,
     blocks: Vec<u64>,
     lost: Vec<LostBlock>,
 }
 
-/// The numbers, and the block behind which the count goes on.
+/// The totals, and the block after which the count continues.
 type Counted = Result<(Tally, Option<BlockId>), StorageError>;
 
 impl Tally {
@@ -278,12 +284,12 @@ impl Tally {
         }
     }
 
-    /// A page of a run.
+    /// Counts one page of a run.
     fn page(self, view: &dyn ReadView, sight: &Sight, range: Range<u32>, all: bool, after: Option<BlockId>) -> Counted {
         if all { self.all(view, sight, range, after) } else { self.queue(view, sight, range) }
     }
 
-    /// A page of the blocks that files refer to.
+    /// Counts one page of the blocks that files reference.
     fn all(mut self, view: &dyn ReadView, sight: &Sight, range: Range<u32>, after: Option<BlockId>) -> Counted {
         let partitions = sight.table.rows.len() as u32;
         let blocks = partition_blocks::blocks_of_partitions(view, range, partitions, after, PAGE)?;
@@ -300,7 +306,7 @@ impl Tally {
         Ok((self, (blocks.len() == PAGE).then_some(*last)))
     }
 
-    /// The blocks in the queue, whose partitions have all owners.
+    /// Counts the blocks in the repair queue, for partitions that have all their owners.
     fn queue(mut self, view: &dyn ReadView, sight: &Sight, range: Range<u32>) -> Counted {
         let partitions = sight.table.rows.len() as u32;
         let mut few = Vec::new();
@@ -312,7 +318,7 @@ impl Tally {
             ControlFlow::Continue(())
         })?;
         for (block, copies) in few {
-            // What nobody has and no file needs is not missed.
+            // A block without replicas does not count as lost if no file references it.
             if copies > 0 || !partition_blocks::users_of(view, &block, 1)?.is_empty() {
                 self.add(view, &block, copies)?;
             }

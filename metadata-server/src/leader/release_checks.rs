@@ -1,5 +1,6 @@
-//! Release checks that clients have not responded to ([`RELEASE_CHECK`]). They travel like recalls, but they are not in
-//! the lease table: a slow response delays the one request that waits for it, and costs the client no lease.
+//! The release checks ([`RELEASE_CHECK`]) that clients have not responded to yet. They are delivered like recalls, but
+//! are not in the lease table. A slow response therefore delays only the request that waits for it, and the client does
+//! not lose its leases.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,15 +14,15 @@ use tokio::sync::oneshot;
 
 use super::leases::Leases;
 
-/// The checks of one leadership, by session and ticket.
+/// The outstanding checks during one leader's term, by session and ticket.
 #[derive(Default)]
 pub(crate) struct ReleaseChecks(Mutex<BTreeMap<(SessionId, u64), Check>>);
 
 struct Check {
     inode: InodeId,
-    /// The session's next poll delivers it.
+    /// The session's next poll must deliver the check.
     is_due: bool,
-    /// Dropped with the check, which wakes the request that waits for it.
+    /// This sender is dropped with the check, which wakes the waiting request.
     _waiter: oneshot::Sender<()>,
 }
 
@@ -74,7 +75,7 @@ impl ReleaseChecks {
         due.take(tunables().recalls_per_poll).map(deliver).collect()
     }
 
-    /// The session has responded.
+    /// Removes a check, usually because the session has responded.
     pub(crate) fn done(&self, session: SessionId, ticket: u64) {
         self.0.lock().remove(&(session, ticket));
     }

@@ -1,6 +1,7 @@
-//! Repair: the state's queue names every replica that is missing or damaged. The leader walks through it, hands the
-//! entries to the servers whose disks they are about, and takes out what they report as whole. Only the queue is
-//! replicated; what was handed out ([`super::repair_tasks`]) is not.
+//! Repairs replicas. The repair queue in the replicated state lists every replica that is missing or damaged. The
+//! leader scans the queue, sends each entry as a task to the server of the affected disk, and removes the entries that
+//! servers report as repaired. Only the queue is replicated. The record of which tasks were sent
+//! ([`super::repair_tasks`]) is not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,14 +19,15 @@ use super::repair_tasks::Outlook;
 use crate::namespace::command::Action;
 use crate::namespace::{cluster, condemned, partition_blocks};
 
-/// Entries of the queue that one step reads.
+/// The number of queue entries that one step reads.
 const PAGE: usize = 2048;
-/// Replicas that one report of a mount may name; it reads on, and reports again.
+/// The maximum number of replicas that are accepted from one client report. The client reports any others again when it
+/// next reads them.
 const REPORTED_AT_ONCE: usize = 4096;
-/// Replicas in one proposal.
+/// The maximum number of replicas in one proposal.
 pub(crate) const PER_PROPOSAL: usize = 1024;
 
-/// Tasks for a server's disks.
+/// Returns the repair tasks for a server's disks.
 pub(crate) fn tasks(
     context: &Context,
     leader: &Leader,
@@ -38,7 +40,8 @@ pub(crate) fn tasks(
     let (now, timings) = (context.clock.monotonic(), &context.options.timings);
     let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
     let due = leader.repair.hand_out(disks, &Outlook { table: &table, live, retry: timings.repair_retry, now });
-    // A block that is deleted leaves the queue without a report. No server could ever finish its task.
+    // A deleted block is removed from the queue without a report. Its task is withdrawn, because no server could finish
+    // it.
     let (view, mut tasks, mut withdrawn) = (context.group.view(), Vec::with_capacity(due.len()), Vec::new());
     for task in due {
         match condemned::wanted(&*view, &task.block, task.disk).map_err(broken)? {
@@ -50,7 +53,8 @@ pub(crate) fn tasks(
     Ok(tasks)
 }
 
-/// What a mount could not read. Only what files refer to counts: nobody could ever repair the rest.
+/// Queues the replicas that a client could not read. Unreferenced blocks are ignored, because they might be impossible
+/// to repair.
 pub(crate) async fn record_damage(
     context: &Context,
     request: RequestId,
@@ -74,9 +78,10 @@ pub(crate) async fn record_damage(
     Ok(())
 }
 
-/// Puts replicas into the queue: those that the table wants where they are said to lack. Returns how many of them are
-/// new damage: a file refers to them, and they were not in the queue. The others occur in a healthy cluster, when a block is
-/// read just after it was deleted, or before its last copy is written.
+/// Adds the reported replicas to the queue, if the table assigns the block to that disk. Returns how many of them are
+/// new damage, which means that a file references the block and the replica was not in the queue. The other reports
+/// also occur in a healthy cluster, when a block is read just after it was deleted or before its last replica is
+/// written.
 pub(crate) async fn record_findings(
     context: &Context,
     request: RequestId,
@@ -88,8 +93,8 @@ pub(crate) async fn record_findings(
         let mut wanted = Vec::with_capacity(damaged.len());
         for (block, disk) in damaged {
             let is_owned = table.row_of(&block).is_some_and(|row| row.owns(disk));
-            // A repair of a deleted block asks its owners for it, and each says that it lacks the block: without end, if
-            // that were repaired, too.
+            // The repair of a deleted block asks its owners for the block, and each of them reports it as missing.
+            // Queuing those reports would cause an endless loop.
             if is_owned && !condemned::is_deleted(&*view, &block).map_err(broken)? {
                 let is_queued = condemned::wanted(&*view, &block, disk).map_err(broken)?.is_some();
                 new += usize::from(!is_queued && condemned::is_referenced(&*view, &block).map_err(broken)?);
@@ -104,7 +109,8 @@ pub(crate) async fn record_findings(
     Ok(new)
 }
 
-/// What a chunk server reports as whole again. Where blocks are deleted, a replica counts only if it is new enough.
+/// Records the replicas that a chunk server reports as repaired. If block garbage collection is enabled, a replica
+/// counts only if its generation is high enough.
 pub(crate) async fn record_reported(
     context: &Context,
     leader: &Leader,
@@ -151,7 +157,7 @@ pub(crate) async fn record_reported(
     Ok(())
 }
 
-/// Takes replicas out of the queue.
+/// Removes replicas from the queue.
 async fn record_repair(
     context: &Context,
     leader: &Leader,
@@ -165,8 +171,8 @@ async fn record_repair(
     Ok(())
 }
 
-/// One step of the walk through the queue: takes entries in for disks of live servers, and drops
-/// those that no table asks for any more. Returns whether the walk came to the queue's end.
+/// Scans one page of the queue. Creates tasks for the disks of live servers, and drops the entries that the table no
+/// longer requires. Returns whether the scan has reached the end of the queue.
 pub(crate) async fn walk(context: &Context, leader: &Leader) -> Result<bool, ServiceError> {
     let (now, timings) = (context.clock.monotonic(), &context.options.timings);
     let cursor = leader.repair.cursor();
@@ -177,7 +183,8 @@ pub(crate) async fn walk(context: &Context, leader: &Leader) -> Result<bool, Ser
     };
     let at_end = page.len() < PAGE;
     if !at_end {
-        // The next page begins with the block that may not be whole here. A block has fewer entries than a page.
+        // The entries of the last block may be incomplete, so they are left for the next page. One block always has
+        // fewer entries than fit in a page.
         let last = page.last().map(|(block, _)| *block);
         let whole = page.iter().rposition(|(block, _)| Some(*block) != last).map_or(page.len(), |at| at + 1);
         page.truncate(whole);
@@ -191,8 +198,8 @@ pub(crate) async fn walk(context: &Context, leader: &Leader) -> Result<bool, Ser
     Ok(at_end)
 }
 
-/// Drops entries that no row asks for. No row may begin to ask for them meanwhile: what a move queues
-/// must stay.
+/// Drops the entries for disks that do not own the block. The table is locked meanwhile, because a new move could
+/// otherwise queue the same entries, which must not be dropped.
 async fn drop_obsolete(
     context: &Context,
     leader: &Leader,

@@ -1,9 +1,9 @@
-//! Repair tasks that wait for the heartbeats of their chunk servers: a bounded number for each disk, handed out again
-//! and again until the server reports the block whole.
+//! The repair tasks that are sent to chunk servers in heartbeat responses. The number of tasks per disk is limited. A
+//! task is sent repeatedly until the server reports the block as repaired.
 //!
-//! A block that none of its owners has, as far as is known, is looked for on every other disk: former owners
-//! keep what they had, and a disk that was away comes back with it. Such blocks take turns, so that those
-//! that nobody has do not hold up the rest.
+//! If no owner is known to have a block, all other disks are searched for it. Former owners keep their blocks, and a
+//! disconnected disk may return with the block. Such blocks are searched for in turns, so that permanently lost blocks
+//! do not delay the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,18 +14,18 @@ use cairn_common::partition_table::{PartitionRow, PartitionTable};
 use cairn_common::protocol::chunk_control::RepairTask;
 use parking_lot::Mutex;
 
-/// Most tasks in the answer to one heartbeat.
+/// The maximum number of tasks in one heartbeat response.
 const TASKS_PER_HEARTBEAT: usize = 256;
-/// Most entries of the queue that are held in memory for one disk.
+/// The maximum number of queue entries that are kept in memory for one disk.
 const HELD_PER_DISK: usize = 2048;
-/// The same for blocks that none of their owners has.
+/// The corresponding maximum for blocks that none of their owners has.
 const SOUGHT_PER_DISK: usize = 256;
-/// These are looked for during so long, then others are.
+/// The time for which one group of such blocks is searched for, before the next group has its turn.
 const SEARCH_TURN: Duration = Duration::from_secs(15);
-/// Disks besides the owners that one task names; the next names others.
+/// The number of disks other than the owners that one task lists as sources. The next attempt lists different disks.
 const OTHERS_PER_TASK: usize = 8;
 
-/// Work that waits for the heartbeats of its server.
+/// The tasks that wait for the next heartbeat of their server.
 #[derive(Default)]
 pub(crate) struct RepairTasks {
     state: Mutex<State>,
@@ -34,18 +34,18 @@ pub(crate) struct RepairTasks {
 #[derive(Default)]
 struct State {
     disks: BTreeMap<DiskId, Held>,
-    /// Where the walk through the queue goes on.
+    /// The entry after which the scan of the queue continues.
     cursor: Option<(BlockId, DiskId)>,
-    /// Replicas that were sought in this round of the walk, and in the last.
+    /// The number of replicas without a known source in the current scan, and in the previous scan.
     sought: (usize, usize),
 }
 
-/// Blocks of one disk, and when each was last handed out.
+/// The blocks to repair on one disk, each with the time at which its task was last sent.
 #[derive(Default)]
 struct Held {
-    /// Blocks that a living owner has.
+    /// The blocks that a live owner has.
     blocks: BTreeMap<BlockId, Option<Duration>>,
-    /// Blocks that none has.
+    /// The blocks that no live owner has.
     sought: BTreeMap<BlockId, Option<Duration>>,
 }
 
@@ -66,28 +66,28 @@ impl Held {
     }
 }
 
-/// What the leader knows of disks when it hands out work.
+/// The information about disks that the leader uses to assign tasks.
 pub(crate) struct Outlook<'t> {
     pub(crate) table: &'t PartitionTable,
     pub(crate) live: BTreeSet<DiskId>,
-    /// A task is handed out again after so long.
+    /// The time after which a task is sent again.
     pub(crate) retry: Duration,
     pub(crate) now: Duration,
 }
 
 impl RepairTasks {
-    /// Behind this entry the walk through the queue goes on.
+    /// Returns the entry after which the scan of the queue continues.
     pub(crate) fn cursor(&self) -> Option<(BlockId, DiskId)> {
         self.state.lock().cursor
     }
 
-    /// Whether there may be tasks for any of the disks.
+    /// Returns whether there may be tasks for any of the disks.
     pub(crate) fn has_work(&self, disks: &BTreeSet<DiskId>) -> bool {
         let state = self.state.lock();
         disks.iter().any(|disk| state.disks.get(disk).is_some_and(|held| !held.is_empty()))
     }
 
-    /// Up to [`TASKS_PER_HEARTBEAT`] tasks for the disks, best sources first.
+    /// Returns up to [`TASKS_PER_HEARTBEAT`] tasks for the disks. Each task lists its best sources first.
     pub(crate) fn hand_out(&self, disks: &BTreeSet<DiskId>, outlook: &Outlook<'_>) -> Vec<RepairTask> {
         let (now, retry) = (outlook.now, outlook.retry);
         let is_due = |at: &Option<Duration>| at.is_none_or(|at| now.saturating_sub(at) >= retry);
@@ -112,7 +112,7 @@ impl RepairTasks {
         tasks
     }
 
-    /// Replicas that are whole again, or no longer needed.
+    /// Removes the tasks for replicas that were repaired or are no longer needed.
     pub(crate) fn finished(&self, repaired: &[(BlockId, DiskId)]) {
         let mut state = self.state.lock();
         for (block, disk) in repaired {
@@ -123,8 +123,8 @@ impl RepairTasks {
         }
     }
 
-    /// Takes a page of the queue in, whole blocks only. Returns the entries that no row asks for; `at_end`:
-    /// the queue has no more.
+    /// Creates tasks from a page of the queue, which must contain all entries of each of its blocks. `at_end` is true
+    /// for the last page. Returns the entries for disks that do not own the block.
     pub(crate) fn take_in(
         &self,
         page: &[(BlockId, DiskId)],
@@ -139,7 +139,8 @@ impl RepairTasks {
         let has_turn =
             |block: &BlockId| u64::from(u16::from_le_bytes([block.hash.0[30], block.hash.0[31]])) % turns == turn;
         if state.cursor.is_none() {
-            // A new round: what a table or a server that is gone asked for must not hold places.
+            // A new scan starts. Tasks from an old table, or for a server that is gone, must not count against the
+            // limits.
             let wanted = |block: &BlockId, disk: &DiskId| table.row_of(block).is_some_and(|row| row.owns(*disk));
             state.disks.retain(|disk, _| live.contains(disk));
             for (disk, held) in &mut state.disks {
@@ -172,8 +173,8 @@ impl RepairTasks {
     }
 }
 
-/// Owners that have a block, as far as is known: they work and are not among those that lack it. While a
-/// move is being queued, new owners are taken for holders too early.
+/// Returns the owners that are believed to have a block: those that work and are not in `lacking`. While the entries of
+/// a move are still being queued, the result includes new owners that do not have the block yet.
 pub(crate) fn holders<'r>(
     row: &'r PartitionRow,
     lacking: &'r [DiskId],
@@ -182,7 +183,7 @@ pub(crate) fn holders<'r>(
     row.write_set().into_iter().filter(|disk| working.contains(disk) && !lacking.contains(disk))
 }
 
-/// Living disks that should not have a block and may all the same: other ones with each retry.
+/// Returns live disks that do not own a block but may still have it. Each retry gets different disks.
 fn other_disks(outlook: &Outlook<'_>, owners: &[DiskId], disk: DiskId) -> Vec<DiskId> {
     let others: Vec<DiskId> =
         outlook.live.iter().copied().filter(|other| *other != disk && !owners.contains(other)).collect();
@@ -191,7 +192,7 @@ fn other_disks(outlook: &Outlook<'_>, owners: &[DiskId], disk: DiskId) -> Vec<Di
     others.iter().copied().cycle().skip(first).take(OTHERS_PER_TASK.min(others.len())).collect()
 }
 
-/// Disks that should have a block, live ones first.
+/// Returns the other owners of a block, live disks first.
 fn sources(table: &PartitionTable, block: &BlockId, disk: DiskId, live: &BTreeSet<DiskId>) -> Vec<DiskId> {
     let mut sources = table.row_of(block).map(|row| row.write_set()).unwrap_or_default();
     sources.retain(|source| *source != disk);
@@ -250,7 +251,7 @@ mod tests {
             rows: vec![row],
             disks: BTreeMap::new(),
         };
-        // 5000 blocks that both owners lack, and behind them one that only the second lacks.
+        // The queue has 5000 blocks that both owners lack, followed by one that only the second owner lacks.
         let mut queue: Vec<_> = (0..5000).flat_map(|n| [(block(n), DiskId(1)), (block(n), DiskId(2))]).collect();
         queue.extend([(block(6000), DiskId(2)), (block(6001), DiskId(9))]);
         let disks: BTreeSet<DiskId> = (1..=20).map(DiskId).collect();

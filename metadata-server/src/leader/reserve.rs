@@ -1,4 +1,5 @@
-//! The write reserve: reports of disks and of mounts go into the ledger, grants come out.
+//! The leader's write reserve. It passes the reports of disks and clients to the ledger, and returns space
+//! reservations.
 
 use cairn_common::ids::SessionId;
 use cairn_common::limits::KEEP_ALIVE_INTERVAL;
@@ -10,40 +11,40 @@ use super::chunk_server_registry::ChunkServerRegistry;
 use super::context::Context;
 use crate::write_reserve::{Ledger, Reserves, Totals};
 
-/// The ledger of one leadership.
+/// The ledger for one leader's term.
 #[derive(Default)]
 pub(crate) struct WriteReserve {
     ledger: Mutex<Ledger>,
 }
 
 impl WriteReserve {
-    /// With what is known of the sessions in the state: nothing.
+    /// Wraps a new ledger, which does not know the reservations of existing sessions yet.
     pub(crate) fn new(ledger: Ledger) -> Self {
         Self { ledger: Mutex::new(ledger) }
     }
 
-    /// A session was opened.
+    /// Records that a session was opened.
     pub(crate) fn open(&self, session: SessionId) {
         self.ledger.lock().open(session);
     }
 
-    /// A session is over.
+    /// Releases the reservation of a session that has ended.
     pub(crate) fn end(&self, session: SessionId) {
         self.ledger.lock().end(session);
     }
 
-    /// Ends all sessions but these.
+    /// Removes all sessions for which `is_open` returns false.
     pub(crate) fn retain(&self, is_open: impl FnMut(SessionId) -> bool) {
         self.ledger.lock().retain(is_open);
     }
 
-    /// A keep-alive that carries a lease epoch of this leader. Its mount has an answer of this leader, and accepts none of
-    /// an earlier one any more.
+    /// Handles the report in a keep-alive that carries a lease epoch of this leader. Such a client has received a
+    /// response from this leader, and no longer accepts responses from earlier leaders.
     pub(crate) fn report(&self, session: SessionId, report: ReserveReport) -> Option<ReserveShare> {
         self.ledger.lock().report(session, report)
     }
 
-    /// For people.
+    /// Returns the status of the reserve, for administrators.
     pub(crate) fn status(&self) -> ReserveStatus {
         let Totals { budget, granted, full } = self.ledger.lock().totals();
         ReserveStatus { budget_bytes: budget, granted_bytes: granted, full: budget == Some(0), full_mounts: full }
@@ -63,7 +64,7 @@ impl WriteReserve {
         }
     }
 
-    /// Keeps the budget in step with the disks, for as long as this server leads.
+    /// Updates the budget from the disk reports while this server is the leader.
     pub(crate) async fn follow_disks(&self, context: &Context, chunk_servers: &ChunkServerRegistry) {
         let timeout = context.options.timings.chunk_timeout;
         let mut computed_for = None;
@@ -74,7 +75,8 @@ impl WriteReserve {
                     let input = (table.epoch, Reserves::of(&live));
                     // The computation visits every partition, so it is repeated only after a change.
                     if computed_for.as_ref() != Some(&input) {
-                        // A block for which a folder's pool has no room is stored in the default pool.
+                        // Only the default pool counts, because a block is stored there if its directory's pool has no
+                        // free space.
                         self.set_budget(input.1.budget(&table.rows));
                         computed_for = Some(input);
                     }
@@ -84,7 +86,7 @@ impl WriteReserve {
         }
     }
 
-    /// Gauges that only the leader knows.
+    /// Sets the gauges of the write reserve, whose values only the leader knows.
     pub(crate) fn set_gauges(&self) {
         let Totals { budget, granted, full } = self.ledger.lock().totals();
         metrics::gauge!(names::WRITE_RESERVE_BUDGET_BYTES).set(budget.unwrap_or(0) as f64);

@@ -1,9 +1,12 @@
-//! Notices that this group is not the one that the chunk servers' data belongs to. It then serves nobody and deletes nothing.
+//! Detects that the chunk servers' data does not belong to this metadata group. The group then serves no clients and
+//! deletes nothing. There are two cases:
 //!
-//! - Most metadata servers have lost their data and were formatted again while the others were off, so they have founded an
-//!   empty group. A chunk server that has blocks shows it, because the group never had a partition table.
-//! - The cluster was restored or recovered, and the former servers have come back. The chunk servers show it with the
-//!   [lineage](crate::raft::lineage) of their access lists. The majority decides, so that one stolen key stops nothing.
+//! - A majority of the metadata servers lost their data and were formatted again while the others were down, so they
+//!   formed a new, empty group. The leader detects this when a chunk server reports blocks although the group has never
+//!   had a partition table.
+//! - The cluster was restored or recovered, and the former metadata servers have returned. The leader detects this from
+//!   the [lineage](crate::raft::lineage) of the chunk servers' access lists. The majority of the chunk servers decides,
+//!   so that one stolen key cannot stop the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -16,22 +19,22 @@ use cairn_common::protocol::chunk_control::DiskReport;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Chunk servers that are running have found a new leader within this time.
+/// The time within which running chunk servers find a new leader.
 const FIRST_LINEAGE_WAIT: Duration = Duration::from_secs(1);
 
 const SUPERSEDED: &str = "the chunk servers follow a metadata group that was restored or recovered later than this one, so \
                           this one serves nobody. Stop these metadata servers. If they were just restored, restore again \
                           with --access-list (\"After a restore or a recovery\" in docs/operations.md)";
 
-/// What the chunk servers have shown about this group.
+/// The evidence from the chunk servers about this group.
 pub(crate) struct SecondGroup {
-    /// Why the group must serve nobody, once it is known to be an empty one.
+    /// The reason why the group must not serve requests. It is set once the group is known to be a new, empty group.
     empty: OnceLock<String>,
-    /// The chunk servers that have shown their lineage, and whether it is a later one.
+    /// The chunk servers that have reported their lineage, each with whether it is later than this group's.
     lineages: watch::Sender<BTreeMap<String, bool>>,
-    /// How many more of them follow this group than a later one.
+    /// The number of those servers that follow this group, minus the number that follow a later group.
     support: AtomicI64,
-    /// When this leadership began.
+    /// The time at which this server became the leader.
     began: Instant,
 }
 
@@ -43,7 +46,7 @@ impl Default for SecondGroup {
 }
 
 impl SecondGroup {
-    /// Takes in what a chunk server reports while the table has this epoch.
+    /// Checks a chunk server's disk reports against the current epoch of the partition table.
     pub(crate) fn look(&self, table: TableEpoch, server: &str, disks: &[DiskReport]) -> Result<(), ServiceError> {
         if table == TableEpoch(0) && disks.iter().any(|disk| disk.blocks > 0) {
             self.empty.get_or_init(|| {
@@ -74,20 +77,20 @@ impl SecondGroup {
         });
     }
 
-    /// Waits until a chunk server has shown its lineage, but only at the beginning of a leadership. Otherwise a client that
-    /// is faster than the chunk servers could read a superseded namespace.
+    /// Waits until a chunk server has reported its lineage, but only at the start of a leader's term. Otherwise a
+    /// client that connects before the chunk servers could read a superseded namespace.
     pub(crate) async fn wait_for_first_lineage(&self) {
         let mut lineages = self.lineages.subscribe();
         let shown = lineages.wait_for(|lineages| !lineages.is_empty());
         let _ = tokio::time::timeout_at(self.began + FIRST_LINEAGE_WAIT, shown).await;
     }
 
-    /// Returns whether most of the chunk servers that have shown their lineage follow this group.
+    /// Returns whether a majority of the chunk servers that have reported their lineage follow this group.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.support.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns an error if most of them follow a later group.
+    /// Returns an error if a majority of the chunk servers that have reported their lineage follow a later group.
     pub(crate) fn check_not_superseded(&self) -> Result<(), ServiceError> {
         match self.support.load(Ordering::Relaxed) {
             0.. => Ok(()),
@@ -95,7 +98,7 @@ impl SecondGroup {
         }
     }
 
-    /// An error if this group must serve nobody.
+    /// Returns an error if this group must not serve requests.
     pub(crate) fn check(&self) -> Result<(), ServiceError> {
         match self.empty.get() {
             Some(reason) => Err(ServiceError::Unavailable { reason: reason.clone() }),

@@ -1,4 +1,5 @@
-//! When each session last sent a request. Not replicated: a new leader gives every session the full timeout again.
+//! Tracks the time of each session's last request. This is not replicated, so a new leader gives every session the full
+//! timeout again.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,53 +15,53 @@ pub(crate) struct SessionActivity {
 
 #[derive(Clone, Copy)]
 struct Activity {
-    /// Counts for expiry.
+    /// The time from which the session's timeout is measured.
     at: Duration,
     /// Whether the session sent a request to this leader, or is only known from the state.
     heard: bool,
-    /// Its mount was started anew: this session belongs to a dead process, unless it sends something.
+    /// The client was restarted, so this session belongs to a dead process unless it sends further requests.
     superseded: bool,
 }
 
 impl SessionActivity {
-    /// A session that is in the state but unknown here: its timer starts now.
+    /// Starts the timer of a session that is in the replicated state but is not tracked yet.
     pub(crate) fn learn(&self, session: SessionId, now: Duration) {
         self.seen.lock().entry(session).or_insert(Activity { at: now, heard: false, superseded: false });
     }
 
-    /// A request that claims to come from a session: it counts only if the session is known.
+    /// Restarts the timer for a request that claims to come from a session. Unknown sessions are ignored.
     pub(crate) fn renew_if_known(&self, session: SessionId, now: Duration) {
         if let Some(known) = self.seen.lock().get_mut(&session) {
             (known.at, known.heard) = (now, true);
         }
     }
 
-    /// A request of a session that exists.
+    /// Restarts the timer of a session that is known to exist.
     pub(crate) fn renew(&self, session: SessionId, now: Duration) {
         let mut seen = self.seen.lock();
         let known = seen.entry(session).or_insert(Activity { at: now, heard: true, superseded: false });
         (known.at, known.heard) = (now, true);
     }
 
-    /// A newer session of the same mount was opened.
+    /// Records that the same client has opened a newer session.
     pub(crate) fn supersede(&self, session: SessionId) {
         if let Some(known) = self.seen.lock().get_mut(&session) {
             known.superseded = true;
         }
     }
 
-    /// The session was ended.
+    /// Removes a session that has ended.
     pub(crate) fn forget(&self, session: SessionId) {
         self.seen.lock().remove(&session);
     }
 
-    /// How long a session has been silent; None if it was not heard under this leader.
+    /// Returns the time since the session's last request, or None if it has sent none to this leader.
     pub(crate) fn silence(&self, session: SessionId, now: Duration) -> Option<Duration> {
         self.seen.lock().get(&session).filter(|known| known.heard).map(|known| now.saturating_sub(known.at))
     }
 
-    /// Sessions that were silent for longer than `timeout`, or than `superseded_timeout` if their mount
-    /// was started anew, and how long.
+    /// Returns the sessions that have been idle for longer than `timeout`, each with its idle time.
+    /// `superseded_timeout` applies instead to sessions whose client was restarted.
     pub(crate) fn expired(
         &self,
         timeout: Duration,
@@ -78,7 +79,8 @@ impl SessionActivity {
         expired
     }
 
-    /// This server did not run for `gap` (stopped, starved): nobody could reach it, so all deadlines move.
+    /// Extends all deadlines by `gap`. This server was stopped or starved of CPU for that time, so no client could
+    /// reach it.
     pub(crate) fn extend_deadlines(&self, gap: Duration) {
         self.seen.lock().values_mut().for_each(|known| known.at += gap);
     }

@@ -1,5 +1,5 @@
-//! Ends sessions that their mounts do not close: those that were silent for too long, and those that hold something
-//! exclusively and do not give it up.
+//! Ends the sessions that their clients do not close: sessions that have been idle for too long, and sessions that do
+//! not release a recalled exclusive lease.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,20 +14,20 @@ use super::leadership::Leader;
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
 
-/// A session whose mount was started anew is ended when it was silent for so long: a living mount
-/// would have renewed it, and its shared leases are over.
+/// The timeout of a session whose client was restarted. A running client would have renewed the session by then, and
+/// its shared leases have expired.
 const SUPERSEDED_TIMEOUT: Duration = SHARED_LEASE.saturating_add(KEEP_ALIVE_INTERVAL);
-/// Silent sessions are looked for this often.
+/// The interval between checks for expired sessions.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Sessions of the state are compared with those in memory every so many looks.
+/// The sessions in memory are synchronized with the replicated state once in this many checks.
 const LEARN_EVERY: u32 = 5;
-/// A task that wakes up this much later than it should was not run: the leader was away.
+/// If the task wakes up this much later than scheduled, the leader assumes that its own process was suspended.
 const AWAY: Duration = Duration::from_secs(2);
-/// Pause between two attempts to end a session that must end.
+/// The pause between two attempts to evict a session.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Ends a session in the state, then tells all who wait for it. It uses nothing any more: it said so,
-/// or its leases have expired.
+/// Ends a session in the replicated state, and then wakes all requests that wait for it. The client must no longer be
+/// using any lease: either it has closed the session, or its leases have expired.
 pub(crate) async fn end(
     context: &Context,
     leader: &Leader,
@@ -42,8 +42,8 @@ pub(crate) async fn end(
     Ok(())
 }
 
-/// Ends a session against its will: first nothing is renewed any more, then what it has runs out, then
-/// it ends in the state.
+/// Ends a session forcibly. The leader stops renewing its leases, waits for them to expire, and then ends the session
+/// in the replicated state.
 pub(crate) async fn evict(
     context: &Context,
     leader: &Leader,
@@ -52,7 +52,7 @@ pub(crate) async fn evict(
 ) -> Result<(), ServiceError> {
     if let Some(until) = leader.leases.with(|table| table.fence(session)) {
         pause_until(context, leader, until.shared).await?;
-        // What was under way when it was fenced is applied by now.
+        // Mutations that were in flight when the session was fenced have been applied by now.
         let holds = !cluster::held_exclusively(&*context.group.view(), session, 1).map_err(broken)?.is_empty();
         if holds {
             pause_until(context, leader, until.exclusive).await?;
@@ -63,7 +63,7 @@ pub(crate) async fn evict(
     Ok(())
 }
 
-/// Evicts those that the lease table is done with, for as long as this server leads.
+/// Evicts the sessions that the lease table reports as stuck, while this server is the leader.
 pub(crate) async fn evict_stuck(context: &Context, leader: &Leader) {
     loop {
         let session = leader.leases.next_eviction().await;
@@ -88,7 +88,7 @@ async fn pause_until(context: &Context, leader: &Leader, until: Duration) -> Res
     }
 }
 
-/// Ends sessions that were silent for too long.
+/// Ends sessions that have been idle for too long.
 pub(crate) async fn expire_silent(context: &Context, leader: &Leader) {
     let timeout = context.options.timings.session_timeout;
     let pause = EXPIRY_INTERVAL.min(timeout / 4);

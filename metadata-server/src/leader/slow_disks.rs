@@ -1,19 +1,19 @@
-//! Which disks are much slower than the others: they hold up every write that they are part of, and say nothing of it
-//! themselves.
+//! Finds disks that are much slower than the others. Such a disk delays every write that it takes part in, but reports
+//! no error.
 
 use std::time::Duration;
 
 use cairn_common::ids::DiskId;
 use cairn_common::protocol::slow_disks::SlowDisk;
 
-/// With fewer disks nobody can say which one is slow.
+/// The minimum number of disks that is needed to identify a slow one.
 const ENOUGH: usize = 3;
-/// A slow disk takes so many times as long as the one in the middle ...
+/// A disk is slow only if its sync latency is at least this multiple of the median.
 const TIMES: u32 = 5;
-/// ... and at least this.
+/// A disk is slow only if its sync latency is also at least this long.
 const LEAST: Duration = Duration::from_millis(20);
 
-/// Finds them, the slowest first, among disks with their servers' names and the time of a sync.
+/// Returns the slow disks, slowest first. Each input item contains a server name, a disk and its sync latency.
 pub(crate) fn find(disks: impl IntoIterator<Item = (String, DiskId, Duration)>) -> Vec<SlowDisk> {
     let mut disks: Vec<_> = disks.into_iter().collect();
     disks.sort_by_key(|(_, disk, took)| (*took, *disk));

@@ -1,4 +1,4 @@
-//! The partition table, decoded once for each epoch.
+//! Caches the partition table, so that it is decoded only once per epoch.
 
 use std::sync::Arc;
 
@@ -8,17 +8,18 @@ use parking_lot::Mutex;
 use crate::namespace::cluster;
 use crate::storage::{ReadView, StorageError};
 
-/// The newest table that anybody asked for.
+/// The newest table that has been requested.
 #[derive(Default)]
 pub(crate) struct TableCache {
     cached: Mutex<Option<Arc<PartitionTable>>>,
 }
 
 impl TableCache {
-    /// The table as the view has it.
+    /// Returns the partition table of the view.
     pub(crate) fn table(&self, view: &dyn ReadView) -> Result<Arc<PartitionTable>, StorageError> {
         let epoch = cluster::table_epoch(view)?;
-        // Held while decoding: whoever comes meanwhile waits for the result instead of decoding, too.
+        // The lock is held during decoding, so that concurrent callers wait for the result instead of also decoding the
+        // table.
         let mut cached = self.cached.lock();
         if let Some(table) = cached.as_ref().filter(|table| table.epoch == epoch) {
             return Ok(table.clone());

@@ -1,4 +1,4 @@
-//! Recalls for changes that the leader makes without a request. Nobody waits for the responses.
+//! Recalls for changes that the leader makes without a client request. The leader does not wait for the responses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! Inodes that bounce between mounts. An inode whose leases were recalled several times in a short
-//! while is contended: nobody gets a lease on it until nobody was in another's way for as long.
-//! Memory: an entry for each inode that was recalled within the window.
+//! Detects inodes whose leases move back and forth between clients. An inode is contended when its leases were recalled
+//! several times within a short window. The leader then grants no lease on it until a whole window has passed without
+//! conflicting accesses. The module keeps one entry in memory for each inode that was recalled within the window.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,19 +9,19 @@ use cairn_common::ids::{InodeId, SessionId};
 
 use super::rules::LeaseRules;
 
-/// Entries that are there before old ones are looked for.
+/// The minimum number of entries at which expired ones are swept.
 const SWEEP_MIN: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Contention {
     inodes: BTreeMap<InodeId, Heat>,
-    /// Entries left by the last sweep.
+    /// The number of entries that remained after the last sweep.
     swept: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Heat {
-    /// The newest recalls, as many as make an inode contended.
+    /// The times of the most recent recalls, up to the number that makes an inode contended.
     recalls: Vec<Duration>,
     contended_until: Option<Duration>,
     last_change: Option<(SessionId, Duration)>,
@@ -29,7 +29,7 @@ struct Heat {
 }
 
 impl Contention {
-    /// Leases on the inode are recalled.
+    /// Records that leases on the inode are being recalled.
     pub(super) fn recalled(&mut self, inode: InodeId, now: Duration, rules: &LeaseRules) {
         if self.inodes.len() >= SWEEP_MIN.max(self.swept * 2) {
             self.sweep(now, rules);
@@ -43,7 +43,8 @@ impl Contention {
         }
     }
 
-    /// A session asks about the inode or changes it: prolongs a contention if it is in another's way.
+    /// Records that a session reads or changes the inode. If the inode is contended and the access conflicts with a
+    /// recent access by another session, the contention is extended.
     pub(super) fn access(
         &mut self,
         inode: InodeId,

@@ -1,21 +1,21 @@
-//! Who holds which inode, by inode and by session.
+//! Records which sessions hold leases on which inodes, indexed by inode and by session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_common::ids::{InodeId, SessionId};
 
-/// What a session has on an inode.
+/// The lease state of one session for one inode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Holding {
-    /// A shared lease.
+    /// The session has a shared lease.
     pub(super) leased: bool,
-    /// It has given the lease back and said that a program has the file open.
+    /// The session has no lease, but an application on its client has, or may have, the file open.
     pub(super) open: bool,
-    /// Recalls that it has not answered.
+    /// The number of recalls that the session has not acknowledged.
     pub(super) recalls: u16,
 }
 
-/// Both directions, always the same.
+/// The two indexes, which always contain the same pairs of session and inode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Holders {
     by_inode: BTreeMap<(InodeId, SessionId), Holding>,
@@ -30,23 +30,23 @@ impl Holders {
         self.by_inode.get(&(inode, session)).copied().unwrap_or_default()
     }
 
-    /// Everybody who has anything on the inode.
+    /// Returns all sessions that have lease state for the inode.
     pub(super) fn on(&self, inode: InodeId) -> impl Iterator<Item = (SessionId, Holding)> + '_ {
         self.by_inode.range((inode, FIRST)..=(inode, LAST)).map(|((_, session), holding)| (*session, *holding))
     }
 
-    /// The session's inodes behind `after`.
+    /// Returns all inodes for which the session has lease state.
     pub(super) fn by(&self, session: SessionId) -> impl Iterator<Item = (InodeId, Holding)> + '_ {
         let inodes = self.by_session.get(&session).into_iter().flatten();
         inodes.map(move |inode| (*inode, self.of(session, *inode)))
     }
 
-    /// Inodes on which the session has something.
+    /// Returns the number of inodes for which the session has lease state.
     pub(super) fn count(&self, session: SessionId) -> usize {
         self.by_session.get(&session).map_or(0, BTreeSet::len)
     }
 
-    /// Pairs of session and inode.
+    /// Returns the number of pairs of session and inode.
     pub(super) fn total(&self) -> usize {
         self.by_inode.len()
     }
@@ -67,7 +67,7 @@ impl Holders {
         }
     }
 
-    /// The session has no lease and nothing open any more; recalls that it must answer stay.
+    /// Removes the leases and open-file records of the session. Its unacknowledged recalls remain.
     pub(super) fn drop_leases(&mut self, session: SessionId) {
         for inode in self.by_session.remove(&session).unwrap_or_default() {
             let key = (inode, session);
@@ -81,7 +81,7 @@ impl Holders {
         }
     }
 
-    /// Nothing of the session is left.
+    /// Removes all state of the session.
     pub(super) fn remove(&mut self, session: SessionId) {
         for inode in self.by_session.remove(&session).unwrap_or_default() {
             self.by_inode.remove(&(inode, session));

@@ -1,11 +1,14 @@
-//! The rules of leases, as the leader keeps them: who holds what, from whom it is recalled, when a mutation may be
-//! proposed, when the leader stops waiting for an answer. The specification is `docs/design/leases.md`.
+//! The leader's lease rules. They decide which session holds which lease, which leases are recalled, when a mutation
+//! may be proposed, and when the leader stops waiting for a client's response. The specification is
+//! `docs/design/leases.md`.
 //!
-//! Pure: no tokio, no clock, no randomness, no hash-map order. Every input carries `now` (the leader's
-//! CLOCK_BOOTTIME); what must be done is returned or gathered in [`Output`]s. The table knows shared
-//! leases only: exclusive ones are in the replicated state, and the caller says who has one.
+//! The module is pure: it does not depend on tokio, a clock, randomness or the iteration order of a hash map. The
+//! caller passes the time as `now` (the leader's CLOCK_BOOTTIME). Actions that the caller must take are returned or
+//! collected as [`Output`]s. The table tracks only shared leases. Exclusive leases are in the replicated state, and the
+//! caller passes in their holders.
 //!
-//! It promises nothing about durability: a new leader begins with an empty table, and waits.
+//! The table is not durable. A new leader starts with an empty table, and delays mutations until every session has
+//! checked in or the leases of earlier leaders have expired.
 
 mod background_changes;
 mod contention;

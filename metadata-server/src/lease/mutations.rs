@@ -1,5 +1,6 @@
-//! Pending mutations: their fences, and the recalls that they wait for. A mutation fence keeps leases away from an
-//! inode. Several mutations may have a fence on the same inode: only the replicated state orders them.
+//! Pending mutations, their fences, and the recalls that they wait for. A mutation fence prevents the leader from
+//! granting leases on an inode. Several mutations may fence the same inode, because only the replicated state decides
+//! their order.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,15 +11,15 @@ use super::pending_mutation::{MutationId, Need, PendingMutation, Readiness};
 use super::table::{LeaseTable, Output};
 
 impl LeaseTable {
-    /// Whether a mutation may take the exclusive lease on an inode for its sender: not while somebody
-    /// else waits for the inode, or it is contended.
+    /// Returns whether a mutation may acquire the exclusive lease on an inode for its sender. It may not while another
+    /// request is waiting for the inode, or while the inode is contended.
     pub fn may_take_exclusive(&self, change: MutationId, inode: InodeId, now: Duration) -> bool {
         let Some(sender) = self.pending.get(&change).map(|change| change.sender) else { return false };
         let recalled = self.holders.of(sender, inode).recalls > 0;
         !self.shares_fence(change, inode) && !recalled && !self.contention.is_contended(inode, now)
     }
 
-    /// Begins a mutation of a session, or a query that recalls.
+    /// Registers a mutation of a session, or a query that needs to recall a lease.
     pub fn begin(&mut self, sender: SessionId) -> MutationId {
         let id = MutationId(self.next_mutation);
         self.next_mutation += 1;
@@ -26,13 +27,13 @@ impl LeaseTable {
         id
     }
 
-    /// The same for what no session has asked for.
+    /// Registers a mutation or query that does not come from a session.
     pub fn begin_without_session(&mut self) -> MutationId {
         // No session has this number.
         self.begin(SessionId(u64::MAX))
     }
 
-    /// Has mounts forget what they know of inodes. Nobody waits for it.
+    /// Makes the clients drop what they have cached about the inodes. The leader does not wait for their responses.
     pub fn recall_shared(&mut self, inodes: &BTreeSet<InodeId>, now: Duration) {
         let need =
             |inode| Need { inode, change: true, last_name: false, open: false, suspended: false, exclusive: None };
@@ -41,18 +42,19 @@ impl LeaseTable {
         self.abandon(id);
     }
 
-    /// Whether another mutation has a fence on the inode, too: that one may take the exclusive lease.
+    /// Returns whether another mutation also fences the inode. That mutation may acquire the exclusive lease.
     pub fn shares_fence(&self, id: MutationId, inode: InodeId) -> bool {
         let own = self.pending.get(&id).is_some_and(|change| change.fenced.contains(&inode));
         self.mutation_fences.get(&inode).copied().unwrap_or(0) > u32::from(own)
     }
 
-    /// Whether another session has given its lease on a file back and said that a program has the file open.
+    /// Returns whether another session has released its lease on a file and reported that an application has the file
+    /// open.
     pub fn is_open_elsewhere(&self, session: SessionId, inode: InodeId) -> bool {
         self.holders.on(inode).any(|(holder, on)| holder != session && on.open)
     }
 
-    /// Fences and recalls what the mutation needs; more may be added later.
+    /// Sets the fences and issues the recalls that the mutation needs. The caller may add more needs later.
     pub fn need(&mut self, id: MutationId, needs: &[Need], now: Duration) {
         let Some(mut change) = self.pending.remove(&id) else { return };
         for need in needs {
@@ -85,7 +87,7 @@ impl LeaseTable {
     }
 
     /// Records that the session may have these files open although it has no lease on them. A mutation that removes the
-    /// last name of one asks the session first, also if that mutation is already waiting.
+    /// last link to one of the files first asks the session, even if that mutation is already waiting.
     pub fn record_open(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) {
         if inodes.is_empty() || !self.sessions.contains_key(&session) {
             return;
@@ -116,8 +118,9 @@ impl LeaseTable {
         let mut conflict = false;
         for session in holders {
             let own = session == change.sender;
-            // A sender that holds it exclusively suspends its cache entry; the lease is not recalled. A flush consists of
-            // commits of the holder: they must not wait for the answer to a recall that waits for the flush.
+            // A sender that holds the exclusive lease suspends its cache entry, and its lease is not recalled. A flush
+            // consists of commits by the holder. Those commits must not wait for a recall, because the recall waits for
+            // the flush.
             if own && (need.suspended || !need.change || need.exclusive == Some(session)) {
                 continue;
             }
@@ -145,7 +148,7 @@ impl LeaseTable {
         }
     }
 
-    /// Whether the mutation may be proposed. Takes back the leases of sessions that have expired.
+    /// Returns whether the mutation may be proposed. Revokes the expired leases of the sessions that it waits for.
     pub fn poll(&mut self, id: MutationId, now: Duration) -> Readiness {
         let Some(change) = self.pending.get(&id) else { return Readiness::Wait { until: None } };
         if now < self.settled && !self.unchecked.is_empty() && !change.fenced.is_empty() {
@@ -169,7 +172,8 @@ impl LeaseTable {
         Readiness::Ready { keep_open: keep_open.into_iter().collect() }
     }
 
-    /// None: the recall needs no answer any more. Else until when it is waited for, as far as is known.
+    /// Returns None if the recall no longer needs a response. Otherwise returns the deadline for the response, if it is
+    /// known.
     fn limit(&mut self, session: SessionId, ticket: u64, now: Duration) -> Option<Option<Duration>> {
         let known = self.sessions.get_mut(&session)?;
         let recall = known.recalls.get(ticket)?;
@@ -191,17 +195,20 @@ impl LeaseTable {
         None
     }
 
-    /// The mutation was made and wrote `changed`. Takes its fences away, and records its sender as a holder of these
-    /// inodes where that is possible. Returns those that were granted; the caller reads them afterwards. The sender
-    /// keeps leases that it had before, until they are recalled: its kernel may still use what it learned under them,
-    /// such as other names.
+    /// Completes a mutation that was applied and modified the inodes in `changed`. Removes its fences, and grants its
+    /// sender leases on these inodes where possible. Returns the inodes that were granted, which the caller reads
+    /// afterwards.
+    ///
+    /// The sender keeps its earlier leases until they are recalled, because its kernel may still use what it cached
+    /// under them, such as other directory entries.
     pub fn finish(&mut self, id: MutationId, changed: &[InodeId], now: Duration) -> Vec<InodeId> {
         let Some(sender) = self.pending.get(&id).map(|change| change.sender) else { return Vec::new() };
         self.abandon(id);
         changed.iter().copied().filter(|inode| self.try_grant(sender, *inode, now)).collect()
     }
 
-    /// The mutation is over and has changed nothing. (One that may still be applied must stay.)
+    /// Removes a mutation that has ended without changing anything. The caller must not abandon a mutation that may
+    /// still be applied.
     pub fn abandon(&mut self, id: MutationId) {
         let Some(change) = self.pending.remove(&id) else { return };
         for (ticket, session) in change.awaits {

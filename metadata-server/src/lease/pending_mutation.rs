@@ -1,58 +1,58 @@
-//! A mutation that the leader is working on, as the lease table sees it: what it needs, and whom it waits for.
+//! The lease table's record of a mutation in progress: the inodes that it needs and the sessions that it waits for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_common::ids::{InodeId, SessionId};
 
-/// A mutation, or a query that recalls an exclusive lease, that one leader is working on.
+/// Identifies a mutation in progress on one leader, or a query that recalls an exclusive lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MutationId(pub u64);
 
-/// What a mutation or a query needs of an inode.
+/// The access to an inode that a mutation or a query needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Need {
     /// The inode.
     pub inode: InodeId,
-    /// The inode changes: it gets a mutation fence, and shared leases on it are recalled. False: the answer only shows
-    /// it, and nobody else may hold it exclusively.
+    /// If true, the inode is modified: it gets a mutation fence, and shared leases on it are recalled. If false, the
+    /// inode is only read, which requires that no other session holds it exclusively.
     pub change: bool,
-    /// The session that holds it exclusively in the state.
+    /// The session that holds the exclusive lease according to the replicated state.
     pub exclusive: Option<SessionId>,
-    /// Its last name goes: the recall asks sessions whether they have it open.
+    /// The mutation removes the last link to the inode, so the recall asks each session whether it has the file open.
     pub last_name: bool,
-    /// The sender has suspended its cache entry: its own leases on the inode need no recall.
+    /// The sender has suspended its cache entry, so its own leases on the inode need not be recalled.
     pub suspended: bool,
-    /// The sender has said that it has the file open.
+    /// The sender has reported that it has the file open.
     pub open: bool,
 }
 
 /// Whether a mutation may be proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Readiness {
-    /// Nobody else holds anything that it needs: propose it now.
+    /// No other session holds a conflicting lease, so the caller can propose the mutation now.
     Ready {
-        /// Sessions that have, or may have, the inode open whose last name goes.
+        /// The sessions that have, or may have, the file open whose last link the mutation removes.
         keep_open: Vec<SessionId>,
     },
-    /// Poll again when woken (`Output::Wake`), and at this time if there is one.
+    /// The caller must poll again on `Output::Wake`, and at the time `until` if it is set.
     Wait {
-        /// On the leader's clock.
+        /// The time of the next poll, on the leader's clock.
         until: Option<Duration>,
     },
 }
 
-/// A mutation that was begun and not finished.
+/// A mutation that has begun and has not finished.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PendingMutation {
     pub(super) sender: SessionId,
-    /// Inodes with its fence.
+    /// The inodes that the mutation fences.
     pub(super) fenced: BTreeSet<InodeId>,
-    /// Tickets that must be answered, and by whom.
+    /// The tickets of the recalls that the mutation waits for, each with the session that must respond.
     pub(super) awaits: BTreeMap<u64, SessionId>,
-    /// What it needs of the files whose last name it removes.
+    /// The mutation's needs for the files whose last link it removes.
     pub(super) last_names: BTreeMap<InodeId, Need>,
-    /// Who said that it has the inode open whose last name goes.
+    /// The sessions that reported such a file as open.
     pub(super) openers: BTreeSet<SessionId>,
 }
 

@@ -1,4 +1,4 @@
-//! Recalls that a session has not answered.
+//! The recalls that a session has not acknowledged yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,21 +8,21 @@ use cairn_common::protocol::metadata::SessionEvent;
 
 use super::pending_mutation::MutationId;
 
-/// The demand that a session give back its lease on an inode.
+/// The leader's request that a session release its lease on an inode.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Recall {
-    /// The exclusive lease, too.
+    /// The session must also release its exclusive lease.
     pub(super) exclusive: bool,
-    /// The last name of the file goes: the answer says whether a program has it open.
+    /// The last link to the file is being removed, so the response must say whether an application has the file open.
     pub(super) last_name: bool,
     pub(super) issued: Duration,
-    /// When it was last put into an answer.
+    /// The time at which the recall was last sent to the client.
     handed_out: Option<Duration>,
-    /// Who waits for the answer.
+    /// The mutations that wait for the acknowledgment.
     pub(super) waiters: BTreeSet<MutationId>,
 }
 
-/// All unanswered recalls of a session.
+/// All unacknowledged recalls of a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Recalls {
     open: BTreeMap<(InodeId, u64), Recall>,
@@ -36,7 +36,7 @@ impl Recalls {
         self.inode_of.insert(ticket, inode);
     }
 
-    /// A recall of the inode that demands at least this much.
+    /// Returns the ticket of an existing recall of the inode that requests at least as much as the arguments.
     pub(super) fn fitting(&self, inode: InodeId, exclusive: bool, last_name: bool) -> Option<u64> {
         let suffices = |recall: &Recall| recall.exclusive >= exclusive && recall.last_name >= last_name;
         let of_inode = self.open.range((inode, 0)..=(inode, u64::MAX));
@@ -58,12 +58,12 @@ impl Recalls {
         self.open.remove(&(inode, ticket)).map(|recall| (inode, recall))
     }
 
-    /// Tickets, with their recalls, in the order of their making.
+    /// Returns the tickets and their recalls, in the order in which they were issued.
     pub(super) fn all(&self) -> impl Iterator<Item = (u64, &Recall)> {
         self.inode_of.iter().filter_map(|(ticket, inode)| Some((*ticket, self.open.get(&(*inode, *ticket))?)))
     }
 
-    /// Since when the oldest recall of a kind is unanswered.
+    /// Returns the time at which the oldest unacknowledged exclusive or shared recall was issued.
     pub(super) fn oldest(&self, exclusive: bool) -> Option<Duration> {
         self.all().filter(|(_, recall)| recall.exclusive == exclusive).map(|(_, recall)| recall.issued).min()
     }
@@ -72,7 +72,8 @@ impl Recalls {
         self.open.len()
     }
 
-    /// Recalls to send now: those that were never sent, and those that were sent `redeliver` ago, at most `limit`.
+    /// Returns at most `limit` recalls to send now: those that were never sent, and those that were last sent at least
+    /// `redeliver` ago.
     pub(super) fn take(&mut self, now: Duration, redeliver: Duration, limit: usize) -> Vec<SessionEvent> {
         let mut events = Vec::new();
         for (ticket, inode) in &self.inode_of {

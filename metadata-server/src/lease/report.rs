@@ -1,4 +1,4 @@
-//! Sizes and holders, for `cairnctl leases` and metrics. Reads only.
+//! Read-only queries of the lease table, for `cairnctl leases` and for metrics.
 
 use std::time::Duration;
 
@@ -6,36 +6,36 @@ use cairn_common::ids::{InodeId, LeaseGeneration, SessionId};
 
 use super::table::LeaseTable;
 
-/// What a session holds.
+/// A summary of the leases of one session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionLeases {
-    /// Its epoch.
+    /// The current lease epoch of the session.
     pub epoch: LeaseGeneration,
-    /// Whether it has taken that over.
+    /// Whether the client has confirmed that epoch.
     pub checked_in: bool,
-    /// Until when its shared leases may be used, on the leader's clock.
+    /// The time at which the session's shared leases expire, on the leader's clock.
     pub expiry: Duration,
-    /// Inodes on which it has anything.
+    /// The number of inodes for which the session has lease state.
     pub held: usize,
-    /// Recalls that it has not answered.
+    /// The number of recalls that the session has not acknowledged.
     pub recalls: usize,
 }
 
-/// Sizes of the table.
+/// The size of the lease table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseTotals {
-    /// Sessions.
+    /// The number of sessions.
     pub sessions: usize,
-    /// Pairs of session and inode.
+    /// The number of pairs of session and inode.
     pub leases: usize,
-    /// Inodes with a mutation fence.
+    /// The number of inodes with a mutation fence.
     pub mutation_fences: usize,
-    /// Recalls that are not answered.
+    /// The number of unacknowledged recalls.
     pub recalls: usize,
 }
 
 impl LeaseTable {
-    /// What a session holds; None if it is not known.
+    /// Returns a summary of the session's leases, or None if the session is unknown.
     pub fn session(&self, session: SessionId) -> Option<SessionLeases> {
         self.sessions.get(&session).map(|known| SessionLeases {
             epoch: known.epoch(self.term),
@@ -46,27 +46,27 @@ impl LeaseTable {
         })
     }
 
-    /// Sessions with a shared lease on the inode, by number.
+    /// Returns the sessions that have a shared lease on the inode, in ascending order.
     pub fn holders_of(&self, inode: InodeId) -> Vec<SessionId> {
         self.holders.on(inode).filter(|(_, on)| on.leased).map(|(session, _)| session).collect()
     }
 
-    /// Inodes on which the session has a shared lease, by number, at most `limit`.
+    /// Returns at most `limit` inodes on which the session has a shared lease, in ascending order.
     pub fn held_by(&self, session: SessionId, limit: usize) -> Vec<InodeId> {
         self.holders.by(session).filter(|(_, on)| on.leased).map(|(inode, _)| inode).take(limit).collect()
     }
 
-    /// Whether a pending mutation keeps leases away from the inode.
+    /// Returns whether a pending mutation prevents new leases on the inode.
     pub fn is_mutation_fenced(&self, inode: InodeId) -> bool {
         self.mutation_fences.contains_key(&inode)
     }
 
-    /// Whether nobody gets leases on the inode because it is contended.
+    /// Returns whether the inode is contended, in which case no leases are granted on it.
     pub fn is_contended(&self, inode: InodeId, now: Duration) -> bool {
         self.contention.is_contended(inode, now)
     }
 
-    /// Sizes.
+    /// Returns the size of the table.
     pub fn totals(&self) -> LeaseTotals {
         LeaseTotals {
             sessions: self.sessions.len(),

@@ -1,30 +1,30 @@
-//! Every duration of the lease rules in one place, so that a test or a model can choose its own.
+//! All durations of the lease rules are defined here, so that a test or a model can choose its own values.
 
 use std::time::Duration;
 
 use cairn_common::limits::{EXCLUSIVE_LEASE, SHARED_LEASE};
 use cairn_common::tunables::tunables;
 
-/// Durations and bounds.
+/// The durations and limits of leases.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseRules {
-    /// A mount uses shared leases no longer than this after it sent its last keep-alive.
+    /// The time for which a client may use shared leases after it sent its last keep-alive.
     pub shared: Duration,
-    /// A mount uses exclusive leases no longer than this after it sent its last keep-alive.
+    /// The time for which a client may use exclusive leases after it sent its last keep-alive.
     pub exclusive: Duration,
-    /// A mount that says that file data is on its way keeps exclusive leases for so long after a recall, although none
-    /// of it has arrived.
+    /// The time after a recall for which a client can keep its exclusive leases by reporting that it is still sending
+    /// file data, even if none of the data has arrived.
     pub sending: Duration,
-    /// A mount that has not answered a shared recall for so long is not renewed any more, so that its
-    /// leases expire although it keeps alive.
+    /// If a client does not acknowledge a shared recall within this time, the leader stops renewing its leases. They
+    /// then expire even though the client still sends keep-alives.
     pub patience: Duration,
-    /// A recall that is not answered is handed out again after this long.
+    /// The interval at which an unacknowledged recall is sent again.
     pub redeliver: Duration,
-    /// So many recalls of an inode ...
+    /// The number of recalls within `hot_window` that makes an inode contended.
     pub hot_recalls: usize,
-    /// ... within this time make it contended; it cools down when so much time passes without a conflict.
+    /// The window in which recalls are counted. An inode stops being contended after this much time without a conflict.
     pub hot_window: Duration,
-    /// Most leases of a session.
+    /// The maximum number of leases per session.
     pub most_leases: usize,
 }
 
@@ -44,8 +44,8 @@ impl Default for LeaseRules {
 }
 
 impl LeaseRules {
-    /// A lease as the leader counts it: clocks of two machines may run apart by 2 %, and a message may
-    /// be handled a little late.
+    /// Returns the duration that the leader assumes for a lease. It includes a margin, because the clocks of two
+    /// machines may drift apart by 2%, and a message may be handled slightly late.
     pub fn counted(lease: Duration) -> Duration {
         lease + lease / 50 + Duration::from_millis(10)
     }

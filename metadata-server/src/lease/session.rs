@@ -1,4 +1,4 @@
-//! What the leader knows of one session's leases, besides the inodes.
+//! The leader's lease state for one session, apart from the state for individual inodes.
 
 use std::time::Duration;
 
@@ -7,34 +7,35 @@ use cairn_common::ids::LeaseGeneration;
 use super::recall::Recalls;
 use super::rules::LeaseRules;
 
-/// Bits of a epoch that count how often leases were taken back; the term is above them.
+/// The number of low bits of an epoch that count how often the leases were revoked. The high bits are the Raft term.
 const COUNT_BITS: u32 = 24;
 const COUNT_MAX: u32 = (1 << COUNT_BITS) - 1;
 
-/// A session of the state.
+/// The lease state of a session that exists in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Session {
-    /// How often its shared leases were taken back, from 1.
+    /// A counter that starts at 1 and increases each time the session's shared leases are revoked.
     count: u32,
-    /// It has confirmed this leader's epoch: it holds nothing that the table does not know.
+    /// The client has confirmed this leader's epoch, so the table knows all of its shared leases.
     pub(super) checked_in: bool,
-    /// Shared leases, of this epoch or an older one, are not used after this.
+    /// The time after which the client uses no shared lease of this or an older epoch.
     pub(super) expiry: Duration,
-    /// Exclusive leases are not used after this.
+    /// The time after which the client uses no exclusive lease.
     pub(super) exclusive_expiry: Duration,
-    /// When it last confirmed or committed something.
+    /// The time at which the session last acknowledged a recall or committed something.
     pub(super) progress: Duration,
-    /// It is being ended: nothing is renewed or granted any more.
+    /// The session is being ended, so no lease is renewed or granted to it.
     pub(super) fenced: bool,
-    /// The caller evicts it.
+    /// The caller has been told to evict the session.
     pub(super) evicting: bool,
-    /// Number of its last return of leases.
+    /// The sequence number of the last request with which the session returned leases.
     pub(super) returned: u64,
     pub(super) recalls: Recalls,
 }
 
 impl Session {
-    /// A session that may hold leases of an earlier leader until `expiry`, or (`checked_in`) none.
+    /// Creates the state of a session. Unless `checked_in` is true, the session may hold leases from an earlier leader
+    /// until `expiry`.
     pub(super) fn new(checked_in: bool, rules: &LeaseRules, now: Duration) -> Self {
         Self {
             count: 1,
@@ -53,28 +54,30 @@ impl Session {
         LeaseGeneration((term << COUNT_BITS) | u64::from(self.count))
     }
 
-    /// Takes all shared leases back.
+    /// Starts a new epoch, which revokes all shared leases.
     pub(super) fn next_epoch(&mut self) {
         self.count = COUNT_MAX.min(self.count + 1);
         self.checked_in = false;
     }
 
-    /// Whether leases may be granted: not when the next epoch could not be distinguished from this one.
+    /// Returns whether leases may be granted to the session. They may not if it is fenced, or if the epoch counter is
+    /// exhausted, because the next epoch would then equal this one.
     pub(super) fn may_hold(&self) -> bool {
         !self.fenced && self.count < COUNT_MAX
     }
 
-    /// Since when it has done nothing about an exclusive recall.
+    /// Returns the time since which the session has made no progress on an outstanding exclusive recall.
     pub(super) fn stuck_since(&self) -> Option<Duration> {
         self.recalls.oldest(true).map(|issued| issued.max(self.progress))
     }
 
-    /// Renews both kinds of leases by a keep-alive that was received then. Returns how long exclusive leases may be used
-    /// after the keep-alive was sent.
+    /// Renews shared and exclusive leases for a keep-alive that arrived at `received`. Returns how long the client may
+    /// use exclusive leases after it sent the keep-alive.
     pub(super) fn renew(&mut self, received: Duration, rules: &LeaseRules) -> Duration {
         self.checked_in = true;
         self.expiry = self.expiry.max(received + LeaseRules::counted(rules.shared));
-        // A session that does nothing about a recall gets no more than until it may be evicted.
+        // If the session makes no progress on a recall, its lease is extended only to the time at which it may be
+        // evicted.
         let limit = self.stuck_since().map(|since| (since + rules.exclusive).saturating_sub(received));
         let exclusive = limit.map_or(rules.exclusive, |limit| limit.min(rules.exclusive));
         self.exclusive_expiry = self.exclusive_expiry.max(received + LeaseRules::counted(exclusive));

@@ -1,8 +1,9 @@
-//! [`LeaseTable`]: all leases of one leadership.
+//! [`LeaseTable`] tracks the leases during one leader's term.
 //!
-//! What must hold at every moment: a session that may answer about an inode from memory is recorded as a holder of it,
-//! or has a recall of it to answer, or has not checked in and its leases have not expired. A mutation is proposed only
-//! when none of these is left on the inodes that it affects. Their mutation fences stay until its outcome is applied.
+//! The invariant is as follows. If a client may serve an inode from its cache, then the table records its session as a
+//! holder, or the session has an unacknowledged recall for the inode, or the session has not checked in and its leases
+//! have not expired. A mutation is proposed only when none of these conditions holds for the inodes that it affects.
+//! The mutation fences on those inodes remain until the outcome is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,64 +19,67 @@ use super::recall::Recall;
 use super::rules::LeaseRules;
 use super::session::Session;
 
-/// Something that the caller must do; see [`LeaseTable::drain`].
+/// An action that the caller must take. See [`LeaseTable::drain`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Output {
-    /// The session has new recalls to answer, was renewed or fenced, or is gone: its polls and keep-alives check again.
+    /// The session has new recalls, or was renewed, fenced or ended. Its waiting polls and keep-alives must check
+    /// again.
     Notify(SessionId),
-    /// The mutation polls again.
+    /// The mutation must poll again.
     Wake(MutationId),
-    /// The session has done nothing about an exclusive recall for too long: end it.
+    /// The session has made no progress on an exclusive recall for too long, and the caller must end it.
     Evict(SessionId),
-    /// The session has not answered in time: all its shared leases were taken back.
+    /// The session did not respond in time, and all its shared leases were revoked.
     GaveUp(SessionId),
 }
 
-/// What a keep-alive has done.
+/// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Renewal {
-    /// Shared leases are valid for `shared`, exclusive ones for so long, after the keep-alive was sent.
+    /// The leases were renewed. Counted from when the keep-alive was sent, shared leases are valid for
+    /// `LeaseRules::shared` and exclusive leases for `exclusive`.
     Renewed {
-        /// The epoch, which the mount has.
+        /// The current epoch, which the client already has.
         epoch: LeaseGeneration,
-        /// Validity of exclusive leases.
+        /// The time for which exclusive leases are valid.
         exclusive: Duration,
     },
-    /// Nothing was renewed: the mount has another epoch than this one.
+    /// Nothing was renewed, because the client's epoch is not the current one.
     Changed {
-        /// To be taken over.
+        /// The epoch that the client must adopt.
         epoch: LeaseGeneration,
     },
-    /// The mount has left a recall unanswered: ask again when it has answered, or then.
+    /// The client has not acknowledged a recall in time. The caller must try again when the client acknowledges it, or
+    /// at the time `until`.
     Overdue {
-        /// When its shared leases expire.
+        /// The time at which the session's shared leases expire.
         until: Duration,
     },
     /// The session is unknown or being ended.
     Fenced,
 }
 
-/// Until when a session may act on what it has, on the leader's clock.
+/// The times until which a session may use its leases, on the leader's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseExpiry {
-    /// On shared leases.
+    /// The expiry time of shared leases.
     pub shared: Duration,
-    /// On exclusive leases.
+    /// The expiry time of exclusive leases.
     pub exclusive: Duration,
 }
 
-/// All shared leases, mutation fences and recalls of one leadership.
+/// All shared leases, mutation fences and recalls during one leader's term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseTable {
     pub(super) rules: LeaseRules,
     pub(super) term: u64,
-    /// From then on nobody uses what an earlier leader granted.
+    /// The time at which all shared leases from earlier leaders have expired.
     pub(super) settled: Duration,
     pub(super) sessions: BTreeMap<SessionId, Session>,
     /// Sessions that have not checked in.
     pub(super) unchecked: BTreeSet<SessionId>,
     pub(super) holders: Holders,
-    /// How many pending mutations keep leases away from an inode.
+    /// The number of pending mutations that fence each inode.
     pub(super) mutation_fences: BTreeMap<InodeId, u32>,
     pub(super) pending: BTreeMap<MutationId, PendingMutation>,
     pub(super) contention: Contention,
@@ -85,8 +89,8 @@ pub struct LeaseTable {
 }
 
 impl LeaseTable {
-    /// The table of a leader of that term, who began to lead at `began`; `sessions` are all that the
-    /// state has, and whatever they hold is of an earlier leader.
+    /// Creates the table for the leader of `term`, which became the leader at `began`. `sessions` are all sessions in
+    /// the replicated state. Any leases that they hold come from an earlier leader.
     pub fn new(rules: LeaseRules, term: u64, began: Duration, sessions: impl IntoIterator<Item = SessionId>) -> Self {
         let sessions: BTreeMap<_, _> =
             sessions.into_iter().map(|session| (session, Session::new(false, &rules, began))).collect();
@@ -99,7 +103,7 @@ impl LeaseTable {
             mutation_fences: BTreeMap::new(),
             pending: BTreeMap::new(),
             contention: Contention::default(),
-            // Tickets of different leaders differ, so a late answer hits nothing.
+            // Tickets include the term, so a late response to an earlier leader's recall matches no ticket.
             next_ticket: (term << 32) | 1,
             next_mutation: 1,
             outputs: BTreeSet::new(),
@@ -107,23 +111,23 @@ impl LeaseTable {
         }
     }
 
-    /// Whether the session is known, and not being ended.
+    /// Returns whether the session is known and is not being ended.
     pub fn is_live(&self, session: SessionId) -> bool {
         self.sessions.get(&session).is_some_and(|known| !known.fenced)
     }
 
-    /// What must be done because of the calls since the last time.
+    /// Removes and returns the actions that have accumulated since the last call.
     pub fn drain(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs).into_iter().collect()
     }
 
-    /// A session was opened under this leader: it holds nothing.
+    /// Records a session that was opened under this leader and therefore holds no leases.
     pub fn open_session(&mut self, session: SessionId, now: Duration) {
         self.sessions.entry(session).or_insert_with(|| Session::new(true, &self.rules, now));
     }
 
-    /// Nothing is renewed or granted to the session from now on. Answers until when it may use what it
-    /// has: only then may it be ended in the state, unless it ends itself.
+    /// Stops renewing and granting leases for the session. Returns the expiry times of its current leases. The caller
+    /// may end the session in the replicated state only after these times, unless the client closes the session itself.
     pub fn fence(&mut self, session: SessionId) -> Option<LeaseExpiry> {
         let known = self.sessions.get_mut(&session)?;
         known.fenced = true;
@@ -131,7 +135,7 @@ impl LeaseTable {
         Some(LeaseExpiry { shared: known.expiry, exclusive: known.exclusive_expiry })
     }
 
-    /// The session was ended in the state, and uses nothing any more.
+    /// Removes a session that has ended in the replicated state and no longer uses any lease.
     pub fn end_session(&mut self, session: SessionId) {
         let Some(ended) = self.sessions.remove(&session) else { return };
         self.check_in(session);
@@ -141,8 +145,8 @@ impl LeaseTable {
         self.outputs.insert(Output::Notify(session));
     }
 
-    /// A keep-alive, received then with that epoch, from a session of the state, answered under
-    /// proof that this server led after `received`.
+    /// Handles a keep-alive that arrived at `received` and carries `epoch`. The caller must have confirmed that the
+    /// session exists in the replicated state, and that this server was still the leader after `received`.
     pub fn keep_alive(
         &mut self,
         session: SessionId,
@@ -170,14 +174,14 @@ impl LeaseTable {
         Renewal::Renewed { epoch, exclusive }
     }
 
-    /// The session holds nothing of an earlier epoch.
+    /// Records that the session holds no leases from an earlier epoch.
     pub(super) fn check_in(&mut self, session: SessionId) {
         if self.unchecked.remove(&session) && self.unchecked.is_empty() {
             self.outputs.extend(self.pending.keys().map(|change| Output::Wake(*change)));
         }
     }
 
-    /// The session's shared leases have expired: it uses none any more.
+    /// Revokes the session's shared leases. They have expired, so the client no longer uses them.
     pub(super) fn give_up(&mut self, session: SessionId) {
         let Some(known) = self.sessions.get_mut(&session) else { return };
         known.next_epoch();
@@ -191,19 +195,20 @@ impl LeaseTable {
         self.outputs.extend([Output::GaveUp(session), Output::Notify(session)]);
     }
 
-    /// The epoch of shared leases that are granted to a session.
+    /// Returns the epoch under which shared leases are granted to the session.
     pub fn epoch(&self, session: SessionId) -> Option<LeaseGeneration> {
         self.sessions.get(&session).map(|known| known.epoch(self.term))
     }
 
-    /// The session has committed or given up something: it is not stuck.
+    /// Records that the session has committed or released something, which shows that it is not stuck.
     pub fn progress(&mut self, session: SessionId, now: Duration) {
         if let Some(known) = self.sessions.get_mut(&session) {
             known.progress = known.progress.max(now);
         }
     }
 
-    /// What recalls wait for is on its way. That counts for so long, and then only what arrives.
+    /// Records that the client is still sending the data that recalls are waiting for. This counts as progress for
+    /// `LeaseRules::sending` after the oldest exclusive recall. After that, only data that arrives counts.
     pub fn is_sending(&mut self, session: SessionId, now: Duration) {
         let oldest = self.sessions.get(&session).and_then(|known| known.recalls.oldest(true));
         if oldest.is_some_and(|issued| now < issued + self.rules.sending) {
@@ -211,8 +216,9 @@ impl LeaseTable {
         }
     }
 
-    /// Records the session as a holder, before the answer is read. Returns the inodes that it does not get: they have a
-    /// mutation fence, are contended, or are being recalled from it, or it has too many.
+    /// Grants the session shared leases. The caller must do this before it reads the data for the response. Returns the
+    /// inodes that are not granted. An inode is not granted if it has a mutation fence, is contended or is being
+    /// recalled from this session, or if the session has too many leases.
     pub fn grant(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) -> Vec<InodeId> {
         let refused = |inode: &&InodeId| !self.try_grant(session, **inode, now);
         inodes.iter().filter(refused).copied().collect()
@@ -231,8 +237,8 @@ impl LeaseTable {
         granted
     }
 
-    /// The session returns leases that it was granted under a epoch. A copy that comes late (of
-    /// another epoch, or overtaken by a later return) takes nothing.
+    /// Removes the leases that the session returns, which were granted under `epoch`. A delayed duplicate of the
+    /// request is ignored: it has another epoch, or a `number` that is not higher than that of the last return.
     pub fn return_leases(&mut self, session: SessionId, epoch: LeaseGeneration, number: u64, inodes: &[InodeId]) {
         let term = self.term;
         let Some(known) = self.sessions.get_mut(&session) else { return };
@@ -242,21 +248,21 @@ impl LeaseTable {
         }
     }
 
-    /// The session was granted leases and does not learn of them.
+    /// Removes leases that the session has returned, or that were granted but will never be reported to the client.
     pub fn give_back(&mut self, session: SessionId, inodes: &[InodeId]) {
         for inode in inodes {
             self.holders.change(session, *inode, |holding| (holding.leased, holding.open) = (false, false));
         }
     }
 
-    /// The recalls that the session is to be sent now.
+    /// Returns the recalls to send to the session now.
     pub fn take_recalls(&mut self, session: SessionId, now: Duration) -> Vec<SessionEvent> {
         let Some(known) = self.sessions.get_mut(&session) else { return Vec::new() };
         known.recalls.take(now, self.rules.redeliver, tunables().recalls_per_poll)
     }
 
-    /// The session has done what a recall asked for. Answers how long that took; None for a ticket
-    /// that is not waited for any more.
+    /// Records that the session has completed a recall. Returns how long the recall took, or None if the ticket is no
+    /// longer outstanding.
     pub fn recall_done(&mut self, session: SessionId, ticket: u64, open: bool, now: Duration) -> Option<Duration> {
         self.progress(session, now);
         let (inode, recall) = self.resolve(session, ticket)?;
@@ -276,7 +282,7 @@ impl LeaseTable {
         let (inode, recall) = known.recalls.remove(ticket)?;
         self.holders.change(session, inode, |holding| holding.recalls = holding.recalls.saturating_sub(1));
         self.outputs.extend(recall.waiters.iter().map(|change| Output::Wake(*change)));
-        // A keep-alive may wait for this.
+        // A keep-alive may be waiting for this recall to be resolved.
         self.outputs.insert(Output::Notify(session));
         Some((inode, recall))
     }

@@ -1,5 +1,5 @@
-//! EDEADLK, as Linux finds it: only owners of POSIX locks are looked at (the others are not tied to a
-//! process that could be stuck), and an owner waits if any of its threads does.
+//! Detects deadlocks (EDEADLK) as Linux does. Only the owners of POSIX locks are considered, because other locks are
+//! not tied to a process that could be blocked. An owner counts as waiting if any of its threads is waiting.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,13 @@ use cairn_common::protocol::locks::{HeldLock, LockKind, LockOwner, LockRequest};
 use super::{LockQueue, Locks};
 use crate::storage::StorageError;
 
-/// Owners that a search looks at; beyond it, it finds nothing: two processes are the rule.
+/// The maximum number of owners that one search visits. A larger deadlock may go undetected, but most deadlocks involve
+/// only two processes.
 const MAX_OWNERS: usize = 256;
 
 type Owner = (SessionId, LockOwner);
 
-/// Whether those who are in the way of a lock wait for the owner that wants it.
+/// Returns whether the holders of conflicting locks wait, directly or indirectly, for the owner that requests `lock`.
 pub(super) fn closes_circle(
     queue: &LockQueue,
     session: SessionId,

@@ -1,9 +1,9 @@
-//! Who waits for locks, and whose turn it is: pure. The locks themselves are in the replicated state and
-//! are handed in; the queue belongs to one leadership. Those who wait for the same bytes go in the order
-//! of their coming. Whose turn it is has a moment to take the lock before others may.
+//! The queue of waiting lock requests. The module is pure. The locks themselves are in the replicated state, and the
+//! caller passes them in. The queue exists for one leader's term. Requests for the same byte range are served in
+//! arrival order. When a waiter's turn comes, it has a short time to acquire the lock before other requests may.
 //!
-//! Nobody is held back but by a lock, or for that moment: who waited for somebody that waits for a lock
-//! himself could close a circle that no program has made.
+//! A request is delayed only by a held lock, or by another waiter's turn. If a request had to wait behind a waiter that
+//! is itself blocked by a lock, the queue could create a deadlock that the applications did not cause.
 
 mod deadlock;
 #[cfg(test)]
@@ -18,31 +18,33 @@ use cairn_common::tunables::tunables;
 
 use crate::storage::StorageError;
 
-/// How long others let the one go first whose turn it is. A mount asks at once when it is notified.
+/// The time for which a waiter has priority once its turn has come. A client requests the lock as soon as it is
+/// notified.
 pub const TURN: Duration = Duration::from_secs(2);
-/// A wait that its mount has not repeated for so long is over: the mount is gone, or has given up.
+/// A wait expires if the client does not poll within this time, because the client has then disconnected or stopped
+/// waiting.
 pub const SILENCE: Duration = Duration::from_secs(5);
 
-/// A session and the number that it gave to a wait.
+/// Identifies a wait by its session and the number that the client assigned to it.
 pub type Ticket = (SessionId, u64);
 /// Reads the locks of a file.
 pub type Locks<'l> = dyn Fn(InodeId) -> Result<Vec<HeldLock>, StorageError> + 'l;
 
-/// A lock that somebody waits for.
+/// A waiting lock request.
 #[derive(Clone, Debug)]
 struct Waiter {
     ticket: Ticket,
     lock: LockRequest,
-    /// When the mount last said that it waits.
+    /// The time of the client's last poll.
     polled: Duration,
-    /// Since when it is its turn.
+    /// The time at which this waiter's turn began.
     turn: Option<Duration>,
 }
 
-/// Everybody who waits.
+/// All waiting lock requests.
 #[derive(Debug, Default)]
 pub struct LockQueue {
-    /// By the order of coming.
+    /// The waiters in arrival order.
     waiters: BTreeMap<u64, Waiter>,
     places: BTreeMap<Ticket, u64>,
     files: BTreeMap<InodeId, BTreeSet<u64>>,
@@ -50,7 +52,7 @@ pub struct LockQueue {
 }
 
 impl LockQueue {
-    /// A mount says, for the first time or again, that it waits. `Free` is its turn.
+    /// Handles a client's first or repeated poll for a lock. Returns `Free` if it is the waiter's turn.
     pub fn wait(
         &mut self,
         ticket: Ticket,
@@ -86,8 +88,8 @@ impl LockQueue {
         Ok(LockWait::Busy)
     }
 
-    /// A wait is over: the lock was given, or nobody wants it any more. Answers the file, whose other
-    /// waiters may go on.
+    /// Removes a waiter that has acquired its lock or no longer wants it. Returns the file, whose other waiters may now
+    /// be able to proceed.
     pub fn leave(&mut self, ticket: Ticket) -> Option<InodeId> {
         let place = self.places.remove(&ticket)?;
         let waiter = self.waiters.remove(&place)?;
@@ -101,15 +103,15 @@ impl LockQueue {
         Some(inode)
     }
 
-    /// All waits of a session are over. Answers their files.
+    /// Removes all waiters of a session. Returns the files that they were waiting for.
     pub fn end_session(&mut self, session: SessionId) -> BTreeSet<InodeId> {
         let tickets: Vec<Ticket> =
             self.places.range((session, 0)..=(session, u64::MAX)).map(|(ticket, _)| *ticket).collect();
         tickets.into_iter().filter_map(|ticket| self.leave(ticket)).collect()
     }
 
-    /// The locks of a file, or those who wait, may have changed: answers those whose turn it is now and was
-    /// not before.
+    /// Updates the turns after the locks or the waiters of a file may have changed. Returns the waiters whose turn has
+    /// just begun.
     pub fn next_turns(
         &mut self,
         inode: InodeId,
@@ -124,7 +126,7 @@ impl LockQueue {
             let Some(waiter) = self.waiters.get_mut(place) else { continue };
             let session = waiter.ticket.0;
             if held.iter().chain(&first).any(|other| other.blocks(session, &waiter.lock)) {
-                // Somebody has come in between.
+                // If the waiter had its turn, a conflicting request has taken the lock or the turn in the meantime.
                 waiter.turn = None;
                 continue;
             }
@@ -137,8 +139,8 @@ impl LockQueue {
         Ok(woken)
     }
 
-    /// Whether it is the turn of another, who came before, and what is asked for would be in the way. Only
-    /// those are let go first who do not wait for a lock.
+    /// Returns whether the request conflicts with an earlier waiter whose turn it is. A waiter that is blocked by a
+    /// lock has no turn, and therefore no priority.
     pub fn is_behind(&self, ticket: Ticket, lock: &LockRequest, now: Duration) -> bool {
         let own = self.places.get(&ticket).copied().unwrap_or(u64::MAX);
         let Some(places) = self.files.get(&lock.inode) else { return false };
@@ -148,28 +150,28 @@ impl LockQueue {
         })
     }
 
-    /// Files that somebody waits for.
+    /// Returns the files that have waiters.
     pub fn files(&self) -> Vec<InodeId> {
         self.files.keys().copied().collect()
     }
 
-    /// Who waits, first come first, for locks of one file or of all.
+    /// Returns the waiting requests in arrival order, for one file or for all files.
     pub fn waiting(&self, inode: Option<InodeId>) -> Vec<(SessionId, LockRequest)> {
         let of_file = self.waiters.values().filter(|waiter| inode.is_none_or(|inode| waiter.lock.inode == inode));
         of_file.map(|waiter| (waiter.ticket.0, waiter.lock)).collect()
     }
 
-    /// How many wait.
+    /// Returns the number of waiters.
     pub fn len(&self) -> usize {
         self.waiters.len()
     }
 
-    /// Whether nobody waits.
+    /// Returns whether there are no waiters.
     pub fn is_empty(&self) -> bool {
         self.waiters.is_empty()
     }
 
-    /// What each owner of a session waits for.
+    /// Returns the locks that the owners in a session are waiting for.
     fn waits_of(&self, session: SessionId) -> impl Iterator<Item = &LockRequest> {
         let places = self.places.range((session, 0)..=(session, u64::MAX)).map(|(_, place)| place);
         places.filter_map(|place| self.waiters.get(place)).map(|waiter| &waiter.lock)
@@ -193,7 +195,7 @@ impl LockQueue {
     }
 }
 
-/// What a waiter will hold.
+/// Returns the lock that a waiter will hold once its request succeeds.
 fn as_held(session: SessionId, lock: &LockRequest) -> HeldLock {
     HeldLock { session, owner: lock.owner, range: lock.range, write: lock.write, pid: lock.pid }
 }

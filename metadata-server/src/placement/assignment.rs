@@ -1,5 +1,5 @@
-//! Owners of every partition: what stays of the old table, then a choice for every free place, then
-//! the bounds ([`super::balance`]).
+//! Assigns owners to every partition in three steps. It keeps the owners of the old table where possible, chooses a
+//! disk for every free slot, and then enforces the load bounds ([`super::balance`]).
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,12 @@ use cairn_common::ids::DiskId;
 use super::rendezvous::exponential;
 use super::topology::{Candidate, PlacementDisk, Topology};
 
-/// Owners of each partition, best first, from the disks there are and the owners until now (`old`:
-/// one row a partition, or empty for a new table). Rows have `replicas` owners, or one for each
-/// disk if there are fewer, or fewer still where only disks that may not gain are left. A pure function;
-/// takes seconds for 65,536 partitions on 1,000 nodes. `partitions` is a power of two.
+/// Returns the owners of each partition, best first. `old` contains the previous owners, one row per partition, and is
+/// empty for a new table. `partitions` must be a power of two.
+///
+/// Each row has `replicas` owners, or one for each disk if there are fewer disks. A row can have still fewer owners if
+/// the remaining disks may not receive new partitions. The function is pure, and takes seconds for 65,536 partitions on
+/// 1,000 nodes.
 pub fn assign(disks: &[PlacementDisk], partitions: u32, replicas: u8, old: &[Vec<DiskId>]) -> Vec<Vec<DiskId>> {
     debug_assert!(partitions.is_power_of_two());
     let mut assignment = Assignment::new(Topology::new(disks, partitions, replicas), partitions);
@@ -23,27 +25,27 @@ pub fn assign(disks: &[PlacementDisk], partitions: u32, replicas: u8, old: &[Vec
     assignment.into_rows()
 }
 
-/// Rows while they are computed, with the load of every disk, node and domain.
+/// The rows during the computation, with the load of every disk, node and domain.
 pub(super) struct Assignment {
     pub(super) tree: Topology,
-    /// Disk indexes; `None` is a free place.
+    /// The disk indexes of each row. `None` is a free slot.
     pub(super) rows: Vec<Vec<Option<usize>>>,
     pub(super) disk_load: Vec<u32>,
     node_load: Vec<u32>,
     domain_load: Vec<u32>,
-    /// Scratch: this row's numbers for each domain, and for which row they are.
+    /// A cache of the pseudo-random number of each domain, for the row in `numbers_of`.
     numbers: Vec<f64>,
     numbers_of: Option<u32>,
 }
 
-/// How far a candidate may be loaded to be chosen; the next is tried when one finds nobody.
+/// The maximum load at which a candidate can be chosen. If a tier yields no candidate, the next tier is tried.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum Tier {
-    /// Up to its fair share.
+    /// The candidate must be below its fair share.
     Fair,
-    /// Up to the cap.
+    /// The candidate must be below its cap.
     Capped,
-    /// Beyond; the balance comes afterwards.
+    /// Any load is accepted. Balancing corrects it afterwards.
     Any,
 }
 
@@ -55,7 +57,7 @@ impl Assignment {
         Self { tree, rows, disk_load, node_load, domain_load, numbers: Vec::new(), numbers_of: None }
     }
 
-    /// Takes over old owners that are still there and that the rules let stay, in their places.
+    /// Keeps each old owner in its slot, if the disk still exists and the placement rules allow it.
     fn keep(&mut self, old: &[Vec<DiskId>]) {
         let index: BTreeMap<DiskId, usize> =
             self.tree.leaves.iter().enumerate().map(|(index, leaf)| (leaf.id, index)).collect();
@@ -66,7 +68,7 @@ impl Assignment {
                     index.get(owner).copied().filter(|disk| self.tree.fits(kept.iter().flatten().copied(), *disk));
                 kept.push(stays);
             }
-            // A row that shrinks gives up its free places first, then its last owners.
+            // A row that shrinks loses its free slots first, and then its last owners.
             while kept.len() > self.tree.owners {
                 let last_free = kept.iter().rposition(Option::is_none).unwrap_or(kept.len() - 1);
                 kept.remove(last_free);
@@ -79,7 +81,7 @@ impl Assignment {
         }
     }
 
-    /// Chooses a disk for every free place of a row.
+    /// Chooses a disk for every free slot of a row.
     fn fill(&mut self, row: u32) {
         for place in 0..self.tree.owners {
             if self.rows[row as usize][place].is_none() {
@@ -92,7 +94,7 @@ impl Assignment {
         }
     }
 
-    /// The winner among the disks that may take this place and are not loaded beyond the tier.
+    /// Returns the disk with the best score among those that may take this slot and whose load is within the tier.
     pub(super) fn choose(&mut self, row: u32, place: usize, tier: Tier) -> Option<usize> {
         if self.numbers_of != Some(row) {
             self.numbers.clear();
@@ -126,7 +128,7 @@ impl Assignment {
                 free.then(|| score(&self.tree.disks[disk], self.disk_load[disk])).flatten().map(|score| (disk, score))
             }))
         };
-        // A node with room may have only disks that do not fit: it is passed over.
+        // A node that is below its load limit is skipped if none of its disks is allowed in this row.
         let nodes = self.tree.domains[domain].first..self.tree.domains[domain].end;
         let mut ranked: Vec<(usize, f64)> = nodes
             .filter_map(|node| score(&self.tree.nodes[node], self.node_load[node]).map(|score| (node, score)))
@@ -135,7 +137,7 @@ impl Assignment {
         ranked.into_iter().find_map(|(node, _)| disk_of(node))
     }
 
-    /// Puts a disk in a place of a row, in place of whom it had.
+    /// Assigns a disk to a slot of a row, replacing the previous owner.
     pub(super) fn set(&mut self, row: u32, place: usize, disk: usize) {
         if let Some(before) = self.rows[row as usize][place].replace(disk) {
             let leaf = &self.tree.leaves[before];
@@ -155,7 +157,7 @@ impl Assignment {
     }
 }
 
-/// The weight of a candidate in a tier, or None if it is loaded beyond it.
+/// Returns the weight of a candidate in a tier, or None if its load is too high for that tier.
 fn weight(candidate: &Candidate, load: u32, tier: Tier) -> Option<f64> {
     let load = f64::from(load);
     let weight = match tier {
@@ -166,7 +168,7 @@ fn weight(candidate: &Candidate, load: u32, tier: Tier) -> Option<f64> {
     (weight > 1e-9).then_some(weight)
 }
 
-/// The greatest score; the first of equals.
+/// Returns the index with the highest score. If scores are equal, the first one wins.
 fn best(scored: impl Iterator<Item = (usize, f64)>) -> Option<usize> {
     scored
         .fold(None, |best: Option<(usize, f64)>, next| match best {

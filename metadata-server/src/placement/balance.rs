@@ -1,14 +1,16 @@
-//! Brings disks that are above their cap or below their floor back, moving as few replicas as that
-//! takes. A new disk is one below its floor; after a disk has gone, filling alone nearly does it.
+//! Corrects the load of disks that are above their cap or below their floor, with as few replica moves as possible. A
+//! new disk is simply a disk below its floor. After a disk is removed, filling the free slots leaves little to correct.
 
 use super::assignment::{Assignment, Tier};
 use super::rendezvous::mix;
 
-/// A move may make room for the next; after so many rounds what is left is accepted.
+/// The maximum number of rounds. One move can make another possible, so balancing repeats. Any imbalance that remains
+/// after the last round is accepted.
 const ROUNDS: usize = 4;
 
 impl Assignment {
-    /// Sheds from disks above the cap, then fills disks below the floor, until nothing is to do.
+    /// Moves replicas away from disks above their cap, then to disks below their floor, and repeats until nothing
+    /// moves.
     pub(super) fn balance(&mut self) {
         for _ in 0..ROUNDS {
             let mut moved = 0;
@@ -30,20 +32,20 @@ impl Assignment {
         }
     }
 
-    /// Load over fair share.
+    /// Returns the ratio of the disk's load to its fair share.
     fn fullness(&self, disk: usize) -> f64 {
         f64::from(self.disk_load[disk]) / self.tree.disks[disk].target.max(1e-9)
     }
 
-    /// All rows, in an order that differs from disk to disk: an odd stride visits every row of a
-    /// power of two once.
+    /// Returns all rows, in an order that depends on the disk. The number of rows is a power of two, so an odd stride
+    /// visits every row exactly once.
     fn tour(&self, disk: usize) -> impl Iterator<Item = u32> + use<> {
         let seed = mix(self.tree.disks[disk].seed);
         let (rows, start, stride) = (self.rows.len() as u64, seed >> 32, (seed & 0xffff_ffff) | 1);
         (0..rows).map(move |step| ((start + step * stride) & (rows - 1)) as u32)
     }
 
-    /// Gives replicas of a disk above its cap to disks below theirs. Returns the moves.
+    /// Moves replicas from a disk above its cap to disks below their caps. Returns the number of moves.
     fn shed(&mut self, disk: usize) -> usize {
         let mut moved = 0;
         for row in self.tour(disk) {
@@ -60,8 +62,8 @@ impl Assignment {
         moved
     }
 
-    /// Takes replicas for a disk below its floor: from disks above their fair share, and if those
-    /// do not do, from disks above their floor. Returns the moves.
+    /// Moves replicas to a disk below its floor. They come from disks above their fair share and, if that is not
+    /// enough, from disks above their floor. Returns the number of moves.
     fn pull(&mut self, disk: usize) -> usize {
         let mut moved = 0;
         for beyond_share in [true, false] {
@@ -78,7 +80,7 @@ impl Assignment {
         moved
     }
 
-    /// The place of the fullest owner of a row that can spare it for `disk`.
+    /// Returns the slot of the most loaded owner in the row that can give its replica to `disk`.
     fn donor(&self, row: u32, disk: usize, beyond_share: bool) -> Option<usize> {
         let owners = &self.rows[row as usize];
         let spare = |owner: usize| {

@@ -1,15 +1,16 @@
-//! Which disk holds which partition: pure functions from disks and the old table to new owners.
-//! No tokio, clock, randomness or hash-map order, and no IO: the leader computes, Raft replicates.
+//! Decides which disks store each partition. Pure functions compute the new owners from the disks and the old table.
+//! They do no I/O, and do not depend on tokio, a clock, randomness or the iteration order of a hash map. The leader
+//! computes the table, and Raft replicates it.
 //!
-//! Three parts, after published work:
-//! - *Choice*: weighted rendezvous hashing (Thaler & Ravishankar, "Using name-based mappings to
-//!   increase hit rates", 1998; weights as -w/ln(h), Schindelhauer & Schomaker, 2005), first over
-//!   failure domains, then over the nodes of the chosen one, then over its disks. A weight is what
-//!   the candidate still lacks of its fair share, so the choice is even from the first row on.
-//! - *Bound*: no disk above [`CAP`] of its fair share (Mirrokni, Thorup & Zadimoghaddam,
-//!   "Consistent hashing with bounded loads", 2018), none below [`FLOOR`].
-//! - *Stickiness*: owners of the old table stay unless their disk is gone, a rule forbids them, or
-//!   the bounds ask for a move, so only the necessary partitions move.
+//! The algorithm has three parts, based on published work:
+//! - *Choice*: Weighted rendezvous hashing (Thaler & Ravishankar, "Using name-based mappings to increase hit rates",
+//!   1998; weights as -w/ln(h), Schindelhauer & Schomaker, 2005) chooses a failure domain, then a node in that domain,
+//!   then a disk of that node. A candidate's weight is its fair share minus its current load, so the distribution is
+//!   even from the first row.
+//! - *Bound*: No disk has more than [`CAP`] times its fair share (Mirrokni, Thorup & Zadimoghaddam, "Consistent hashing
+//!   with bounded loads", 2018), or less than [`FLOOR`] times its fair share.
+//! - *Stickiness*: An owner in the old table stays unless its disk is gone, a placement rule forbids it, or the bounds
+//!   require a move. As a result, partitions move only when necessary.
 
 mod assignment;
 mod balance;

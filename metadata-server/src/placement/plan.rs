@@ -1,6 +1,6 @@
-//! From the owners that partitions should have to rows of the table. A move keeps who has the blocks in
-//! `current` and who will have them in `next`; a disk that is gone leaves `current` at once, so that no
-//! write waits for it and nobody takes it for a source.
+//! Converts the desired owners of the partitions into rows of the partition table. During a move, `current` lists the
+//! disks that have the blocks, and `next` lists the disks that will have them. A disk that is gone is removed from
+//! `current` immediately, so that no write waits for it and no server uses it as a source.
 
 use std::collections::BTreeSet;
 
@@ -10,21 +10,23 @@ use cairn_common::partition_table::PartitionRow;
 use super::takers::takers;
 use super::{PlacementDisk, assign};
 
-/// What to change in the table.
+/// The changes to make to the partition table.
 #[derive(Debug, Default)]
 pub struct Plan {
     /// Rows that must change.
     pub changes: Vec<(PartitionId, PartitionRow)>,
-    /// More must change when some of these moves have ended.
+    /// The plan is partial: more rows must change after some of these moves have finished.
     pub is_part: bool,
-    /// How much of the room they take.
+    /// The number of owner entries that the changes add to the table.
     pub more_owners: usize,
 }
 
-/// Rows that must change so that the table fits the disks; `rows` is the table until now, or empty. Rows get
-/// at most `room` further owners together: a table has a largest size. A row gets no fewer owners than a
-/// write quorum of the `replicas`: with too few disks it stays as it is and takes in nothing, because one
-/// more failure would lose what it took in. Pure, like [`assign`].
+/// Returns the rows that must change so that the table matches the disks. `rows` is the current table, or is empty. The
+/// size of a table is limited, so the changes add at most `room` owners in total.
+///
+/// A row is never changed to have fewer owners than a write quorum of `replicas`. If there are too few disks, the row
+/// stays unchanged and accepts no writes, because one more failure would lose them. Like [`assign`], this function is
+/// pure.
 pub fn plan(disks: &[PlacementDisk], partitions: u32, replicas: u8, rows: &[PartitionRow], room: usize) -> Plan {
     let there: BTreeSet<DiskId> = disks.iter().map(|disk| disk.disk).collect();
     let old: Vec<Vec<DiskId>> = rows.iter().map(|row| goal(row, &there)).collect();
@@ -33,7 +35,7 @@ pub fn plan(disks: &[PlacementDisk], partitions: u32, replicas: u8, rows: &[Part
     for (partition, owners) in (0u32..).map(PartitionId).zip(owners) {
         let row = rows.get(partition.0 as usize);
         let wanted = match row {
-            // Nobody holds anything of a row without owners: there is nothing to move.
+            // A row without owners has no stored blocks, so there is nothing to move.
             Some(row) if !row.current.is_empty() => towards(row, owners, &there, replicas),
             _ => PartitionRow { current: owners, next: Vec::new() },
         };
@@ -52,7 +54,8 @@ pub fn plan(disks: &[PlacementDisk], partitions: u32, replicas: u8, rows: &[Part
     plan
 }
 
-/// Where a row is going. In place of disks that are gone, those that have the blocks and were to give them up.
+/// Returns the target owners of a row. A target disk that is gone is replaced by a current owner that was about to be
+/// removed, because that owner already has the blocks.
 fn goal(row: &PartitionRow, there: &BTreeSet<DiskId>) -> Vec<DiskId> {
     let goal = if row.next.is_empty() { &row.current } else { &row.next };
     let mut spare = row.current.iter().copied().filter(|disk| there.contains(disk) && !goal.contains(disk));
@@ -62,11 +65,11 @@ fn goal(row: &PartitionRow, there: &BTreeSet<DiskId>) -> Vec<DiskId> {
     owners
 }
 
-/// The row that leads from this one to the owners.
+/// Returns the row that moves the partition from `row` to `owners`.
 fn towards(row: &PartitionRow, mut owners: Vec<DiskId>, there: &BTreeSet<DiskId>, replicas: u8) -> PartitionRow {
     let replicas = usize::from(replicas);
     let left: Vec<DiskId> = row.current.iter().copied().filter(|disk| there.contains(disk)).collect();
-    // A copy is not given up before there is another in its place.
+    // A replica is not removed until another one replaces it.
     let kept: Vec<DiskId> = left.iter().copied().filter(|disk| !owners.contains(disk)).collect();
     owners.extend(kept.into_iter().take(replicas.saturating_sub(owners.len())));
     if owners.len() < replicas / 2 + 1 {
@@ -75,7 +78,7 @@ fn towards(row: &PartitionRow, mut owners: Vec<DiskId>, there: &BTreeSet<DiskId>
     let is_there = owners.len() == left.len() && owners.iter().all(|disk| left.contains(disk));
     match (is_there, left.is_empty()) {
         (true, _) => PartitionRow { current: left, next: Vec::new() },
-        // The last owners stay until others have what can still be found.
+        // All current owners are gone. They stay listed until the new owners have the blocks that can still be found.
         (false, true) => PartitionRow { current: row.current.clone(), next: owners },
         (false, false) => PartitionRow { current: left, next: owners },
     }
@@ -102,7 +105,7 @@ mod tests {
         PartitionRow { current: ids(current), next: ids(next) }
     }
 
-    /// The only row of a table of three replicas, after the disks are `there`.
+    /// Returns the single row of a table with three replicas, after planning for the disks in `there`.
     fn after(before: PartitionRow, there: &[PlacementDisk]) -> PartitionRow {
         let plan = plan(there, 1, 3, std::slice::from_ref(&before), 100);
         plan.changes.into_iter().next().map_or(before, |(_, row)| row)
@@ -136,7 +139,7 @@ mod tests {
     fn only_so_many_rows_move_at_once() {
         let rows = vec![row(&[1, 2, 3], &[]); 8];
         let plan = plan(&disks(&[1, 2, 4]), 8, 3, &rows, 5);
-        // Each loses an owner and gets three.
+        // Each row loses one current owner and gets three next owners.
         assert_eq!((plan.changes.len(), plan.is_part), (2, true));
     }
 

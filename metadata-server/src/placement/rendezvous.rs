@@ -1,5 +1,5 @@
-//! Scores of weighted rendezvous hashing: a pseudo-random number for each (row, candidate), from
-//! integers only, so that the same table comes out on every machine and in every version.
+//! Scores for weighted rendezvous hashing. Each pair of row and candidate gets a pseudo-random number. It is derived
+//! from integers only, so that every machine and every version computes the same table.
 
 /// Mixes 64 bits (the finalizer of SplitMix64, Steele, Lea & Flood, 2014).
 pub(super) fn mix(mut value: u64) -> u64 {
@@ -9,18 +9,18 @@ pub(super) fn mix(mut value: u64) -> u64 {
     value ^ (value >> 31)
 }
 
-/// Seed of a candidate that has a name.
+/// Returns the seed of a candidate that is identified by a name.
 pub(super) fn name_seed(name: &str) -> u64 {
     name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| mix(hash ^ u64::from(byte)))
 }
 
-/// Seed of a candidate that has a number; `kind` keeps nodes and disks apart.
+/// Returns the seed of a candidate that is identified by a number. `kind` distinguishes nodes from disks.
 pub(super) fn number_seed(kind: u64, number: u32) -> u64 {
     mix((kind << 32) ^ u64::from(number))
 }
 
-/// An exponentially distributed number for a row and a candidate; the candidate with the greatest
-/// `weight / exponential` wins with a probability proportional to its weight.
+/// Returns an exponentially distributed number for a row and a candidate. If the candidate with the greatest `weight /
+/// exponential` is chosen, each candidate wins with a probability proportional to its weight.
 pub(super) fn exponential(row: u32, seed: u64) -> f64 {
     let bits = mix(seed ^ mix(u64::from(row))) >> 11;
     // (bits + 0.5) / 2^53 lies strictly between 0 and 1, so the logarithm is finite and not zero.

@@ -1,22 +1,23 @@
-//! Which disks partitions are to be on. Those without weight are drained: others take their partitions over, unless
-//! copies would then be fewer or closer together. Safety comes first, so they go on as long as nobody else can.
+//! Selects the disks on which partitions may be placed. A disk with weight zero is drained: other disks take over its
+//! partitions, unless blocks would then have fewer replicas or be spread over fewer servers. In that case safety has
+//! priority, and the disk stays in use until other disks can replace it.
 
 use std::collections::BTreeSet;
 
 use super::PlacementDisk;
 
-/// The disks that partitions are to be on.
+/// Returns the disks on which partitions may be placed.
 pub(super) fn takers(disks: &[PlacementDisk], replicas: u8) -> Vec<PlacementDisk> {
     let others: Vec<PlacementDisk> = disks.iter().filter(|disk| disk.weight > 0).cloned().collect();
     if spread(&others, replicas) == spread(disks, replicas) { others } else { disks.to_vec() }
 }
 
-/// Whether others can take over what is on disks without weight.
+/// Returns whether the other disks can take over the partitions of the disks with weight zero.
 pub fn may_drain(disks: &[PlacementDisk], replicas: u8) -> bool {
     takers(disks, replicas).iter().all(|disk| disk.weight > 0)
 }
 
-/// How many copies a block can have, and on how many servers.
+/// Returns how many replicas a block can have on these disks, and on how many different servers.
 fn spread(disks: &[PlacementDisk], replicas: u8) -> (usize, usize) {
     let servers: BTreeSet<_> = disks.iter().map(|disk| disk.node).collect();
     (disks.len().min(replicas.into()), servers.len().min(replicas.into()))
@@ -27,7 +28,7 @@ mod tests {
     use super::*;
     use cairn_common::ids::{ChunkNodeId, DiskId};
 
-    /// Disks by server and weight.
+    /// Creates disks from pairs of server and weight.
     fn disks(of: &[(u32, u64)]) -> Vec<PlacementDisk> {
         let disk = |(disk, (node, weight)): (u32, &(u32, u64))| PlacementDisk {
             disk: DiskId(disk),

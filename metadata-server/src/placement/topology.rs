@@ -1,5 +1,5 @@
-//! Disks as a tree of failure domains, nodes and disks, with each one's fair share of replicas and
-//! the limits of replicas of one row that may meet in it.
+//! Arranges the disks in a tree of failure domains, nodes and disks. The tree records the fair share of replicas of
+//! each element, and how many replicas of one row may be in the same domain or node.
 
 use cairn_common::ids::{ChunkNodeId, DiskId};
 
@@ -11,39 +11,39 @@ use super::{CAP, FLOOR};
 pub struct PlacementDisk {
     /// The disk.
     pub disk: DiskId,
-    /// The chunk server that has it.
+    /// The chunk server that the disk belongs to.
     pub node: ChunkNodeId,
     /// The server's failure domain.
     pub failure_domain: String,
-    /// Its weight: capacity in bytes, or the part of it that counts. Zero: its partitions are to leave; where nobody else can
-    /// have them it counts as one.
+    /// The disk's capacity in bytes, or the part of it that counts for placement. Zero means that its partitions should
+    /// move to other disks. If no other disk can take them, zero is treated as a weight of one.
     pub weight: u64,
-    /// Whether it may get partitions; else it only keeps those that it has (its server is silent).
+    /// Whether the disk may receive new partitions. If its server is unresponsive, it only keeps those that it has.
     pub gains: bool,
 }
 
-/// A domain, a node or a disk: what the choice needs to know of it.
+/// A domain, node or disk, with the data that is needed to choose among candidates.
 pub(super) struct Candidate {
-    /// Seed of its scores.
+    /// The seed for the candidate's scores.
     pub(super) seed: u64,
-    /// Fair share of replicas.
+    /// The candidate's fair share of replicas.
     pub(super) target: f64,
     /// Index of the first child (node of a domain, disk of a node).
     pub(super) first: usize,
-    /// One behind the last child.
+    /// The index after the last child.
     pub(super) end: usize,
 }
 
-/// A disk's place in the tree, and its bounds.
+/// A disk's position in the tree, and the bounds of its load.
 pub(super) struct Leaf {
     pub(super) id: DiskId,
     pub(super) node: usize,
     pub(super) domain: usize,
-    /// Whether it may get rows.
+    /// Whether the disk may receive new partitions.
     pub(super) gains: bool,
-    /// Most replicas that it may own.
+    /// The maximum number of replicas that the disk may own.
     pub(super) cap: u32,
-    /// Fewest replicas that it should own.
+    /// The minimum number of replicas that the disk should own.
     pub(super) floor: u32,
 }
 
@@ -53,11 +53,11 @@ pub(super) struct Topology {
     pub(super) nodes: Vec<Candidate>,
     pub(super) disks: Vec<Candidate>,
     pub(super) leaves: Vec<Leaf>,
-    /// Owners that a row has: the replicas asked for, or all disks if they are fewer.
+    /// The number of owners per row: the replication factor, or the number of disks if that is smaller.
     pub(super) owners: usize,
-    /// Most replicas of a row in one failure domain: 1 while there are enough domains.
+    /// The maximum number of replicas of a row in one failure domain. It is 1 if there are enough domains.
     pub(super) domain_limit: usize,
-    /// Most replicas of a row on one node: 1 while there are enough nodes.
+    /// The maximum number of replicas of a row on one node. It is 1 if there are enough nodes.
     pub(super) node_limit: usize,
 }
 
@@ -97,17 +97,17 @@ impl Topology {
         tree
     }
 
-    /// Disks of a node that one row may use.
+    /// Returns how many disks of a node one row may use.
     fn node_room(&self, node: usize) -> usize {
         (self.nodes[node].end - self.nodes[node].first).min(self.node_limit)
     }
 
-    /// Disks of a domain that one row may use, its own limit aside.
+    /// Returns how many disks of a domain one row may use, ignoring `domain_limit`.
     fn domain_room(&self, domain: usize) -> usize {
         (self.domains[domain].first..self.domains[domain].end).map(|node| self.node_room(node)).sum()
     }
 
-    /// The smallest limits under which a row finds all of its owners.
+    /// Sets the smallest node and domain limits that allow every row to have all its owners.
     fn set_limits(&mut self) {
         while (0..self.nodes.len()).map(|node| self.node_room(node)).sum::<usize>() < self.owners {
             self.node_limit += 1;
@@ -118,7 +118,8 @@ impl Topology {
         }
     }
 
-    /// Fair shares, top down: by weight, but no more than the limits let a child own.
+    /// Computes the fair shares from the top of the tree down. Each child's share is proportional to its weight, but is
+    /// no larger than the limits allow.
     fn set_targets(&mut self, weights: &[f64], partitions: f64) {
         let node_weights: Vec<f64> = self.nodes.iter().map(|node| weights[node.first..node.end].iter().sum()).collect();
         let domain_weights: Vec<f64> =
@@ -136,7 +137,7 @@ impl Topology {
                 let shares = fair_shares(share, &weights[first..end], &most(vec![1; end - first]));
                 for (disk, share) in (first..end).zip(shares) {
                     self.disks[disk].target = share;
-                    // A hair below and above, so that rounding of a whole share does not shift a bound.
+                    // The small offsets keep floating-point errors from shifting a bound that is a whole number.
                     self.leaves[disk].cap = ((share * CAP - 1e-6).ceil()).min(partitions).max(0.0) as u32;
                     self.leaves[disk].floor = (share * FLOOR + 1e-6).floor() as u32;
                 }
@@ -144,7 +145,7 @@ impl Topology {
         }
     }
 
-    /// Whether a row of these disks may have `disk`, too.
+    /// Returns whether `disk` may be added to a row that has these disks.
     pub(super) fn fits(&self, row: impl Iterator<Item = usize>, disk: usize) -> bool {
         let leaf = &self.leaves[disk];
         let (mut in_domain, mut on_node) = (0, 0);
@@ -159,8 +160,8 @@ impl Topology {
     }
 }
 
-/// Divides `total` in proportion to the weights, but gives none more than its `most`; what one
-/// cannot take goes to the others (water filling).
+/// Divides `total` in proportion to the weights, but limits each share to its entry in `most`. The excess is divided
+/// among the other shares (water filling).
 fn fair_shares(total: f64, weights: &[f64], most: &[f64]) -> Vec<f64> {
     let mut shares = vec![0.0; weights.len()];
     let mut full = vec![false; weights.len()];

@@ -1,4 +1,4 @@
-//! Answers `JoiningRequest::AccessList`, with which all other programs follow the access list.
+//! Handles `JoiningRequest::AccessList`, which all other Cairn processes use to keep their access list up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub(super) async fn page(
     if role == Role::Chunk {
         leader.second_group.note_lineage(&peer.name, known.lineage > context.group.lineage());
     }
-    // The number of changes also grows with those that do not concern a mount.
+    // The change counter is ignored for clients, because it also counts changes that do not affect them.
     let differs = |list: &AccessList| match role {
         Role::Mount => (list.version().lineage, list.version().digest) != (known.lineage, known.digest),
         _ => list.version() != known,

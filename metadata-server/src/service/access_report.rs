@@ -1,4 +1,4 @@
-//! What administrators say and see of certificates: what they open, and whose sessions are.
+//! Administrative requests that set and list the grants of certificates, and list the owners of sessions.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::namespace::feature_level::{self, ACCESS_LEVEL};
 use crate::namespace::{access, cluster};
 use crate::storage::ReadView;
 
-/// `AdminRequest::Grant`
+/// The arguments of `AdminRequest::Grant`.
 pub(super) struct Wanted {
     pub(super) certificate: String,
     pub(super) folder: Option<Vec<u8>>,
@@ -26,7 +26,7 @@ pub(super) struct Wanted {
     pub(super) users: (u32, u32),
 }
 
-/// Whose sessions are, and from where.
+/// Returns the certificate and the network address of each session.
 pub(super) fn sessions(context: &Context, leader: &Leader) -> Result<Vec<SessionOrigin>, ServiceError> {
     let view = context.group.view();
     let records = cluster::sessions(&*view).map_err(broken)?;
@@ -38,7 +38,7 @@ pub(super) fn sessions(context: &Context, leader: &Leader) -> Result<Vec<Session
     origins.collect()
 }
 
-/// Says what a certificate opens.
+/// Sets the grant of a certificate.
 pub(super) async fn grant(
     context: &Context,
     leader: &Arc<Leader>,
@@ -65,7 +65,7 @@ pub(super) async fn grant(
     access_lists::refresh(context, true).map(drop)
 }
 
-/// A folder of which something is to be said that holds for all below it.
+/// Resolves the path of a directory for a setting that applies to its whole subtree.
 pub(super) async fn folder(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
     let view = context.fresh_view().await?;
     if !access::names_are_indexed(&*view).map_err(broken)? {
@@ -87,7 +87,7 @@ pub(super) fn check_users(users: (u32, u32)) -> Result<(), ServiceError> {
     }
 }
 
-/// What certificates were granted.
+/// Returns the grants of all certificates.
 pub(super) fn grants(view: &dyn ReadView) -> Result<Vec<GrantStatus>, ServiceError> {
     let grants = access::grants(view).map_err(broken)?.into_iter().map(|(certificate, grant, _)| {
         let path = grant.map(|grant| access::path_of(view, grant.folder)).transpose().map_err(broken)?;
@@ -104,7 +104,7 @@ pub(super) fn invalid(reason: String) -> ServiceError {
     ServiceError::Invalid { reason }
 }
 
-/// Refuses what the state cannot record yet.
+/// Rejects the request if the cluster's feature level is below `needed`, because the state cannot record it yet.
 pub(super) fn demand_level(context: &Context, needed: u32) -> Result<(), ServiceError> {
     let level = feature_level::in_force(&*context.group.view()).map_err(broken)?;
     if level >= needed {

@@ -1,4 +1,5 @@
-//! `Service::Admin`: what `cairnctl` asks, and other metadata servers (for their clocks and abilities).
+//! `Service::Admin` handles requests from `cairnctl`. Other metadata servers also use it, for example to query a
+//! server's clock and capabilities.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::leader::{availability, backups, drain, early_repair, feature_level, m
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::{self, access, cluster};
 
-/// Answers one request of an administrator.
+/// Handles one administrative request.
 pub(super) async fn handle(
     context: &Arc<Context>,
     current: &CurrentLeader,
@@ -228,8 +229,9 @@ pub(super) async fn handle(
     }
 }
 
-/// Whether other metadata servers may ask it, too: for their clocks and abilities, and for their status pages. One that
-/// has joined with a token takes itself into the group.
+/// Returns whether another metadata server may also send this request. Servers query each other's clocks and
+/// capabilities, and fetch the data for their status pages. A server that has joined with a token also adds itself to
+/// the group.
 fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
     match message {
         AdminRequest::Local

@@ -1,9 +1,10 @@
-//! Who may join as a chunk server: one that others can reach, under an identity that no other server has.
+//! Decides whether a chunk server may register. It must be reachable, and no other server may have its identity.
 //!
-//! An identity belongs to the address that it last registered from. A copy of the machine cannot be told from the
-//! machine after a move: both come from another address. So nobody takes an address over before it has been silent
-//! for so long that the cluster gives up on it, whoever leads; and then the disks begin without partitions, like
-//! empty ones, because the one may lack what the other has taken.
+//! An identity belongs to the address from which it last registered. The leader cannot distinguish a clone of a machine
+//! from a machine that has moved, because both register from a new address. A new address can therefore take over an
+//! identity only after the old address has been unresponsive for so long that any leader would consider the server
+//! lost. The disks then start without partitions, like empty disks, because a clone may lack blocks that the original
+//! has stored.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,26 +21,26 @@ use crate::leader::leadership::Leader;
 use crate::leader::rebalance;
 use crate::namespace::{cluster, weights};
 
-/// An address must answer within this: the server that registers waits for it.
+/// The timeout for probing an address. The registering server waits during the probe.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Longest name of a failure domain.
+/// The maximum length of the name of a failure domain.
 const FAILURE_DOMAIN_MAX_BYTES: usize = 255;
-/// Most disks of one server, those that failed included.
+/// The maximum number of disks per server, including failed disks.
 const DISKS_MAX: usize = 1024;
 
-/// Who answers at an address.
+/// The result of probing an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Answering {
     /// A chunk server with this incarnation.
     Server(Incarnation),
-    /// Somebody who does not say who it is: a server of an older version, or one that is starting.
+    /// A server responds but does not identify itself. It runs an older version, or is still starting.
     Somebody,
-    /// Nobody of this cluster.
+    /// No server of this cluster responds.
     Nobody,
 }
 
-/// Refuses a registration that would harm: the text says what to change.
+/// Rejects a registration that would harm the cluster. The error message says what to change.
 pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
     check_size(new)?;
     let members = context.group.status().members;
@@ -74,7 +75,7 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
         let record = &known.record;
         let patience = match record.incarnation == new.incarnation {
             true => timings.chunk_lost,
-            // Its disks are others, so it is not believed to have what the other one has.
+            // The new server has different disks, so the cluster will not assume that it has the old server's blocks.
             false if record.name == new.name => timings.chunk_timeout,
             false => continue,
         };
@@ -102,8 +103,8 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
     }
 }
 
-/// Sees to it that the disks of a server that comes from another address own nothing, as far as the cluster can do
-/// without them. They get partitions again like empty disks, and every block is asked for.
+/// Removes all partitions from the disks of a server that registers from a new address, as far as the cluster can
+/// tolerate that. The disks then receive partitions like empty disks, and the presence of every block is checked.
 async fn begin_anew(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
     let known = {
         let view = context.group.view();
@@ -120,7 +121,7 @@ async fn begin_anew(context: &Context, leader: &Leader, new: &Registration) -> R
     Ok(())
 }
 
-/// It must fit into an entry of the log, and into the partition table of everybody.
+/// Checks that the registration fits into a Raft log entry and into the partition table that every process receives.
 fn check_size(new: &Registration) -> Result<(), ServiceError> {
     let (domain, disks) = (new.failure_domain.len(), new.disks.len());
     if domain <= FAILURE_DOMAIN_MAX_BYTES && disks <= DISKS_MAX {

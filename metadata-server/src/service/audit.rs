@@ -1,5 +1,5 @@
-//! Tells the audit log who removed, renamed, or changed the rights of what. Lines follow the outcome of the proposal
-//! instead of the response, so a change is also logged if its request fails afterwards.
+//! Records in the audit log which user removed or renamed a file, or changed its permissions. Log lines depend on the
+//! outcome of the proposal instead of the response, so a change is logged even if its request fails afterwards.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ use crate::storage::ReadView;
 pub(super) struct Author {
     pub(super) certificate: String,
     pub(super) from: Option<SocketAddr>,
-    /// The operations of a batch have their own users.
+    /// The user that made the change. In a batch, each operation has its own user instead.
     pub(super) user: Option<u32>,
 }
 
@@ -35,7 +35,7 @@ struct Change {
     before: Box<dyn ReadView + Send + Sync>,
 }
 
-/// Must be called right before the mutation is proposed.
+/// Starts auditing a mutation. The caller must call this immediately before it proposes the mutation.
 pub(super) fn begin(context: &Context, author: &Author, stamp: Stamp, mutation: &Mutation) -> Option<Audited> {
     context.audit.get()?;
     let change = || Change { author: author.clone(), mutation: mutation.clone(), before: context.group.view() };
@@ -49,15 +49,16 @@ impl Audited {
         let (result, is_confirmed) = match outcome {
             Ok(Outcome::Mutated { result, remembered, .. }) => {
                 let is_new = trail.seen.insert(&self.stamp);
-                // A remembered outcome belongs to the first request with this stamp, which may have been another
-                // mutation. If an earlier leader handled that one, it may have died before it wrote its line.
+                // A remembered outcome belongs to the first request with this stamp, which may have been a different
+                // mutation. If an earlier leader handled that request, it may have crashed before it wrote the log
+                // line.
                 if result.is_err() || (*remembered && !is_new) {
                     return;
                 }
                 (result.as_ref().ok(), !remembered)
             }
             Ok(_) | Err(ServiceError::Invalid { .. }) => return,
-            // The entry may still be committed, also by another leader.
+            // The entry may still be committed, possibly by another leader.
             Err(_) => (None, false),
         };
         if let Some(change) = self.change {
@@ -91,7 +92,7 @@ impl Change {
     }
 }
 
-/// The verb, the path, and the new path or rights.
+/// The verb, the path, and the new path or permissions.
 type Description = (&'static str, Vec<u8>, Option<Vec<u8>>);
 
 /// Describes a mutation, if it is audited.

@@ -1,5 +1,5 @@
-//! What an administrator asks about blocks: the space that they take, what a disk has and lacks, and which paths that
-//! concerns.
+//! Administrative queries about blocks: the space that they use, the blocks that a disk has or lacks, and the paths of
+//! the affected files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +17,10 @@ use crate::leader::{collector, inventory, repair};
 use crate::namespace::{partition_blocks, paths};
 use crate::storage::{ReadView, StorageError};
 
-/// Names that one answer looks at.
+/// The maximum number of directory entries that one request scans.
 const NAMES_AT_ONCE: usize = 200_000;
 
-/// Space that blocks take on all disks.
+/// Returns the space that blocks use on all disks.
 pub(super) fn space(context: &Context, leader: &Leader) -> Result<SpaceReport, ServiceError> {
     let disks = leader.collection.space();
     Ok(SpaceReport {
@@ -31,7 +31,8 @@ pub(super) fn space(context: &Context, leader: &Leader) -> Result<SpaceReport, S
     })
 }
 
-/// Compares a part of a disk with what files refer to, and has repaired what it lacks, if wanted.
+/// Compares one page of a disk's blocks with the blocks that files reference. If `repair` is set, queues the missing
+/// blocks for repair.
 pub(super) async fn check(
     context: &Context,
     leader: &Leader,
@@ -42,7 +43,8 @@ pub(super) async fn check(
     let address = location
         .map(|at| at.address)
         .ok_or_else(|| ServiceError::Invalid { reason: format!("no chunk server has disk {disk}") })?;
-    // The view is older than the page: what is committed between the two is on the disk, or in the repair queue.
+    // The view is taken before the page is read. A block that is committed in between is either on the disk or in the
+    // repair queue.
     let (view, table, going) = (context.fresh_view().await?, context.partition_table()?, leader.collection.going());
     let (held, end) = inventory::page(context, address, disk, after)
         .await
@@ -57,7 +59,7 @@ pub(super) async fn check(
     Ok(page)
 }
 
-/// The page, and all blocks that the disk lacks.
+/// Returns the result for the page, and all blocks in its range that the disk lacks.
 fn compare(
     view: &dyn ReadView,
     table: &PartitionTable,
@@ -95,7 +97,7 @@ fn compare(
     Ok((page, differences.missing))
 }
 
-/// Paths of files that a part of all names gives.
+/// Scans one range of the directory entries, and returns the paths that it finds for the given inodes.
 pub(super) async fn paths(
     context: &Context,
     mut inodes: Vec<InodeId>,

@@ -1,5 +1,6 @@
-//! What a mount's request must keep to before anything of it is proposed or remembered: lists as long as mounts
-//! make them, numbers that sums have room for. What is left to the state machine to refuse, it refuses.
+//! Validates a client's request before any part of it is proposed or stored. Lists must be no longer than a correct
+//! client makes them, and numbers must be small enough that their sums cannot overflow. The state machine performs the
+//! remaining checks.
 
 use cairn_common::protocol::ServiceError;
 use cairn_common::protocol::block_gc::MAX_DELETES;
@@ -10,17 +11,17 @@ use cairn_common::protocol::programs::MAX_PROGRAM_TEXT;
 use cairn_common::protocol::write_reserve::ReserveReport;
 use cairn_common::tunables::tunables;
 
-/// Owners of a block that one commit can say lack it: more than any block has.
+/// The maximum number of owners that a commit can report as lacking a block. No block has this many owners.
 const MISSED_MAX: usize = 64;
-/// Names that one change says what they are taken for: a rename has two.
+/// The maximum number of expected dentries in one mutation. A rename has two.
 const TAKEN_FOR_MAX: usize = 16;
-/// Metadata servers that a mount may know of: the group and those that it once had.
+/// The maximum number of metadata servers that a client may report, including former members of the group.
 const SERVERS_MAX: usize = 64;
-/// Most bytes that a mount can say that it holds or wants of the write reserve. No disk has as many, and 65,536
-/// mounts together do not overflow a sum of them.
+/// The maximum space reservation that a client can report or request. No disk is this large, and the sum for 65,536
+/// clients does not overflow.
 const RESERVE_MAX_BYTES: u64 = 1 << 47;
 
-/// Refuses what no mount sends.
+/// Rejects requests that a correct client never sends.
 pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
     match request {
         MetadataRequest::Mutate { mutation, covered, taken_for, .. } => {
@@ -55,12 +56,12 @@ fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
             at_most("operations", operations.len(), tunables().operations_per_batch)?;
             operations.iter().try_for_each(|operation| check_logged(&operation.mutation))
         }
-        // The state machine answers as to a program that asks for it.
+        // The state machine validates the other mutations, and returns the error that the application should see.
         _ => Ok(()),
     }
 }
 
-/// What a mount does by itself.
+/// Checks that a batch contains only a mutation that a client may perform locally under a directory delegation.
 fn check_logged(mutation: &Mutation) -> Result<(), ServiceError> {
     match mutation {
         Mutation::Create { .. }
@@ -91,7 +92,7 @@ fn at_most(what: &str, count: usize, most: usize) -> Result<(), ServiceError> {
     Err(ServiceError::Invalid { reason: format!("{count} {what} in one message; at most {most}") })
 }
 
-/// A report with numbers that can be added up.
+/// Returns the report with its numbers limited, so that their sums cannot overflow.
 pub(super) fn bounded(report: ReserveReport) -> ReserveReport {
     let (held, wanted) = (report.held.min(RESERVE_MAX_BYTES), report.wanted.min(RESERVE_MAX_BYTES));
     ReserveReport { held, wanted, ..report }

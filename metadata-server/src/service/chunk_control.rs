@@ -1,5 +1,5 @@
-//! `Service::ChunkControl`: what chunk servers report, and the work that they get. Only the leader
-//! answers.
+//! `Service::ChunkControl` receives the reports of chunk servers and returns their tasks. Only the leader handles these
+//! requests.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::leader::{access_lists, availability, drain, repair};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::{access, cluster};
 
-/// Answers one request of a chunk server.
+/// Handles one request from a chunk server.
 pub(super) async fn handle(
     context: &Arc<Context>,
     current: &CurrentLeader,
@@ -34,7 +34,7 @@ pub(super) async fn handle(
         ChunkControlRequest::Heartbeat(heartbeat) => heard(context, &leader, peer, incoming.request, heartbeat).await,
         ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat } => {
             if leader.chunk_servers.is_elsewhere(heartbeat.node, address) {
-                // Another one has its place: nothing that it says counts.
+                // A server at another address has taken over this identity, so the report is ignored.
                 let (table, tasks) = (heartbeat.table, Vec::new());
                 return Ok(ChunkControlReply::HeardFrom {
                     table,
@@ -97,7 +97,8 @@ async fn without(context: &Arc<Context>, leader: &Leader, name: &str) -> Result<
 
 fn table(context: &Context, leader: &Leader, known: TableEpoch) -> Result<Option<PartitionTable>, ServiceError> {
     let Some(mut table) = newer_table(context, known)? else { return Ok(None) };
-    // Repair asks disks that own nothing, too. They come last: a table has a largest size.
+    // Repair also reads from disks that own no partition. They are added only if they fit, because the size of a table
+    // is limited.
     let locations = leader.chunk_servers.locations();
     if table.room_for_owners(table.disks.len() + locations.len()) > 0 {
         for (disk, at) in locations {
@@ -160,7 +161,7 @@ async fn heard(
     }
     let own = leader.chunk_servers.disks_of(node);
     let mine = |list: Vec<_>| list.into_iter().filter(|(_, disk)| own.contains(disk)).collect::<Vec<_>>();
-    // Both are replicated before the answer: the server does not say them again.
+    // Both lists are replicated before the response is sent, because the chunk server does not report them again.
     if !damaged.is_empty() {
         let blocks = repair::record_findings(context, request, mine(damaged)).await?;
         if blocks > 0 {

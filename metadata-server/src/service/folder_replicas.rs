@@ -1,4 +1,4 @@
-//! What administrators say and see of the replicas of folders, and what mounts ask about them.
+//! Per-directory replication factors: the requests with which administrators set and list them, and clients query them.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -17,10 +17,10 @@ use crate::namespace::feature_level::FOLDER_POOLS_LEVEL;
 use crate::namespace::{access, folder_pools};
 use crate::storage::{ReadView, StorageError};
 
-/// Queued files, and directories, that a report counts.
+/// The maximum number of queued files, and of queued directories, that a report counts.
 const COUNTED_MAX: usize = 100_000;
 
-/// Gives a folder a number of its own, or takes it away.
+/// Sets the replication factor of a directory, or removes the setting.
 pub(super) async fn set(
     context: &Context,
     leader: &Leader,
@@ -55,7 +55,7 @@ fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), S
     if servers < replicas.into() || table.rows.is_empty() {
         return refuse(format!("{servers} chunk servers take data, and each copy needs one: add chunk servers first"));
     }
-    // As much again must be left for moves.
+    // The table needs space for the new pool, and the same amount again for moves.
     let pool = PoolId::with_replicas(replicas);
     if table.rows_of(pool).is_empty() && table.room_for_owners(disks.len()) < 2 * table.room_of_pool(pool) {
         return refuse(
@@ -67,7 +67,8 @@ fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), S
     Ok(())
 }
 
-/// Programs of the first release find no block of a folder pool. Once there is one, such mounts are refused.
+/// Checks that no process runs the first release, which cannot find blocks in a per-directory pool. Once such a pool
+/// exists, the leader rejects clients of that release.
 async fn check_programs(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
     if !context.partition_table()?.folder_pools.is_empty() {
         return Ok(());
@@ -94,7 +95,7 @@ async fn check_programs(context: &Context, leader: &Leader) -> Result<(), Servic
     Ok(())
 }
 
-/// The folders, and how far their data has followed.
+/// Returns the directories that have their own replication factor, and the progress of converting their data.
 pub(super) async fn report(context: &Context, leader: &Leader) -> Result<ReplicasReport, ServiceError> {
     let view = context.fresh_view().await?;
     let (folders, pending) = read_state(move || {
@@ -112,7 +113,7 @@ pub(super) async fn report(context: &Context, leader: &Leader) -> Result<Replica
     Ok(ReplicasReport { default: leader.cluster.replicas, folders, pending, converted_bytes, waits_for })
 }
 
-/// The pool of the first of these inodes that lies in a granted folder.
+/// Returns the pool of the first of these inodes that is inside the granted directory.
 pub(super) fn pool_of(view: &dyn ReadView, granted: InodeId, inodes: &[InodeId]) -> Result<PoolId, StorageError> {
     for inode in inodes {
         if let Some(pool) = folder_pools::pool_of(view, *inode)?

@@ -60,7 +60,8 @@ pub(super) async fn revoke(
     if (role, &name) == (by.role, &by.name) {
         return Err(invalid("this is the certificate that you use: revoke it with another administrator's".to_owned()));
     }
-    // The date covers only keys without a record. For them, one correct clock of the two is enough.
+    // The date applies only to keys without a record. The later of the administrator's and the leader's time is used,
+    // so one correct clock is enough.
     let by_leader = Revocation::now(role, name.clone(), context.group.clock().now().seconds);
     revocation.valid_from_s = revocation.valid_from_s.max(by_leader.valid_from_s);
     let _changing = leader.keys.lock.lock().await;
@@ -70,8 +71,8 @@ pub(super) async fn revoke(
     access_lists::refresh(context, true).map(drop)
 }
 
-/// Records a key that the cluster has refused. A mount that had joined with a token gets access to nothing, because its
-/// grant was lost with its record.
+/// Records a key that the cluster has rejected. If the key belongs to a client that joined with a token, the client
+/// gets no access, because its grant was lost together with its record.
 pub(super) async fn admit(
     context: &Context,
     leader: &Leader,
@@ -99,7 +100,7 @@ pub(super) async fn admit(
     key_records::record(context, request, &list, vec![key], None).await.map(drop)
 }
 
-/// From now on, refuses certificates of the joining authority that have no record.
+/// Makes the cluster reject, from now on, certificates from the joining CA whose keys have no record.
 pub(super) async fn require_records(
     context: &Context,
     leader: &Leader,

@@ -1,5 +1,5 @@
-//! `Service::Joining`: the leader issues certificates to machines that have a token, and renews those of members. The
-//! joining authority signs them, but only the cluster's record of a key makes its certificate valid.
+//! `Service::Joining`: the leader issues certificates to machines that have a token, and renews the certificates of
+//! members. The joining CA signs them, but a certificate is valid only if the cluster has a record of its key.
 
 use std::time::Duration;
 
@@ -18,10 +18,11 @@ use crate::leader::{access_lists, key_records};
 use crate::namespace;
 use crate::namespace::command::{Action, Outcome};
 
-/// A token for several roles yields metadata servers until there are this many. More would slow down every change.
+/// A token for several roles adds metadata servers only until the group has this many. More servers would slow down
+/// every mutation.
 const METADATA_SERVERS: usize = 3;
 
-/// Answers one request.
+/// Handles one request.
 pub(super) async fn handle(
     context: &Context,
     current: &CurrentLeader,
@@ -89,12 +90,12 @@ async fn join(
     programs: Vec<(Role, String, Vec<u8>)>,
 ) -> Result<Joined, ServiceError> {
     let own = context.joining_authority()?;
-    // A request without a valid token must not make others wait for the lock.
+    // A request without a valid token must not make other requests wait for the lock.
     usable(context, secret).await?;
     let _changing = leader.keys.lock.lock().await;
     let terms = usable(context, secret).await?;
     let mut allowed = terms.roles.iter();
-    // Both lists are in the order of the roles.
+    // Both lists are sorted by role.
     if programs.is_empty() || !programs.iter().all(|(role, ..)| allowed.any(|allowed| allowed == role)) {
         return Err(invalid("the token is for other programs".to_owned()));
     }
@@ -108,7 +109,7 @@ async fn join(
     }
     let list = access_lists::current(context).await?.whole;
     keys.iter().try_for_each(|key| check_free(context, &list, key))?;
-    // This comes before the token is used, because a key may be malformed.
+    // The certificates are issued before the token is used, because a malformed key must not consume the token.
     let issued = programs.iter().map(|(role, name, key)| own.issue(|authority| authority.issue_to(*role, name, key)));
     let certificates = issued.collect::<Result<Vec<_>, _>>()?;
     tracing::warn!(request = incoming.request.0, token = %secret.id(), ?keys, from = ?incoming.from, "a machine joins");
@@ -148,8 +149,8 @@ async fn use_token(
     if was_usable { Ok(()) } else { Err(used_up()) }
 }
 
-/// Returns whether this token yields no further metadata server, and thereby no copy of the joining authority's key. A
-/// token for metadata servers alone always does.
+/// Returns whether this token may not add another metadata server, which would receive a copy of the joining CA's key.
+/// A token that is only for metadata servers may always add one.
 fn has_enough_metadata_servers(context: &Context, leader: &Leader, terms: &TokenTerms) -> bool {
     let mut servers = leader.keys.joining();
     servers.extend(context.group.status().members.into_iter().map(|known| known.member.name));
@@ -164,7 +165,8 @@ async fn usable(context: &Context, secret: &TokenSecret) -> Result<TokenTerms, S
     tokens::check_restrictions(&terms).map(|()| terms)
 }
 
-/// Refuses a name that belongs to another machine, whose grant or place in the cluster the new one would share.
+/// Rejects a name that belongs to another machine. The new machine would otherwise share that machine's grant or its
+/// membership in the cluster.
 fn check_free(context: &Context, list: &AccessList, new: &NamedKey) -> Result<(), ServiceError> {
     let (role, name) = (new.role, new.name.as_str());
     check_name(name).map_err(|reason| invalid(format!("the name {reason}")))?;

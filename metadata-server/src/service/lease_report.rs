@@ -1,4 +1,4 @@
-//! Leases for people: `cairnctl leases`, `cairnctl session list`.
+//! Lease reports for `cairnctl leases` and `cairnctl session list`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +18,10 @@ use crate::namespace::cluster::SessionRecord;
 use crate::namespace::{self, cluster};
 use crate::storage::ReadView;
 
-/// Longest wait for a mount that keeps names or locks to itself.
+/// The timeout for a client to send the namespace operations or locks that it has handled locally.
 pub(super) const TOLD_WITHIN: Duration = Duration::from_secs(5);
 
-/// What the leader knows now.
+/// Returns the leader's current lease state.
 pub(super) async fn report(
     context: &Context,
     leader: &Arc<Leader>,
@@ -54,7 +54,7 @@ pub(super) async fn report(
     Ok(report)
 }
 
-/// The error for a session that is not there.
+/// Returns the error for a session that does not exist.
 pub(super) fn no_session(session: SessionId) -> ServiceError {
     ServiceError::Invalid { reason: format!("there is no session {session}") }
 }
@@ -105,7 +105,8 @@ fn inode(
     }))
 }
 
-/// The inode of a path below the root. Mounts that hold directories on the way tell of their changes first.
+/// Resolves a path, relative to the root, to an inode. Delegations of directories on the path are recalled first, so
+/// that their holders send their changes.
 pub(super) async fn resolve(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
     let unknown = || ServiceError::Invalid { reason: format!("there is no {:?}", String::from_utf8_lossy(path)) };
     let (mut parent, mut view) = (InodeId::ROOT, context.fresh_view().await?);

@@ -1,5 +1,6 @@
-//! A `flock` or OFD lock ends with its open file, and the holder's client learns of that only after `close` has returned.
-//! So before such a lock is reported as a conflict, the leader has that client finish the releases that are under way.
+//! A `flock` or OFD lock is released when its open file is closed, but the holder's client learns of that only after
+//! `close` has returned. Before the leader reports such a lock as a conflict, it therefore asks that client to finish
+//! the releases that are in progress.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::{cluster, locks};
 
-/// A holder that has not responded within this time keeps its lock. It is shorter than a client's attempt timeout.
+/// A holder that does not respond within this time keeps its lock. The value is shorter than a client's timeout for one
+/// attempt.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Waits until no other session holds a lock that conflicts with `lock` and whose file was closed before this call.
@@ -30,7 +32,7 @@ pub(super) async fn await_releases(
 ) -> Result<(), ServiceError> {
     let exclusive = cluster::exclusive_holder(&*context.group.view(), lock.inode).map_err(broken)?;
     if let Some(holder) = exclusive.filter(|holder| *holder != session) {
-        // It may have granted locks locally.
+        // The holder of the exclusive lease may have granted locks locally.
         recall_exclusive(context, leader, deadline, Some(session), lock.inode, holder).await?;
     }
     let held = locks::held(&*context.group.view(), lock.inode).map_err(broken)?;

@@ -1,4 +1,4 @@
-//! Locks for people: `cairnctl locks`.
+//! Lock reports for `cairnctl locks`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::{cluster, locks};
 
-/// Locks of a path, or all that the cluster knows.
+/// Returns the locks on a path, or all locks that the cluster knows.
 pub(super) async fn report(
     context: &Context,
     leader: &Arc<Leader>,

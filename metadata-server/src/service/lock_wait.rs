@@ -1,4 +1,5 @@
-//! A mount waits for a lock: its request is a poll, which it repeats until the lock can be taken.
+//! Handles a client that waits for a lock. The request is a long poll, which the client repeats until it can acquire
+//! the lock.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::lock_queue::{TURN, Ticket};
 
-/// Waits until it is the turn of a lock that a session waits for, at most `wait`.
+/// Waits at most `wait` for the turn of a session's lock request.
 pub(super) async fn wait(
     context: &Context,
     leader: &Leader,
@@ -30,7 +31,7 @@ pub(super) async fn wait(
         }
         tokio::select! {
             () = poll.notified() => {}
-            // The turn of another may have passed unused.
+            // Another waiter's turn may have expired unused.
             () = tokio::time::sleep_until(deadline.min(Instant::now() + TURN / 2)) => {}
             () = &mut ended => return Err(ServiceError::NotLeader { leader: None }),
         }

@@ -1,4 +1,4 @@
-//! `Service::Metadata`: requests of mounts. Only the leader answers.
+//! `Service::Metadata` handles the requests of clients. Only the leader handles them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,12 +31,12 @@ use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::repair;
 use crate::raft::callers::CallerReport;
 
-/// Longest wait of a poll, in milliseconds.
+/// The maximum duration of a long poll, in milliseconds.
 const MAX_POLL_MS: u32 = 30_000;
-/// A poll returns this long before its caller gives up.
+/// A long poll returns this much earlier than its caller's timeout.
 const POLL_MARGIN: Duration = Duration::from_millis(200);
 
-/// Answers one request of a mount, as far as its certificate goes.
+/// Handles one request from a client, within the limits of its certificate's grant.
 pub(super) async fn handle(
     context: &Arc<Context>,
     current: &CurrentLeader,
@@ -75,8 +75,8 @@ async fn answer(
 ) -> Result<MetadataReply, ServiceError> {
     let request = incoming.request;
     let received = context.clock.monotonic();
-    // A request that waits for other mounts ends unanswered when its caller gives up: an error would
-    // tell the caller to look for another leader.
+    // A request that waits for other clients runs until its caller has timed out, and gets no response. An earlier
+    // error would make the caller search for another leader.
     let deadline = Instant::now() + incoming.timeout;
     match message {
         MetadataRequest::OpenSession { client } => {
@@ -195,7 +195,7 @@ async fn answer(
         }
         MetadataRequest::Discard { session, blocks } => {
             leader.sessions.renew_if_known(session, received);
-            // Below the feature level that deletes blocks there is nothing to do with them.
+            // If the feature level does not allow deleting blocks yet, the request is ignored.
             if collector::is_on(context)? {
                 leader.collection.discard(blocks);
             }
@@ -204,13 +204,13 @@ async fn answer(
     }
 }
 
-/// How long a poll waits.
+/// Returns the duration of a long poll.
 fn poll_wait(incoming: &Incoming, wait_ms: u32) -> Duration {
     let longest = incoming.timeout.saturating_sub(POLL_MARGIN);
     Duration::from_millis(u64::from(wait_ms.min(MAX_POLL_MS))).min(longest)
 }
 
-/// The newest table, unless the caller has it.
+/// Returns the current partition table, or None if the caller already has it.
 pub(super) fn newer_table(context: &Context, known: TableEpoch) -> Result<Option<PartitionTable>, ServiceError> {
     let table = context.partition_table()?;
     Ok((table.epoch > known).then(|| (*table).clone()))

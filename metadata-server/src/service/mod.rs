@@ -1,6 +1,7 @@
-//! Answers requests of mounts, chunk servers, administrators and other metadata servers. It is the first layer of a
-//! write: service → leader → raft → namespace → storage. It changes nothing but through the group, and answers no read
-//! that the group has not confirmed to be linearizable. What it needs to remember is in [`crate::leader`].
+//! Handles requests from clients, chunk servers, administrators and other metadata servers. This is the first layer
+//! that a write passes through: service → leader → raft → namespace → storage. The service changes the state only
+//! through the Raft group, and serves a read only after the group has confirmed that it is linearizable. Its in-memory
+//! state is in [`crate::leader`].
 
 mod access_distribution;
 mod access_report;

@@ -1,5 +1,6 @@
-//! Renames that move a directory out of a granted directory. A client with that grant may have acknowledged changes deep
-//! inside it and not sent them yet. They would be refused after the move, so the client has to send them first.
+//! Handles renames that move a directory out of a granted directory. A client with that grant may have acknowledged
+//! changes anywhere in the moved subtree without having sent them. The leader would reject them after the move, so the
+//! client must send them first.
 
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ pub(super) async fn flush_holders(
     Ok(())
 }
 
-/// The sessions that lose access, each with one directory that it holds. The recall of one makes it return all of them.
+/// Returns the sessions that lose access, each with one directory that is delegated to it. Recalling one delegation
+/// makes the client release all of them.
 fn holders(view: &dyn ReadView, leader: &Leader, rename: &Mutation) -> Result<Vec<(SessionId, InodeId)>, StorageError> {
     let mut losers = Vec::new();
     for (from, to) in directory_moves(view, rename)? {
@@ -57,7 +59,7 @@ fn holders(view: &dyn ReadView, leader: &Leader, rename: &Mutation) -> Result<Ve
     Ok(holders)
 }
 
-/// The old and the new parent of each directory that a rename moves.
+/// Returns the old and the new parent of each directory that a rename moves.
 fn directory_moves(view: &dyn ReadView, rename: &Mutation) -> Result<Vec<(InodeId, InodeId)>, StorageError> {
     let Mutation::Rename { parent, name, new_parent, new_name, mode } = rename else { return Ok(Vec::new()) };
     let back = (*mode == RenameMode::Exchange).then_some((*new_parent, new_name, *parent));

@@ -1,6 +1,6 @@
-//! The mutation fence of a request: it keeps leases away from the inodes that a mutation changes, and waits until nobody
-//! holds a lease that conflicts with it. A query that recalls an exclusive lease waits in the same way. Dropped, the
-//! fence is gone.
+//! The mutation fence of a request. It prevents new leases on the inodes that a mutation changes, and lets the request
+//! wait until no session holds a conflicting lease. A query that recalls an exclusive lease waits in the same way.
+//! Dropping the value removes the fence.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(super) struct MutationFence {
 }
 
 impl MutationFence {
-    /// Begins a mutation; `work` enters what it needs into the table, and polls.
+    /// Begins a mutation. `work` must add the mutation's needs to the table and poll it.
     pub(super) fn begin(
         leader: &Arc<Leader>,
         sender: SessionId,
@@ -36,7 +36,7 @@ impl MutationFence {
         }
     }
 
-    /// The same for an administrator's question, which no session asks.
+    /// Like `begin`, but for an administrator's query, which has no session.
     pub(super) fn without_session(
         leader: &Arc<Leader>,
         work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness,
@@ -52,23 +52,23 @@ impl MutationFence {
         &self.leader
     }
 
-    /// Whether another pending mutation has a fence on the inode, too.
+    /// Returns whether another pending mutation also fences the inode.
     pub(super) fn is_shared(&self, inode: InodeId) -> bool {
         self.leader.leases.with(|table| table.shares_fence(self.id, inode))
     }
 
-    /// Whether another session has said that a program has the file open.
+    /// Returns whether another session has reported that an application has the file open.
     pub(super) fn is_open_elsewhere(&self, sender: SessionId, inode: InodeId) -> bool {
         self.leader.leases.with(|table| table.is_open_elsewhere(sender, inode))
     }
 
-    /// The mutation needs more.
+    /// Adds further needs to the mutation.
     pub(super) fn extend(&mut self, work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness) {
         self.readiness = self.leader.leases.with(|table| work(table, self.id));
     }
 
-    /// Waits until nobody holds what the mutation needs, at most until the deadline. Returns the sessions that have the
-    /// file open whose last name goes.
+    /// Waits until no session holds a conflicting lease, or until the deadline. If the mutation removes the last link
+    /// to a file, returns the sessions that have the file open.
     pub(super) async fn ready(&mut self, context: &Context, deadline: Instant) -> Result<Vec<SessionId>, ServiceError> {
         if let Readiness::Ready { keep_open } = &mut self.readiness {
             return Ok(std::mem::take(keep_open));
@@ -95,8 +95,8 @@ impl MutationFence {
         }
     }
 
-    /// The mutation was made and wrote `changed`: takes the fence away; see `LeaseTable::finish`. `progress`: a flush
-    /// consists of such mutations.
+    /// Removes the fence after the mutation was applied and modified `changed`. See `LeaseTable::finish`. `progress` is
+    /// true if the mutation can be part of a flush, and therefore counts as progress on a recall.
     pub(super) fn finish(
         &mut self,
         context: &Context,
@@ -123,7 +123,7 @@ impl Drop for MutationFence {
     }
 }
 
-/// The caller has given up by then, and asks again.
+/// Returns the error for a missed deadline. By then, the caller has timed out and will retry.
 fn late() -> ServiceError {
     ServiceError::Unavailable { reason: "another mount has not given its leases back in time; ask again".into() }
 }

@@ -1,8 +1,9 @@
-//! A mount's mutation: recall conflicting leases and wait for them, propose, answer with what has changed. Usually nobody
-//! holds anything: then it takes one lock before the proposal, one after it, and does not wait.
+//! Handles a client's mutation. The leader recalls conflicting leases, waits for their release, proposes the mutation,
+//! and responds with what has changed. Usually there is no conflicting lease. The request then locks the lease table
+//! once before the proposal and once after it, and does not wait.
 //!
-//! While the outcome of a command is not known, its mutation fence stays: otherwise the leader could grant a lease, and
-//! the command would change what is cached under it.
+//! The mutation fence remains while the outcome of a command is unknown. Otherwise the leader could grant a lease, and
+//! the command could then change data that is cached under that lease.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,17 +28,17 @@ use crate::namespace::plan::{self, AffectedInode};
 use crate::namespace::{self, cluster};
 use crate::storage::{ReadView, StorageError};
 
-/// Pause between two attempts to find out what became of a command.
+/// The interval between attempts to determine the outcome of a command.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A mutation as a mount sent it.
+/// A mutation as the client sent it.
 pub(super) struct MutationRequest {
     pub(super) author: Author,
     pub(super) stamp: Stamp,
     pub(super) mutation: Mutation,
-    /// Cache entries that the mount has suspended.
+    /// The cache entries that the client has suspended.
     pub(super) suspended: Vec<Covered>,
-    /// Directories that the mount's kernel means by names.
+    /// The directories that the client's kernel expects the file names in the mutation to refer to.
     pub(super) expected_dentries: Vec<TakenFor>,
 }
 
@@ -46,18 +47,20 @@ impl MutationRequest {
         self.suspended.iter().find(|entry| entry.inode == inode)
     }
 
-    /// The mount has made these changes already: what it remembers shows them.
+    /// Returns whether this is a batch. The client has already applied a batch locally, so its cache reflects the
+    /// changes.
     fn is_batch(&self) -> bool {
         matches!(self.mutation, Mutation::Batch { .. })
     }
 
-    /// It only asks for leases, for later, and is content with those that nobody misses.
+    /// Returns whether the mutation only requests leases for later use. It accepts only leases that no other client
+    /// needs.
     fn is_hold(&self) -> bool {
         matches!(self.mutation, Mutation::Hold { .. })
     }
 }
 
-/// Makes a mutation and answers it.
+/// Performs a mutation and returns the response.
 pub(super) async fn mutate(
     context: &Arc<Context>,
     leader: &Arc<Leader>,
@@ -97,7 +100,7 @@ pub(super) async fn mutate(
                 leader.locks.changed(context, session, &sent.mutation, &result);
                 return answer(context, fence, &sent, result, changed, remembered).map_err(broken);
             }
-            // The state has changed since the plan was made: the mutation affects these inodes, too.
+            // The state has changed since the plan was made, and the mutation now also affects these inodes.
             Outcome::OutsideFence { inodes } => {
                 tracing::debug!(%session, ?inodes, "a change affects more than planned and is proposed again");
                 refused.extend(inodes);
@@ -114,7 +117,8 @@ pub(super) async fn mutate(
     }
 }
 
-/// What the mutation affects as the leader's state is now, and the inodes that the state machine has refused.
+/// Returns the inodes that the mutation affects in the leader's current state, plus the inodes that the state machine
+/// reported as outside the fence (`refused`).
 fn affected(
     context: &Context,
     sent: &MutationRequest,
@@ -126,7 +130,7 @@ fn affected(
         affected.retain(|known| known.exclusive.is_none_or(|holder| holder == sent.stamp.session));
     }
     for inode in refused {
-        // Of a batch it may be that somebody has to be asked who has it open.
+        // A batch may remove the last link to this inode, so other clients must be asked whether they have it open.
         let last_name = sent.is_batch();
         if let Some(known) = affected.iter_mut().find(|known| known.inode == *inode) {
             known.last_name |= last_name;
@@ -138,10 +142,13 @@ fn affected(
     Ok(affected)
 }
 
-/// Files whose cache entries the sender must suspend first: the mutation changes them, and the sender holds them
-/// exclusively, or may by the time when the mutation is applied. It would go on answering with their old state, and its
-/// commits leave no room for a recall. Whoever takes the lease has a fence on the file. So once we have ours, either the
-/// state shows the lease, or another fence is there.
+/// Returns the files whose cache entries the sender must suspend first. These are the files that the mutation changes
+/// and that the sender holds exclusively, or may hold exclusively by the time the mutation is applied. The sender would
+/// otherwise continue to serve their old state, and its lease cannot be recalled, because its commits must not wait for
+/// a recall.
+///
+/// A request that acquires the exclusive lease has a fence on the file. Once this mutation has its own fence, such a
+/// lease is therefore visible either in the state or as a second fence.
 fn to_suspend(
     context: &Context,
     fence: &MutationFence,
@@ -150,7 +157,8 @@ fn to_suspend(
 ) -> Result<Vec<InodeId>, StorageError> {
     let mut inodes = Vec::new();
     for known in affected.iter().filter(|known| known.change && sent.suspended(known.inode).is_none()) {
-        // In this order: a fence goes when the state shows what it was for.
+        // The fence must be checked before the state, because a fence is removed only after the state shows its
+        // mutation.
         let may_take = fence.is_shared(known.inode);
         let holder = cluster::exclusive_holder(&*context.group.view(), known.inode)?;
         if may_take || holder == Some(sent.stamp.session) {
@@ -160,7 +168,7 @@ fn to_suspend(
     Ok(inodes)
 }
 
-/// Sets fences and recalls leases. A mutation that may not take an exclusive lease does not ask for it any more.
+/// Sets the fences and recalls the leases. If the mutation may not acquire an exclusive lease, it stops requesting it.
 fn enter(
     context: &Context,
     table: &mut LeaseTable,
@@ -185,7 +193,8 @@ fn enter(
     table.poll(id, now)
 }
 
-/// Proposes on a task of its own, which goes on when the request ends: the fence stays until the outcome is known.
+/// Proposes the action in a separate task, which continues if the request is canceled. The fence therefore remains
+/// until the outcome is known.
 async fn propose(
     context: &Arc<Context>,
     leader: &Arc<Leader>,
@@ -212,7 +221,7 @@ async fn propose(
     proposing.await.unwrap_or_else(|panic| Err(ServiceError::Internal { reason: panic.to_string() }))
 }
 
-/// Keeps the fence of a command until the command has been applied or never will be.
+/// Keeps the fence of a command until the command has been applied, or can no longer be applied.
 async fn settle(context: &Context, leader: &Leader, fence: MutationFence) {
     let settled = async {
         while context.propose(Action::barrier()).await.is_err() {
@@ -221,14 +230,15 @@ async fn settle(context: &Context, leader: &Leader, fence: MutationFence) {
     };
     tokio::select! {
         () = settled => {}
-        // This leader grants nothing any more.
+        // This server is no longer the leader, so it grants no more leases.
         () = leader.ended() => {}
     }
     drop(fence);
 }
 
-/// The answer. The sender is recorded as a holder of what it has changed, then that is read. An outcome that the slot
-/// remembered brings no leases: a lease of now does not cover what the mutation did then, names above all.
+/// Builds the response. It first grants the sender leases on the changed inodes, and then reads them. A retry that gets
+/// the outcome remembered in its slot receives no leases, because a lease that is granted now does not cover what the
+/// mutation did earlier, especially to directory entries.
 fn answer(
     context: &Context,
     mut fence: MutationFence,
@@ -257,15 +267,15 @@ fn answer(
     }
     let mut held = Vec::with_capacity(granted.len());
     for inode in granted {
-        // Another mount may have taken it exclusively since the mutation was applied: the fence of that is gone, and
-        // the table does not know who holds what exclusively. Then the answer names no lease. The session stays
-        // recorded as a holder: the answer to another request of its may name the lease.
+        // Another client may have acquired the exclusive lease since the mutation was applied. That client's fence is
+        // gone, and the table does not track exclusive leases. In this case the response includes no lease. The session
+        // remains recorded as a holder, because the response to another of its requests may include the lease.
         if cluster::exclusive_holder(&*view, inode)?.is_some_and(|holder| holder != session) {
             continue;
         }
         match attributes(&*view, inode)? {
             Some(attributes) => held.push(attributes),
-            // Its number is never used again: no answer will ever show it.
+            // The inode was deleted and its number is never reused, so no response will ever include it.
             None => fence.leader().leases.with(|table| table.give_back(session, &[inode])),
         }
     }
@@ -274,16 +284,17 @@ fn answer(
         MutationResult::Node { attributes, exclusive, .. } | MutationResult::Opened { attributes, exclusive, .. },
     ) = &mut result
     {
-        // A remembered result may name a lease that was recalled since.
+        // A remembered result may include a lease that has since been recalled.
         *exclusive = *exclusive && cluster::exclusive_holder(&*view, attributes.inode)? == Some(session);
     }
     let sequence = cluster::commit_sequence(&*view)?;
     Ok(MetadataReply::Mutated { result, effects: ChangeEffects { sequence, changed, held, generation: epoch } })
 }
 
-/// Inodes of a batch that the sender has no lease on: because others want them, or because they are gone, and no answer
-/// will ever show them. Nobody else can have taken one exclusively since: the way there leads through directories that
-/// the sender holds, and gives up only behind this answer.
+/// Returns the inodes of a batch on which the sender has no lease. Either other clients need them, or they were deleted
+/// and no response will ever include them. No other client can have acquired an exclusive lease on one of them in the
+/// meantime: their paths lead through directories that are delegated to the sender, and the sender releases those only
+/// after it receives this response.
 fn not_held(
     context: &Context,
     fence: &MutationFence,
@@ -310,7 +321,7 @@ fn not_held(
     Ok(not_held)
 }
 
-/// Attributes of an inode, if it is there.
+/// Returns the attributes of an inode, if it exists.
 pub(super) fn attributes(view: &dyn ReadView, inode: InodeId) -> Result<Option<Attributes>, StorageError> {
     Ok(match namespace::answer(view, &Query::Attributes { inode })? {
         Ok(QueryResult::Attributes(attributes)) => Some(attributes),

@@ -1,5 +1,6 @@
-//! Commits of mounts that do not know how new their replicas are. Where blocks are deleted that must be known, so the
-//! leader asks the owners, and proposes what a newer mount would have sent.
+//! Handles commits from older clients, which do not know the generations of their replicas. A cluster that deletes
+//! blocks needs these generations, so the leader queries the owners and proposes the commit that a newer client would
+//! have sent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,13 +19,15 @@ use crate::leader::leadership::Leader;
 use crate::leader::{collector, rebalance};
 use crate::namespace::condemned;
 
-/// An old mount that is to put blocks again waits for a newer table. It gets one, but no more than one in this time.
+/// An older client that must put blocks again first waits for a newer partition table. The leader creates one for it,
+/// but at most once in this interval.
 const TABLE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What to propose in place of a mutation: a commit that this cluster can store, and that says all it must.
+/// Returns the mutation to propose. A commit is converted to a form that this cluster can store and that has all
+/// required information.
 pub(super) async fn proposable(context: &Context, mutation: Mutation) -> Result<Mutation, ServiceError> {
     match mutation {
-        // No log of a released program may hold what it cannot read.
+        // The Raft log must not contain entries that a server of an earlier release in the group cannot read.
         Mutation::CommitStored { .. } if !collector::is_on(context)? => Ok(mutation.for_old_servers()),
         Mutation::Commit { inode, mut extents, append, minimum_size, mtime, clear_suid_sgid }
             if collector::is_on(context)? =>
@@ -41,7 +44,8 @@ pub(super) async fn proposable(context: &Context, mutation: Mutation) -> Result<
     }
 }
 
-/// The answer as an old mount understands it. One that must put blocks again finds a newer table.
+/// Converts the response to a form that an older client understands. If the client must put blocks again, also creates
+/// the newer partition table that it waits for.
 pub(super) async fn answered(
     context: &Context,
     leader: &Leader,
@@ -57,12 +61,13 @@ pub(super) async fn answered(
     Ok(reply)
 }
 
-/// What to ask about each disk: blocks, each with the generation that its replica must have and the extent that it is
-/// of.
+/// The blocks to query on each disk. Each block comes with the minimum generation of its replica and the index of its
+/// extent.
 type OwnerRequests = BTreeMap<DiskId, Vec<(BlockId, Generation, usize)>>;
 
-/// Finds out which owners have the blocks, and how new the oldest replica is that counts. Names the others as missed.
-/// None if a block is on no write quorum: then the extents stay as they are.
+/// Determines which owners have each block, and returns the generation of the oldest usable replica for each extent.
+/// Marks the other owners as missed. Returns None, and leaves the extents unchanged, if a block is not on a write
+/// quorum.
 async fn ask_owners(context: &Context, extents: &mut [NewExtent]) -> Result<Option<Vec<Generation>>, ServiceError> {
     let table = context.partition_table()?;
     let (newest, requests) = {
@@ -99,7 +104,7 @@ async fn ask_owners(context: &Context, extents: &mut [NewExtent]) -> Result<Opti
     Ok(count(&table, newest, extents, &counted))
 }
 
-/// Takes the owners that have each block, with the generations of their replicas, for the write quorum.
+/// Checks that the owners that have each block form a write quorum. Returns the oldest generation for each extent.
 fn count(
     table: &PartitionTable,
     newest: Generation,

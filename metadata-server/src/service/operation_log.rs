@@ -1,4 +1,4 @@
-//! What mounts tell of changes that they have made by themselves.
+//! Checks for the operation logs of clients, which contain changes that a client has already made locally.
 
 use cairn_common::limits::MAX_STAMP_AHEAD;
 use cairn_common::protocol::ServiceError;
@@ -7,14 +7,14 @@ use cairn_common::protocol::metadata::Mutation;
 use crate::leader::context::{Context, broken};
 use crate::namespace::feature_level::{self, OPERATION_LOG_LEVEL};
 
-/// Refuses what members of older programs could not read in the Raft log, and sees to it that the group's time has passed
-/// the times of the changes: what others change from here on is later.
+/// Rejects mutations that members with an older release could not read from the Raft log. Also advances the group's
+/// clock past the timestamps of the operations, so that subsequent changes by other clients get later timestamps.
 pub(super) async fn check(context: &Context, mutation: &Mutation) -> Result<(), ServiceError> {
     if feature_level::in_force(&*context.group.view()).map_err(broken)? < OPERATION_LOG_LEVEL {
         return Err(ServiceError::Invalid { reason: format!("this needs feature level {OPERATION_LOG_LEVEL}") });
     }
     if let Mutation::Batch { operations } = mutation {
-        // A mount takes its own clock for right up to a second.
+        // A client trusts its own clock if it is at most one second ahead.
         let latest = context.group.agreed_time().await.plus(2 * MAX_STAMP_AHEAD);
         if let Some(time) = operations.iter().map(|operation| operation.time).filter(|time| *time <= latest).max() {
             context.group.clock().observe(time);

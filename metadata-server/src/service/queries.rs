@@ -1,6 +1,7 @@
-//! Linearizable reads of a mount, with shared leases on the inodes that the answer shows. Grant first, read second: a
-//! mutation that polled the lease table before the grant has a fence there, and one that polls it later recalls the lease.
-//! A query waits for exclusive leases of other mounts, never for a mutation fence.
+//! Serves linearizable reads to clients, with shared leases on the inodes in the response. The leader grants the leases
+//! first and reads afterwards. A mutation that polled the lease table before the grant has a fence there, and a
+//! mutation that polls it later recalls the lease. A query waits for the exclusive leases of other clients, but never
+//! for a mutation fence.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,22 +22,23 @@ use crate::storage::{ReadView, StorageError};
 type View = Box<dyn ReadView + Send + Sync>;
 type Answer = Result<QueryResult, FsError>;
 
-/// A query as a mount sent it.
+/// A query as the client sent it.
 pub(super) struct QueryRequest<'q> {
     pub(super) session: SessionId,
     pub(super) query: &'q Query,
     pub(super) lease: bool,
 }
 
-/// Answers a read, after other mounts have flushed the files that it shows.
+/// Serves a read, after other clients have flushed the files that appear in the response.
 pub(super) async fn answer(
     context: &Context,
     leader: &Arc<Leader>,
     deadline: Instant,
     sent: &QueryRequest<'_>,
 ) -> Result<MetadataReply, ServiceError> {
-    // Before anything is granted: the flush that this waits for would recall the grant, and a kernel throws away an
-    // answer to an entry that it was notified to forget meanwhile. The state may be old here; it is checked again below.
+    // The recall comes before any lease is granted. Otherwise the holder's flush would recall the new lease, and the
+    // kernel discards a response for an entry that was invalidated in the meantime. The state may be stale here, so it
+    // is checked again below.
     if let Some(inode) = needs_of_holder(sent.query)
         && let Some(holder) = held_by_another(&*context.group.view(), sent.session, Some(inode)).map_err(broken)?
     {
@@ -65,8 +67,8 @@ pub(super) async fn answer(
     }
 }
 
-/// Waits until the holder has flushed the file and given its lease up, or is no holder any more. `session`: who asks; None:
-/// an administrator.
+/// Waits until the holder has flushed the file and released its lease, or has lost the lease. `session` is the
+/// requesting session, or None for an administrator.
 pub(super) async fn recall_exclusive(
     context: &Context,
     leader: &Arc<Leader>,
@@ -89,13 +91,13 @@ pub(super) async fn recall_exclusive(
     Ok(())
 }
 
-/// What a reading came to.
+/// The result of reading the state.
 enum Read {
     Answer {
         answer: Answer,
         view: View,
     },
-    /// Another session holds the file exclusively: only that one knows what to answer.
+    /// Another session holds the file exclusively, so only that session knows its current state.
     Exclusive {
         inode: InodeId,
         holder: SessionId,
@@ -106,7 +108,7 @@ fn read(context: &Context, grants: &mut Grants<'_>, mut view: View) -> Result<Re
     let QueryRequest { session, query, lease } = *grants.sent;
     let mut answer = namespace::answer(&*view, &first_look(query, lease))?;
     if lease {
-        // Inodes that only the answer names: leases on them first, then the read again.
+        // Some inodes are known only from the result. Leases on them are granted first, and then the read is repeated.
         let mut found = shown(query, &answer);
         if found.iter().any(|inode| !grants.granted.contains(inode)) {
             for inode in found.clone() {
@@ -137,12 +139,14 @@ fn read(context: &Context, grants: &mut Grants<'_>, mut view: View) -> Result<Re
     Ok(Read::Answer { answer, view })
 }
 
-/// The inode that a query is about. Leases do not cover locks and opens: the answer says how they are now.
+/// Returns the inode that a query is about. A lock query has none, because leases do not cover locks and opens: its
+/// response only reports their current state.
 fn subject(query: &Query) -> Option<InodeId> {
     query.inode().filter(|_| !matches!(query, Query::LockInTheWay { .. }))
 }
 
-/// A listing is read twice if leases are wanted: the first time for its inodes only.
+/// Returns the query for the first read. If leases are requested, a directory listing is read twice, and the first read
+/// only finds its inodes.
 fn first_look(query: &Query, lease: bool) -> std::borrow::Cow<'_, Query> {
     use std::borrow::Cow;
     match query {
@@ -154,7 +158,7 @@ fn first_look(query: &Query, lease: bool) -> std::borrow::Cow<'_, Query> {
     }
 }
 
-/// All inodes that an answer shows.
+/// Returns all inodes that appear in a response.
 fn shown(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
     let mut shown: BTreeSet<InodeId> = subject(query).into_iter().collect();
     match (query, answer) {
@@ -167,7 +171,7 @@ fn shown(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
     shown
 }
 
-/// The inode, if it may be held exclusively: files are, and directories.
+/// Returns the inode if it can have an exclusive lease, which only regular files and directories can.
 fn holdable(query: &Query, answer: &Answer, inode: InodeId) -> Option<InodeId> {
     let can_be = |kind| matches!(kind, NodeKind::File | NodeKind::Directory);
     let is_holdable = match answer {
@@ -180,7 +184,7 @@ fn holdable(query: &Query, answer: &Answer, inode: InodeId) -> Option<InodeId> {
     is_holdable.then_some(inode)
 }
 
-/// Which other session holds a file exclusively.
+/// Returns the other session that holds a file exclusively, if there is one.
 fn held_by_another(
     view: &dyn ReadView,
     session: SessionId,
@@ -190,25 +194,25 @@ fn held_by_another(
     Ok(cluster::exclusive_holder(view, file)?.filter(|holder| *holder != session))
 }
 
-/// The inode whose exclusive holder has to be asked before anything is read.
+/// Returns the inode whose exclusive lease must be recalled before anything is read.
 fn needs_of_holder(query: &Query) -> Option<InodeId> {
-    // The holder may keep locks to itself.
+    // The holder may have granted locks locally.
     query.inode().filter(|inode| matches!(query, Query::LockInTheWay { .. }) || shows_state(query, *inode))
 }
 
-/// Whether the answer is wrong without what an exclusive holder of the inode knows.
+/// Returns whether the response depends on changes that the exclusive holder of the inode may not have sent yet.
 fn shows_state(query: &Query, inode: InodeId) -> bool {
     match query {
         Query::Lookup { .. } | Query::Attributes { .. } | Query::Extents { .. } => true,
-        // Entries that others hold are shown without attributes.
+        // Entries that other sessions hold exclusively are returned without attributes.
         Query::ReadDirectory { inode: directory, .. } => inode == *directory,
-        // What is shown is the parent.
+        // The response contains the state of the parent, not of the directory itself.
         Query::Parent { inode: directory } => inode != *directory,
         _ => false,
     }
 }
 
-/// Leases that are taken for an answer.
+/// The leases that are granted for one response.
 struct Grants<'a> {
     context: &'a Context,
     leader: &'a Leader,
@@ -231,15 +235,15 @@ impl<'a> Grants<'a> {
         self.granted.extend(wanted.iter().filter(|inode| !refused.contains(inode)));
     }
 
-    /// The leases that the answer names. Those that were granted and are not named stay recorded: the answer to another
-    /// query of the same session may name them.
+    /// Returns the leases to include in the response. Leases that were granted but are not included remain recorded,
+    /// because the response to another query from the same session may include them.
     fn finish(self, answer: &Answer) -> Option<LeaseGrant> {
         if self.granted.is_empty() {
             return None;
         }
         let leases = &self.leader.leases;
         if let (Some(inode), Err(FsError::Stale)) = (subject(self.sent.query), answer) {
-            // It is gone for ever: no answer will ever show it.
+            // The inode is permanently deleted, so no response will ever include it.
             leases.with(|table| table.give_back(self.sent.session, &[inode]));
             return None;
         }
@@ -251,7 +255,7 @@ impl<'a> Grants<'a> {
     }
 }
 
-/// Adds what only the leader knows.
+/// Adds the total and free space to a `statfs` result. Only the leader knows them.
 fn complete(leader: &Leader, answer: Answer) -> Answer {
     match answer {
         Ok(QueryResult::Statfs(mut statfs)) => {

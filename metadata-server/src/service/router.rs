@@ -1,4 +1,4 @@
-//! [`MetadataService`]: the one handler behind a metadata server's QUIC endpoint.
+//! [`MetadataService`] is the single request handler behind a metadata server's QUIC endpoint.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::leader::options::ServiceOptions;
 use crate::leader::{access_lists, background};
 use crate::raft::{MetadataGroup, RaftService};
 
-/// Answers every request of a metadata server, and does the leader's work while this server leads.
+/// Handles all requests to a metadata server, and runs the leader's background tasks while this server is the leader.
 pub struct MetadataService {
     context: Arc<Context>,
     leader: Arc<CurrentLeader>,
@@ -30,7 +30,7 @@ pub struct MetadataService {
 }
 
 impl MetadataService {
-    /// Serves the group. Must be called inside a tokio runtime.
+    /// Starts the service for the group. Must be called inside a tokio runtime.
     pub fn start(
         group: Arc<MetadataGroup>,
         transport: Arc<dyn Transport>,
@@ -50,38 +50,39 @@ impl MetadataService {
         Arc::new(Self { context, leader, raft, leading: Mutex::new(Some(leading)) })
     }
 
-    /// Puts the access list into force for this identity, and reports to administrators when its certificates expire.
+    /// Enforces the access list for this server's identity, and enables the reports of certificate expiry for
+    /// administrators.
     pub fn report_certificates(&self, known: KnownCertificates) {
-        // A server has one identity.
+        // A server has only one identity, so this is set only once.
         let _ = self.context.certificates.set(known);
         // An error is logged, and the background task tries again.
         let _ = access_lists::refresh(&self.context, false);
     }
 
-    /// Tells who removed, renamed, or changed the rights of what, while this server leads.
+    /// Sets the audit log. While this server is the leader, it records removals, renames and permission changes there.
     pub fn audit_to(&self, log: AuditLog) {
-        // A server has one.
+        // A server has only one audit log, so this is set only once.
         let _ = self.context.audit.set(AuditTrail { log, seen: SeenRequests::default() });
     }
 
-    /// Administrators learn from this server how much room its data folder has.
+    /// Enables reporting the free space of this server's data directory to administrators.
     pub fn report_room(&self, folder: DataFolder) {
-        // A server has one.
+        // A server has only one data directory, so this is set only once.
         let _ = self.context.data.set(folder);
     }
 
-    /// Machines may join with tokens. To be called before this server serves.
+    /// Allows machines to join with tokens. Must be called before the server accepts requests.
     pub fn let_join(&self, authority: JoiningAuthority) {
-        // A server has one.
+        // A server has only one joining CA, so this is set only once.
         let _ = self.context.joining.set(authority);
     }
 
-    /// The status page of the cluster.
+    /// Returns the status page of the cluster.
     pub fn status_page(&self) -> Arc<dyn Pages> {
         Arc::new(StatusPage::new(self.context.clone()))
     }
 
-    /// Whether this server leads and answers as the leader.
+    /// Returns whether this server is the leader and is handling requests as the leader.
     pub fn is_leading(&self) -> bool {
         self.leader.get().is_ok()
     }
@@ -92,8 +93,8 @@ impl MetadataService {
         self.context.group.readiness().await
     }
 
-    /// Stops the leader's work; waiting polls return. Requests are then redirected. The group is
-    /// shut down by its owner, afterwards.
+    /// Stops the leader's background tasks and makes waiting polls return. Later requests are redirected. The owner of
+    /// the group shuts the group down afterwards.
     pub async fn shutdown(&self) {
         let leading = self.leading.lock().take();
         if let Some(leading) = leading {

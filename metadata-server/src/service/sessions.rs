@@ -1,5 +1,5 @@
-//! Requests about sessions: a mount opens one, keeps it and its leases alive, polls for recalls, and closes it.
-//! [`crate::leader::session_end`] ends those that do not close.
+//! Session requests: a client opens a session, keeps the session and its leases alive, polls for recalls, and closes
+//! the session. [`crate::leader::session_end`] ends the sessions that are not closed.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::namespace::cluster;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::{self, ACCESS_LEVEL};
 
-/// Longest name of a client that is kept, in bytes.
+/// The maximum length of a client name, in bytes. Longer names are truncated.
 const CLIENT_NAME_MAX_BYTES: usize = 512;
 
 pub(super) async fn open(
@@ -37,7 +37,7 @@ pub(super) async fn open(
         leader.second_group.wait_for_first_lineage().await;
     }
     leader.second_group.check()?;
-    // People see it in lists and logs.
+    // The name appears in listings and logs, so it must be printable.
     let mut client = Printable(&client).to_string();
     let mut cut = client.len().min(CLIENT_NAME_MAX_BYTES);
     while !client.is_char_boundary(cut) {
@@ -58,9 +58,10 @@ pub(super) async fn open(
             leader.sessions.renew(session, now);
             leader.reserve.open(session);
             let known = cluster::sessions(&*context.group.view()).map_err(broken)?;
-            // The same host, mount point and name: what had them before was killed, or is on its way out.
+            // An older session with the same host, mount point and name belongs to a client that was killed or is
+            // exiting.
             for older in known.iter().filter(|older| older.client == client && older.session < session) {
-                // A client chooses that text, so it says nothing about the sessions of other certificates.
+                // The client chooses its own name, so the name proves nothing about the sessions of other certificates.
                 if leader.access.is_owner(context, older.session, &peer.name)? == Some(true) {
                     leader.sessions.supersede(older.session);
                 }
@@ -77,18 +78,18 @@ pub(super) async fn open(
     }
 }
 
-/// A keep-alive as it came.
+/// A keep-alive as the leader received it.
 pub(super) struct KeepAlive {
     pub(super) session: SessionId,
     pub(super) epoch: SessionEpoch,
     pub(super) leases: LeaseGeneration,
     pub(super) reserve: ReserveReport,
-    /// On the leader's clock.
+    /// The time of arrival, on the leader's clock.
     pub(super) received: Duration,
 }
 
-/// A session is kept alive only by a leader that a majority confirms, so that no session and no lease
-/// lives on with a deposed one.
+/// Handles a keep-alive. A majority must first confirm that this server is still the leader, so that a deposed leader
+/// cannot extend a session or a lease.
 pub(super) async fn keep_alive(
     context: &Context,
     leader: &Leader,
@@ -140,7 +141,8 @@ pub(super) async fn keep_alive(
     })
 }
 
-/// Leases on open files, after a change of the lease epoch: grant first, read second.
+/// Grants leases on open files again after the lease epoch has changed. The leases are granted before the attributes
+/// are read.
 pub(super) async fn reclaim(
     context: &Context,
     leader: &Leader,
@@ -171,7 +173,7 @@ pub(super) async fn reclaim(
     Ok(MetadataReply::Reclaimed { held, sequence, generation: epoch })
 }
 
-/// A message about leases names only so many.
+/// Checks that a message about leases does not list too many inodes.
 pub(super) fn check_count(inodes: &[InodeId]) -> Result<(), ServiceError> {
     if inodes.len() > tunables().leases_per_message {
         let reason = format!("{} inodes in one message; at most {}", inodes.len(), tunables().leases_per_message);
@@ -180,7 +182,7 @@ pub(super) fn check_count(inodes: &[InodeId]) -> Result<(), ServiceError> {
     Ok(())
 }
 
-/// Waits until there are recalls for the session, at most `wait`.
+/// Waits at most `wait` for recalls for the session.
 pub(super) async fn poll(
     context: &Context,
     leader: &Leader,
@@ -199,7 +201,7 @@ pub(super) async fn poll(
                 return Err(ServiceError::SessionFenced { session });
             }
         }
-        // Before the recalls are taken: a recall that comes afterwards notifies.
+        // The subscription comes before the recalls are taken, so that a later recall wakes this task.
         let notify = leader.leases.session_notify(session);
         let notified = notify.notified();
         let events = leader.leases.take_recalls(session, context.clock.monotonic());
@@ -215,7 +217,7 @@ pub(super) async fn poll(
     }
 }
 
-/// The mount has answered a recall.
+/// Records that the client has acknowledged a recall.
 pub(super) fn recall_done(context: &Context, leader: &Leader, session: SessionId, ticket: u64, open: bool) {
     let now = context.clock.monotonic();
     leader.sessions.renew_if_known(session, now);
@@ -235,7 +237,7 @@ pub(super) async fn close(
         let view = context.fresh_view().await?;
         cluster::session(&*view, session).map_err(broken)?
     };
-    // Gone already: a retry of a close that was answered to nobody.
+    // If the session no longer exists, this is a retry of a close request whose response was lost.
     if let Some(record) = record {
         if record.epoch != epoch {
             return Err(ServiceError::SessionFenced { session });

@@ -17,10 +17,10 @@ use crate::leader::leadership::Leader;
 use crate::namespace::cluster;
 use crate::raft::{GroupStatus, MemberRole, MemberStatus};
 
-/// Longest wait for a member's clock.
+/// The timeout for querying a member's clock.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The whole cluster, as the leader knows it.
+/// Returns the status of the whole cluster, as the leader knows it.
 pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result<ClusterStatus, ServiceError> {
     context.group.linearize().await?;
     let group = context.group.status();
@@ -59,7 +59,7 @@ pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result
     })
 }
 
-/// When certificates end, as this server knows it.
+/// Returns the expiry times of the certificates that this server knows.
 pub(super) fn certificates(context: &Context, leader: &Leader) -> Vec<CertificateStatus> {
     let Some(known) = context.certificates.get() else { return Vec::new() };
     let group = context.group.status();
@@ -68,7 +68,7 @@ pub(super) fn certificates(context: &Context, leader: &Leader) -> Vec<Certificat
     known.report(&metadata.chain(chunk).collect(), context.clock.wall().seconds)
 }
 
-/// This server, leader or not.
+/// Returns the status of this server, whether or not it is the leader.
 pub(super) fn local(context: &Context) -> LocalStatus {
     let group = context.group.status();
     LocalStatus {
@@ -96,7 +96,7 @@ async fn metadata_status(context: &Context, member: &MemberStatus, group: &Group
     MetadataStatus { member: member.member.clone(), state, lag_entries, clock_skew_ms: skew }
 }
 
-/// How far the member's wall clock is ahead of this one, give or take half the time of the question.
+/// Returns how far the member's wall clock is ahead of this server's. The error is at most half the round-trip time.
 async fn clock_skew_ms(context: &Context, member: &MemberStatus) -> Option<i64> {
     let (asked, wall) = (context.clock.monotonic(), context.clock.wall().as_nanos());
     let answer = transport::request::<_, AdminReply>(
@@ -114,7 +114,7 @@ async fn clock_skew_ms(context: &Context, member: &MemberStatus) -> Option<i64> 
 }
 
 fn chunk_status(server: Server, timeout: Duration, now: Duration) -> ChunkStatus {
-    // A disk that is missing in the reports is still being opened.
+    // A disk that is missing from the reports is still being opened.
     let damaged = server.reports.len() < server.record.disks.len()
         || server.reports.iter().any(|disk| disk.failure.is_some() || disk.damaged_blocks > 0);
     let state = match server.seen {

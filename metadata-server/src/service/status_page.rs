@@ -1,5 +1,5 @@
-//! The status page: what `cairnctl status` says, for a browser, on every metadata server. Who does not lead asks the
-//! leader. The page is one file that asks for the newest figures by itself.
+//! The status page shows the output of `cairnctl status` in a browser. Every metadata server serves it, and followers
+//! get the data from the leader. The page is a single file that refreshes its data automatically.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::leader::context::Context;
 
 const PAGE: &str = include_str!("status_page.html");
 
-/// Browsers that ask at the same time share an answer that is no older.
+/// The time for which the status data is cached, so that concurrent browsers share one report.
 const FRESH: Duration = Duration::from_secs(1);
-/// Longest wait for the leader, or for another server when there is none.
+/// The timeout for a request to the leader, or to another server if there is no leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The page and its figures.
+/// Serves the page and its data.
 pub(super) struct StatusPage {
     context: Arc<Context>,
     newest: Mutex<Option<(Instant, String)>>,

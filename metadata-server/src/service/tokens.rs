@@ -16,7 +16,7 @@ use crate::namespace::command::Action;
 use crate::namespace::feature_level::TOKENS_LEVEL;
 use crate::namespace::{access, tokens};
 
-/// `AdminRequest::CreateToken`
+/// The arguments of `AdminRequest::CreateToken`.
 pub(super) struct Wanted {
     pub(super) roles: Vec<Role>,
     pub(super) uses: u32,
@@ -55,7 +55,7 @@ pub(super) async fn create(
     Ok(JoinToken { cluster: own.authority.cluster(), authority, secret, metadata })
 }
 
-/// Refuses a token whose restrictions would have no effect on a certificate that it yields.
+/// Rejects a token whose restrictions would have no effect on one of the certificates that are issued with it.
 pub(super) fn check_restrictions(terms: &TokenTerms) -> Result<(), ServiceError> {
     match terms.roles.iter().find(|role| **role != Role::Mount) {
         Some(role) if terms.grant != Grant::ALL => Err(invalid(format!(

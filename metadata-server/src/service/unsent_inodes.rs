@@ -1,5 +1,5 @@
-//! Requests for inodes that another client has created and not sent yet. An application there may have passed their
-//! numbers on, and every call that has returned must be visible.
+//! Handles requests for inodes that another client has created but not sent yet. An application on that client may have
+//! passed the inode numbers to other machines, and the effect of every call that has returned must be visible.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use crate::leader::leadership::Leader;
 use crate::namespace::cluster;
 use crate::storage::{ReadView, StorageError};
 
-/// Makes the clients that may have created these absent inodes send their operation logs. `folder` is the granted directory
-/// of the session that asks: it recalls no lease outside of it.
+/// Makes the clients that may have created these absent inodes send their operation logs. `folder` is the granted
+/// directory of the requesting session. No lease outside that directory is recalled.
 pub(super) async fn reveal(
     context: &Context,
     leader: &Arc<Leader>,
@@ -34,8 +34,8 @@ pub(super) async fn reveal(
     Ok(())
 }
 
-/// Returns the session that may have created an inode, and a directory that it holds. The recall of one directory makes it
-/// send everything.
+/// Returns the session that may have created an inode, and a directory that is delegated to it. Recalling one
+/// delegation makes the client send its whole operation log.
 fn maker(
     view: &dyn ReadView,
     leader: &Leader,

@@ -1,7 +1,7 @@
-//! How many bytes all mounts together may have acknowledged and not committed.
+//! Computes the budget: the total number of bytes that all clients may have acknowledged but not yet committed.
 //!
-//! A mount acknowledges bytes before their hash, and therefore their partition, is known. So every partition must keep
-//! a write quorum even if the whole budget is stored in it.
+//! A client acknowledges a write before the hash of its block, and therefore its partition, is known. Every partition
+//! must therefore keep a write quorum even if the whole budget is stored in that partition.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use cairn_common::partition_table::PartitionRow;
 /// A disk's reserve as its server reported it, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskReserve {
-    /// What it keeps.
+    /// The size of the disk's write reserve.
     pub reserve: u64,
-    /// What is free of all.
+    /// The total free space, including the reserve.
     pub room: u64,
-    /// The file system that it is on; 0: its own.
+    /// Identifies the file system that the disk is on. 0 means that the disk does not share its file system.
     pub file_system: u64,
 }
 
@@ -23,17 +23,19 @@ pub struct DiskReserve {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Usable {
     bytes: u64,
-    /// The disk accepts only acknowledged bytes.
+    /// The disk is full, and accepts only writes that a client has already acknowledged.
     is_full: bool,
 }
 
-/// The usable reserves of the disks that report. It does not change while no disk is full, comes or goes.
+/// The usable reserves of the disks that send reports. The value changes only if a disk is full, is added or is
+/// removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reserves(BTreeMap<DiskId, Usable>);
 
 impl Reserves {
-    /// Disks on one file system share its reserve. A full disk counts with what is left of the first half of its
-    /// reserve: the second half covers the bytes that it has received since its report.
+    /// Computes the usable reserves. Disks on the same file system share its reserve. For a full disk, only the
+    /// remainder of the first half of its reserve counts. The second half covers the bytes that the disk has received
+    /// since its report.
     pub fn of(live: &BTreeMap<DiskId, DiskReserve>) -> Self {
         let mut sharing: BTreeMap<u64, u64> = BTreeMap::new();
         for disk in live.values().filter(|disk| disk.file_system != 0) {
@@ -62,13 +64,14 @@ impl Reserves {
         match least {
             Some(bytes) if has_room => bytes / 2,
             Some(_) => 0,
-            // No owner reports, or there is no table yet. Any of the disks may become an owner.
+            // No owner sends reports, or there is no table yet. Any of the disks may become an owner.
             None => self.0.values().map(|disk| if disk.is_full { 0 } else { disk.bytes / 2 }).min().unwrap_or(0),
         }
     }
 
-    /// Returns what the best quorum of these owners has, or None if none of them reports. A quorum does without a
-    /// minority, of which the silent owners are the first. If more are silent, a put waits for them instead of failing.
+    /// Returns the smallest reserve in the best quorum of these owners, or None if none of them sends reports. A quorum
+    /// can omit a minority of the owners, and unresponsive owners are omitted first. If more owners are unresponsive, a
+    /// put waits for them instead of failing.
     fn needed_by(&self, owners: &[DiskId]) -> Option<Usable> {
         let mut live: Vec<Usable> = owners.iter().filter_map(|disk| self.0.get(disk).copied()).collect();
         let spare = live.len().saturating_sub(owners.len() / 2 + 1);
@@ -85,7 +88,7 @@ mod tests {
     use super::*;
 
     const WELL: DiskReserve = disk(100, 100, 0);
-    /// A full disk of which nothing may be used.
+    /// A full disk with no usable reserve.
     const EXHAUSTED: DiskReserve = disk(100, 50, 0);
 
     const fn disk(reserve: u64, room: u64, file_system: u64) -> DiskReserve {
@@ -97,7 +100,7 @@ mod tests {
         PartitionRow { current: ids(current), next: ids(next) }
     }
 
-    /// The disks are numbered from 0. Owners with higher numbers are silent.
+    /// Numbers the disks from 0. Owners with higher numbers count as unresponsive.
     fn reserves(disks: &[DiskReserve]) -> Reserves {
         Reserves::of(&(0..).map(DiskId).zip(disks.iter().copied()).collect())
     }

@@ -1,29 +1,29 @@
-//! Who may hold how much of the write reserve. Volatile: a new leader learns what sessions hold from their
-//! own reports.
+//! Divides the write reserve among the sessions. The ledger is kept only in memory: a new leader learns the space
+//! reservations from the clients' reports.
 //!
-//! The promise: the bytes that sessions hold or may assume to hold, all together, are no more than the
-//! budget was when the last of them was granted. Each counts with the larger of what it said it holds and
-//! what it was last answered, since an answer may be lost or on its way. So what is taken from one is given
-//! to another only when the first has said that it holds less.
+//! The ledger guarantees that the total of the reservations that clients hold, or may believe that they hold, does not
+//! exceed the budget at the time when the last of them was granted. A response may be lost or still in flight, so each
+//! session is charged the larger of the amount that it reported and the amount in the last response. Space is therefore
+//! reassigned only after its previous holder has reported that it holds less.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_common::ids::SessionId;
 use cairn_common::protocol::write_reserve::{ReserveReport, ReserveShare};
 
-/// The division of the budget.
+/// The division of the budget among the sessions.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// None until it is known.
+    /// The budget in bytes, or None while it is unknown.
     budget: Option<u64>,
     holders: BTreeMap<SessionId, Holder>,
-    /// Sessions of earlier leaders that have not said yet what they hold.
+    /// The sessions from earlier leaders' terms that have not reported their reservations yet.
     unheard: BTreeSet<SessionId>,
-    /// What all count together.
+    /// The total that is charged to all sessions.
     counted: u64,
-    /// What each may hold at most, so that all get a fair share.
+    /// The maximum reservation per session, chosen so that every session gets a fair share.
     cap: u64,
-    /// Reports since the cap was computed.
+    /// The number of reports since the cap was computed.
     reports: usize,
 }
 
@@ -42,37 +42,37 @@ impl Holder {
     }
 }
 
-/// Sums, for people.
+/// The totals of the ledger, for status reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// None until it is known.
+    /// The budget in bytes, or None while it is unknown.
     pub budget: Option<u64>,
-    /// What sessions hold or may assume to hold.
+    /// The total of the reservations that clients hold, or may believe that they hold.
     pub granted: u64,
-    /// Sessions that have met full disks.
+    /// The number of sessions that have encountered full disks.
     pub full: u32,
 }
 
 impl Ledger {
-    /// The ledger of a new leader, in a state with these sessions. Nobody is granted more than it holds
-    /// before each of them has reported or is gone.
+    /// Creates the ledger of a new leader, given the sessions in the replicated state. No reservation can grow until
+    /// each of these sessions has reported or ended.
     pub fn new(sessions: impl IntoIterator<Item = SessionId>) -> Self {
         Self { unheard: sessions.into_iter().collect(), ..Self::default() }
     }
 
-    /// The budget is known, or has changed.
+    /// Sets or updates the budget.
     pub fn set_budget(&mut self, budget: u64) {
         if self.budget.replace(budget) != Some(budget) {
             self.divide();
         }
     }
 
-    /// A session was opened under this leader.
+    /// Records a session that was opened under this leader.
     pub fn open(&mut self, session: SessionId) {
         self.holders.entry(session).or_default();
     }
 
-    /// A session is over: it holds nothing.
+    /// Removes a session that has ended, and releases its reservation.
     pub fn end(&mut self, session: SessionId) {
         self.unheard.remove(&session);
         if let Some(holder) = self.holders.remove(&session) {
@@ -80,20 +80,22 @@ impl Ledger {
         }
     }
 
-    /// Ends all sessions but these.
+    /// Removes all sessions for which `is_open` returns false.
     pub fn retain(&mut self, mut is_open: impl FnMut(SessionId) -> bool) {
         let known = self.holders.keys().chain(&self.unheard);
         let gone: Vec<SessionId> = known.copied().filter(|session| !is_open(*session)).collect();
         gone.into_iter().for_each(|session| self.end(session));
     }
 
-    /// A report that was made after the session has heard all answers of earlier leaders. Answers what it may
-    /// hold from now on; None while that is not known: what it has stays.
+    /// Handles a report, which the client must have made after it received all responses from earlier leaders. Returns
+    /// the session's new reservation. Returns None while the budget is unknown, in which case the client keeps its
+    /// current reservation.
     pub fn report(&mut self, session: SessionId, report: ReserveReport) -> Option<ReserveShare> {
         let holder = self.holders.get(&session).copied().unwrap_or_default();
         self.unheard.remove(&session);
         if report.number <= holder.number {
-            // A copy. Whoever waits for an answer to the newest report gets the same once more.
+            // The report is a duplicate. The client may still be waiting for the response to its newest report, so that
+            // response is repeated.
             let full = self.budget == Some(0);
             return self.budget.map(|_| ReserveShare { granted: holder.granted, full });
         }
@@ -118,13 +120,14 @@ impl Ledger {
         share
     }
 
-    /// Sums.
+    /// Returns the totals.
     pub fn totals(&self) -> Totals {
         let full = self.holders.values().filter(|holder| holder.full).count();
         Totals { budget: self.budget, granted: self.counted, full: u32::try_from(full).unwrap_or(u32::MAX) }
     }
 
-    /// Computes the cap: with it everybody who wants less than others gets that, and the others get the same.
+    /// Computes the cap for max-min fairness: sessions that want less than the cap get what they want, and all other
+    /// sessions get equal shares.
     fn divide(&mut self) {
         self.reports = 0;
         let mut wanted: Vec<u64> = self.holders.values().map(|holder| holder.wanted).collect();
@@ -140,7 +143,7 @@ impl Ledger {
             left -= wanted;
             sharers -= 1;
         }
-        // There is enough for all.
+        // The budget covers all requests.
         self.cap = u64::MAX;
     }
 }

@@ -1,6 +1,6 @@
-//! The write reserve: room on every disk that is kept for bytes which a mount has acknowledged to a program
-//! and not committed yet. [`Reserves`] says how much of it there is, [`ledger`] who may hold how much. Pure:
-//! no clock, no tasks; the service brings reports in and carries answers out.
+//! The write reserve is space on every disk that is set aside for writes that a client has acknowledged to an
+//! application but not yet committed. [`Reserves`] computes its size, and [`ledger`] divides it among the sessions. The
+//! module is pure and has no clock or tasks. The service passes in the reports and sends the responses.
 
 mod budget;
 mod ledger;

@@ -1,9 +1,9 @@
-//! Machines that are drained, in the same world.
+//! Tests of drained machines, in the simulation of the parent module.
 
 use super::*;
 
 impl World {
-    /// Its disks count for nothing from now on, or count again.
+    /// Sets the weight of a machine's disks to zero, or restores it.
     fn drain(&mut self, index: usize, is_drained: bool) {
         if is_drained {
             self.drained.insert(index)
@@ -20,8 +20,8 @@ impl World {
     }
 }
 
-/// Whoever takes a machine away when it is drained and every block has its copies loses nothing, whatever is written and
-/// whoever leads meanwhile. No block has fewer copies on the way.
+/// No data is lost if a machine is removed when it is drained and every block has all its replicas, regardless of
+/// concurrent writes and leader changes. No block falls below a write quorum of replicas during the drain.
 #[test]
 fn a_drained_machine_can_be_taken_away() {
     for seed in 0..seeds() {
@@ -46,7 +46,7 @@ fn a_drained_machine_can_be_taken_away() {
                 ticks += 1;
                 assert!(ticks < 1000, "seed {seed}, round {round}: {} partitions are left", world.partitions_of(index));
             }
-            // It is thrown away, and another one comes.
+            // The machine is replaced by a new one.
             world.machines[index] = world.new_machine();
             assert_eq!(world.lost(), 0, "seed {seed}, round {round}");
             world.drain(index, false);
@@ -57,7 +57,7 @@ fn a_drained_machine_can_be_taken_away() {
     }
 }
 
-/// A drained machine has data again for as long as nobody else can have all copies.
+/// A drained machine stores data again while the other machines are too few for all replicas.
 #[test]
 fn a_drained_machine_helps_out_while_another_one_is_lost() {
     for seed in 0..seeds() {

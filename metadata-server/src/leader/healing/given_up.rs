@@ -1,10 +1,10 @@
-//! An administrator starts repair early, and the absent servers return at any time.
+//! Tests in which an administrator starts repair early, and the absent servers return at any time.
 
 use super::*;
 use crate::leader::early_repair::{choose, outlook_of};
 
 impl World {
-    /// Does what `cairnctl repair` does, and returns how many servers were given up.
+    /// Does what `cairnctl repair` does, and returns the number of servers whose wait was ended.
     fn start_repair(&self, names: &[&str]) -> Result<usize, String> {
         let (registry, timings) = (&self.leader.chunk_servers, &self.timings);
         let (servers, names) = (registry.servers(), names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>());

@@ -1,5 +1,5 @@
-//! Decides a batch as its operations would be decided one by one: each is checked against the state that the earlier ones
-//! leave, and one that is not allowed fails alone.
+//! Authorizes a batch as if its operations were sent one by one. Each operation is checked against the state after the
+//! earlier operations. A forbidden operation fails without affecting the others.
 
 use cairn_common::protocol::metadata::{LoggedOperation, Mutation, OpenMode};
 
@@ -9,15 +9,16 @@ use crate::namespace::access;
 use crate::namespace::dry_run::DryRun;
 
 impl Check<'_> {
-    /// Replaces each operation that is not allowed by one that fails. Refuses a batch of which nothing is allowed.
+    /// Replaces each forbidden operation with an operation that fails. Rejects the batch if all its operations are
+    /// forbidden.
     pub(super) fn batch(&mut self, operations: &mut [LoggedOperation]) -> Result<(), Refusal> {
         if self.is_unlimited() {
             return Ok(());
         }
         let mut dry_run = DryRun::new(self.view, self.session);
-        // The leader's cache must not learn where inodes are in a state that may never come about.
+        // The leader's cache must not record inode locations from a dry run, whose state may never become real.
         let locations = Locations::default();
-        // A number that was not reserved may go to another client's inode before the batch is applied.
+        // An inode number that was not reserved may be assigned to another client's inode before the batch is applied.
         let last_inode = access::last_inode(self.view)?;
         let count = operations.len();
         for (number, operation) in (0..).zip(operations) {

@@ -1,4 +1,4 @@
-//! Compares what a request needs of an inode with the grant and the state.
+//! Checks the access that a request needs to an inode against the grant and the state.
 
 use cairn_common::grant_rules::{InodeFacts, Need, protects_entries};
 use cairn_common::ids::{InodeId, SessionId};
@@ -10,8 +10,9 @@ use crate::leader::access::Locations;
 use crate::namespace::{self, access};
 use crate::storage::{ReadView, StorageError};
 
-/// No inode ever has this number. It replaces one that is absent: the request then fails as it does for any removed inode,
-/// and cannot reach an inode that gets the number after the check.
+/// An inode number that is never assigned. It replaces the number of an absent inode in a request. The request then
+/// fails as it does for any removed inode, and cannot reach an inode that is assigned the original number after the
+/// check.
 pub(super) const NO_INODE: InodeId = InodeId(0);
 
 /// Why a request is not admitted.
@@ -62,8 +63,8 @@ impl<'c> Check<'c> {
         self.demand(!self.grant.read_only, "may only read")
     }
 
-    /// Refuses the request unless the grant allows this use of the inode, or the inode is absent. Returns its attributes
-    /// if they can matter: it exists and the grant has limits.
+    /// Rejects the request unless the grant allows this use of the inode, or the inode is absent. Returns the
+    /// attributes of the inode if further checks may need them, that is, if it exists and the grant is restricted.
     pub(super) fn require(&mut self, inode: &mut InodeId, need: Need) -> Result<Option<Attributes>, Refusal> {
         if self.is_unlimited() {
             if !namespace::exists(self.view, *inode)? {
@@ -89,7 +90,7 @@ impl<'c> Check<'c> {
         inodes.try_for_each(|mut inode| self.require(&mut inode, need).map(drop))
     }
 
-    /// Requires the right to remove or replace a name.
+    /// Requires the permission to remove or replace a directory entry.
     pub(super) fn require_removal(&mut self, parent: &mut InodeId, name: &Name) -> Result<(), Refusal> {
         let directory = self.require(parent, Need::ChangeEntries)?;
         if directory.is_some_and(|directory| protects_entries(&self.grant, &directory)) {
@@ -98,8 +99,8 @@ impl<'c> Check<'c> {
         Ok(())
     }
 
-    /// Keeps the allowed items of a request that treats each inode separately. One inode that was moved or removed must
-    /// not fail the others.
+    /// Keeps only the allowed items of a request that treats each inode separately. An inode that was moved or removed
+    /// must not make the request fail for the other inodes.
     pub(super) fn retain<T>(
         &self,
         items: &mut Vec<T>,
@@ -124,7 +125,7 @@ impl<'c> Check<'c> {
             return Ok(None);
         };
         if facts.attributes.links == 0 && self.grant.folder != InodeId::ROOT {
-            // A file without a name is in no directory. It is removed for all sessions that do not have it open.
+            // An unlinked file is in no directory. It counts as absent for all sessions that do not have it open.
             return Ok(facts.is_open().then_some(facts));
         }
         facts.is_outside = !self.locations.lies_within(self.view, inode, self.grant.folder)?;

@@ -1,6 +1,7 @@
 //! Decides what a client's request may do under the grant of its certificate. Every request passes [`admit`] before it
-//! has any effect. `rules` has one rule for each kind of request, `check` applies rules to the state, and `batch` does that
-//! for each operation of a batch. The rights on a single inode are in [`cairn_common::grant_rules`].
+//! has any effect. `rules` has one rule for each kind of request, `check` applies the rules to the state, and `batch`
+//! does so for each operation of a batch. The permissions on a single inode are defined in
+//! [`cairn_common::grant_rules`].
 
 // A new kind of request must not compile until it has a rule.
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
@@ -33,7 +34,7 @@ pub(super) struct Admission {
     denied: Vec<u32>,
 }
 
-/// Refuses a request with `Forbidden`, or changes it to what may be carried out.
+/// Rejects a request with `Forbidden`, or restricts it to what the grant allows.
 pub(super) async fn admit(
     context: &Context,
     leader: &Arc<Leader>,
@@ -56,7 +57,8 @@ pub(super) async fn admit(
     Ok(admission)
 }
 
-/// Applies the rules to the current state. Returns the inodes of the request that do not exist, unless it hides them.
+/// Applies the rules to the current state. Returns the inodes of the request that do not exist, unless `hides_absent`
+/// is set.
 fn decide(
     context: &Context,
     leader: &Leader,
@@ -74,8 +76,9 @@ fn decide(
         }
         Err(Refusal::Storage(error)) => Err(broken(error)),
         Err(Refusal::Forbidden(reason)) => {
-            // A change can take away the right that it needed. Its retry must still get the remembered result, or the
-            // client would use the sequence number again. The state machine does not look at the mutation of a retry.
+            // A mutation can remove the permission that it needed. Its retry must still get the remembered result,
+            // because the client would otherwise reuse the sequence number. The state machine ignores the mutation in a
+            // retry.
             if let MetadataRequest::Mutate { stamp, mutation, taken_for, .. } = message
                 && access::was_applied(&*view, stamp).map_err(broken)?
             {
@@ -109,7 +112,7 @@ pub(super) fn limit_reply(
     if let MetadataReply::Answered { answer: Ok(QueryResult::Names(names)), .. } = reply {
         names.retain(|name| need_to_read_xattr(name) != Need::Administer);
     }
-    // A file that may only be written can be opened, too.
+    // A client can also open a file that it may only write, and must then not receive its extents.
     if let MetadataReply::Mutated { result: Ok(MutationResult::Opened { attributes, extents, .. }), .. } = reply {
         let facts = access::facts(&*context.group.view(), *session, attributes.inode).map_err(broken)?;
         if !facts.is_some_and(|facts| facts.allow(grant, Need::Read)) {
@@ -119,8 +122,9 @@ pub(super) fn limit_reply(
     Ok(())
 }
 
-/// Returns those of the sessions that may read all these files. A session is registered as a reader of files that lose
-/// their last name if it says that it has one open, or does not respond. That must not give it access that it did not have.
+/// Returns the sessions that may read all these files. When the last link to a file is removed, a session is registered
+/// as a reader if it reports the file as open or does not respond. That must not give the session access that it did
+/// not have.
 pub(super) fn permitted_readers(
     context: &Context,
     leader: &Leader,
@@ -132,7 +136,7 @@ pub(super) fn permitted_readers(
         let view = context.group.view();
         let grant = match access::session_owner(&*view, session)? {
             Some(certificate) => access::grant_of(&*view, &certificate)?,
-            // The session is older than grants.
+            // The session was opened before the cluster supported grants.
             None => Some(Grant::ALL),
         };
         let Some(grant) = grant else { continue };

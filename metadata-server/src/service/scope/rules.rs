@@ -1,5 +1,5 @@
-//! The rule for each kind of request, query and mutation. No pattern has a wildcard, so a new kind has no rights until it
-//! gets a rule here.
+//! The authorization rule for each kind of request, query and mutation. No pattern has a wildcard, so a new kind does
+//! not compile until it has a rule here.
 
 use cairn_common::grant_rules::{
     Need, limit_changes, may_set_setgid, need_to_change, need_to_read_xattr, need_to_remove_xattr, need_to_set_xattr,
@@ -51,7 +51,7 @@ impl Check<'_> {
             | MetadataRequest::Describe { .. }
             | MetadataRequest::Rights { .. }
             | MetadataRequest::Grant { .. } => Ok(()),
-            // Every reader needs the table, and can meet a damaged replica.
+            // Every reader needs the partition table, and may encounter a damaged replica.
             MetadataRequest::PartitionTable { .. }
             | MetadataRequest::WholeTable { .. }
             | MetadataRequest::ReportDamage { .. } => Ok(()),
@@ -130,9 +130,9 @@ impl Check<'_> {
                 self.require_removal(new_parent, new_name)
             }
             Mutation::SetLock { lock, .. } => self.lock(lock),
-            // These return what the session has, and ignore the rest.
+            // These release only what the session holds, and ignore anything else.
             Mutation::GiveUpExclusive { .. } | Mutation::Unlock { .. } => Ok(()),
-            // In a batch, it recalls the leases on a file without a name.
+            // This needs a check because, in a batch, it recalls the leases on an unlinked file.
             Mutation::Release { opens } => self.retain(opens, |(inode, _)| *inode, Need::Reach),
             Mutation::Accessed { accesses } => {
                 self.demand_writable()?;
@@ -142,7 +142,8 @@ impl Check<'_> {
                 self.demand_writable()?;
                 self.retain(inodes, |inode| *inode, Need::Write)
             }
-            // A client with reserved numbers acknowledges changes of names before the server has checked them.
+            // A client with reserved inode numbers acknowledges namespace operations before the server has checked
+            // them.
             Mutation::ReserveInodes { .. } => {
                 self.demand_writable()?;
                 self.demand(self.grant.users == Grant::ALL.users, "is for some users only and cannot delay changes")
@@ -160,13 +161,14 @@ impl Check<'_> {
         self.require(inode, need).map(drop)
     }
 
-    /// Only root changes a program and leaves it its setuid and setgid bits.
+    /// Checks a write. Only root can modify a file without clearing its setuid and setgid bits.
     fn write(&mut self, inode: &mut InodeId, clear_suid_sgid: &mut bool) -> Result<(), Refusal> {
         *clear_suid_sgid |= !self.grant.has_root();
         self.change(inode, Need::Write)
     }
 
-    /// As on Linux, any descriptor allows `flock`, and an exclusive `fcntl` lock needs one for writing.
+    /// Checks a lock request. As on Linux, `flock` works on any file descriptor, and an exclusive `fcntl` lock requires
+    /// write access.
     fn lock(&mut self, lock: &mut LockRequest) -> Result<(), Refusal> {
         if !lock.write {
             return self.require(&mut lock.inode, Need::ReadOrWrite).map(drop);
@@ -196,7 +198,8 @@ impl Check<'_> {
             *id = NOBODY;
         }
         let Some(directory) = self.require(parent, Need::ChangeEntries)? else { return Ok(()) };
-        // A setgid directory passes its group on. Its owner could set that bit between this check and the change.
+        // New files inherit the group of a setgid directory. The directory's owner could set that bit between this
+        // check and the mutation.
         let may_inherit = directory.mode & SETGID != 0 || self.grant.speaks_for(directory.uid);
         if may_inherit && *node != NewNode::Directory && !may_set_setgid(&self.grant, NodeKind::File, directory.gid) {
             *mode &= !SETGID;

@@ -129,7 +129,8 @@ impl Acquaintances {
             held: *held,
         });
         let text = toml::to_string(&Text { version: 1, member: member.collect() }).map_err(io::Error::other)?;
-        durable_file::write(&self.file, text.as_bytes()).map_err(io::Error::other)?;
+        let written = durable_file::write(&self.file, text.as_bytes()).map_err(io::Error::other);
+        written.inspect_err(|_| self.known.lock().written = false)?;
         self.known.lock().durable = peers.into_iter().map(|(peer, _)| peer).collect();
         Ok(())
     }
@@ -160,6 +161,21 @@ mod tests {
         acquaintances.write().unwrap();
         acquaintances.holds(peer(3), 80);
         assert_eq!(Acquaintances::open(folder.path()).unwrap().held(peer(3)), Some(90));
+    }
+
+    #[tokio::test]
+    async fn a_failed_write_is_repeated() {
+        let parent = tempfile::tempdir().unwrap();
+        let [directory, moved] = ["data", "moved"].map(|name| parent.path().join(name));
+        std::fs::create_dir(&directory).unwrap();
+        let acquaintances = Arc::new(Acquaintances::open(&directory).unwrap());
+        acquaintances.meet(peer(2)).await.unwrap();
+        acquaintances.holds(peer(2), 7);
+        std::fs::rename(&directory, &moved).unwrap();
+        acquaintances.write().unwrap_err();
+        std::fs::rename(&moved, &directory).unwrap();
+        acquaintances.write().unwrap();
+        assert_eq!(Acquaintances::open(&directory).unwrap().held(peer(2)), Some(7));
     }
 
     #[test]

@@ -1,12 +1,12 @@
-//! Addresses as people write them: `192.0.2.1:7001`, `[2001:db8::1]:7001`, or with a host name in front of the port. Names
-//! are looked up once, when a program starts or a command is called.
+//! Parses addresses such as `192.0.2.1:7001`, `[2001:db8::1]:7001`, or a host name followed by a port. Host names are
+//! resolved once, when a daemon starts or a command runs.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
-/// All addresses that a text stands for, at least one.
+/// Returns all addresses that `text` resolves to. The list is never empty.
 fn all(text: &str) -> Result<Vec<SocketAddr>, String> {
     if let Ok(address) = text.parse() {
         return Ok(vec![address]);
@@ -20,23 +20,24 @@ fn all(text: &str) -> Result<Vec<SocketAddr>, String> {
     if found.is_empty() { Err(format!("the host of {text:?} has no address")) } else { Ok(found) }
 }
 
-/// The address that a text stands for; of several the first of IPv4.
+/// Resolves `text` to one address. If there are several, the first IPv4 address is preferred.
 pub fn one(text: &str) -> Result<SocketAddr, String> {
     let found = all(text)?;
     Ok(*found.iter().find(|address| address.is_ipv4()).unwrap_or(&found[0]))
 }
 
-/// The address of a machine, without a port.
+/// Resolves a host name or IP address that has no port.
 pub fn machine(text: &str) -> Result<IpAddr, String> {
     text.parse().or_else(|_| one(&format!("{text}:1")).map(|address| address.ip()))
 }
 
-/// An address of a configuration.
+/// Deserializes one address from a configuration file.
 pub(crate) fn read_one<'de, D: Deserializer<'de>>(input: D) -> Result<Option<SocketAddr>, D::Error> {
     one(&String::deserialize(input)?).map(Some).map_err(D::Error::custom)
 }
 
-/// The addresses of all servers of a list. A name that nobody knows now costs nothing as long as others are known.
+/// Deserializes a list of servers into all of their addresses. An entry that cannot be resolved is ignored as long as
+/// another entry can be.
 pub(crate) fn read_all<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<SocketAddr>, D::Error> {
     let (mut found, mut unknown) = (Vec::new(), None);
     for text in Vec::<String>::deserialize(input)? {

@@ -1,5 +1,6 @@
-//! The file of a backup of the metadata: `{magic 8}{version u32}`, the head, the pages, an empty page, and the BLAKE3
-//! hash of all that. Head and pages are `{length u32}{bytes}`; numbers are little endian.
+//! The file format of a metadata backup. A file consists of `{magic 8}{version u32}`, the header, the pages, an empty
+//! page, and the BLAKE3 hash of everything before the hash. The header and each page are stored as `{length
+//! u32}{bytes}`. Numbers are little-endian.
 
 use std::io::{self, Read, Write};
 
@@ -16,14 +17,14 @@ const VERSION: u32 = 1;
 /// A key and its value.
 pub type Record = (Bytes, Bytes);
 
-/// Writes the file. It is none before [`Self::finish`].
+/// Writes a backup file. The file is not valid until [`Self::finish`] has been called.
 pub struct BackupWriter<W> {
     output: W,
     hash: Hasher,
 }
 
 impl<W: Write> BackupWriter<W> {
-    /// Begins with the head.
+    /// Starts a backup file by writing its header.
     pub fn new(output: W, head: &BackupHead) -> io::Result<Self> {
         let mut writer = Self { output, hash: Hasher::new() };
         writer.write(MAGIC)?;
@@ -37,7 +38,7 @@ impl<W: Write> BackupWriter<W> {
         if records.is_empty() { Ok(()) } else { self.piece(records) }
     }
 
-    /// Ends the file; durable it is not yet.
+    /// Writes the end of the file. The caller must still sync the file to make it durable.
     pub fn finish(mut self) -> io::Result<W> {
         self.piece(&[])?;
         self.output.write_all(self.hash.finalize().as_bytes())?;
@@ -56,14 +57,15 @@ impl<W: Write> BackupWriter<W> {
     }
 }
 
-/// Reads the file. What it gives counts only when [`Self::records`] has answered None: then all of it was whole.
+/// Reads a backup file. The caller may trust the records only after [`Self::records`] has returned `None`, because the
+/// checksum is verified at the end of the file.
 pub struct BackupReader<R> {
     input: R,
     hash: Hasher,
 }
 
 impl<R: Read> BackupReader<R> {
-    /// Reads the head.
+    /// Reads the header.
     pub fn new(input: R) -> io::Result<(Self, BackupHead)> {
         let mut reader = Self { input, hash: Hasher::new() };
         let mut begin = [0; MAGIC.len() + 4];
@@ -78,7 +80,7 @@ impl<R: Read> BackupReader<R> {
         Ok((reader, head))
     }
 
-    /// The next records; None at the end of a file that is whole.
+    /// Returns the next page of records, or `None` at the end of an intact file.
     pub fn records(&mut self) -> io::Result<Option<Vec<Record>>> {
         let page = self.piece()?;
         if !page.is_empty() {

@@ -1,5 +1,5 @@
-//! Names of blocks. A block is named by its pool and the BLAKE3 hash of its bytes as stored on the
-//! wire, so equal bytes in one pool have one name.
+//! Block IDs. A block is identified by its pool and by the BLAKE3 hash of its bytes as they are sent and stored, so
+//! identical data in one pool has the same ID.
 
 use std::fmt;
 
@@ -17,7 +17,8 @@ impl BlockHash {
         Self(*blake3::hash(bytes).as_bytes())
     }
 
-    /// Into which of so many equal parts it falls: its leading bits. `parts` is a power of two.
+    /// Divides the hash space into `parts` equal ranges and returns the index of the range that contains this hash,
+    /// which is given by its leading bits. `parts` must be a power of two.
     pub fn part(&self, parts: u32) -> u32 {
         debug_assert!(parts.is_power_of_two());
         let lead = u32::from_be_bytes([self.0[0], self.0[1], self.0[2], self.0[3]]);
@@ -34,7 +35,7 @@ impl fmt::Debug for BlockHash {
     }
 }
 
-/// The name of a block: {pool, hash}.
+/// The ID of a block, which consists of its pool and its hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BlockId {
     /// The pool that the block belongs to.
@@ -44,7 +45,7 @@ pub struct BlockId {
 }
 
 impl BlockId {
-    /// The partition of its pool that the block falls into, in a cluster whose default pool has so many.
+    /// Returns the partition that the block belongs to. `partitions` is the number of partitions of the default pool.
     pub fn partition(&self, partitions: u32) -> PartitionId {
         let of_pool = self.pool.partitions(partitions);
         PartitionId(of_pool.start + self.hash.part(of_pool.end - of_pool.start))

@@ -1,17 +1,16 @@
-//! Verified partial reads by the BLAKE3 tree: a server sends the groups of a block that a reader
-//! asked for and a proof of logarithmic size, and the reader checks both against the block's name.
+//! Verifies partial reads with the BLAKE3 hash tree. A chunk server sends the requested groups of a block together with
+//! a proof of logarithmic size, and the reader checks both against the block hash.
 //!
-//! The algorithm is section 2.1 of the BLAKE3 paper (O'Connor, Aumasson, Neves, Wilcox-O'Hearn, 2020)
-//! with groups of [`VERIFY_GROUP_BYTES`] as leaves, as in the Bao construction. A *chaining value*
-//! is the hash of a subtree that is not the root.
+//! The algorithm is that of section 2.1 of the BLAKE3 paper (O'Connor, Aumasson, Neves, Wilcox-O'Hearn, 2020), with
+//! groups of [`VERIFY_GROUP_BYTES`] as leaves, as in the Bao construction. A *chaining value* is the hash of a subtree
+//! that is not the root.
 //!
-//! The proof holds the chaining values of the largest subtrees that the data do not touch, in the
-//! order of a left-to-right walk of the tree; a proof for the whole block, and any proof of a block
-//! of one group, is empty.
+//! The proof contains the chaining values of the largest subtrees that do not overlap the data, from left to right. The
+//! proof is empty if the data is the whole block, which is always the case for a block of one group.
 //!
-//! What is proven: the data are the block's bytes at `data_offset`. The *length* of the block is
-//! proven only when the data reach its end; a reader takes the length from its own metadata, never
-//! from the server. Nothing here does IO or allocates by a number that came from a peer.
+//! Verification proves that the data equals the bytes of the block at `data_offset`. It proves the *length* of the
+//! block only if the data reaches the end of the block, so a reader takes the length from its own metadata and never
+//! from the server. This module performs no I/O, and no allocation size depends on a number received from a peer.
 
 use std::ops::Range;
 
@@ -21,33 +20,33 @@ use blake3::hazmat::{ChainingValue, HasherExt, Mode, left_subtree_len, merge_sub
 use crate::block::BlockHash;
 use crate::limits::VERIFY_GROUP_BYTES;
 
-/// Bytes of a chaining value, in a proof and on disk.
+/// The size of a chaining value in bytes, both in a proof and on disk.
 pub const CHAINING_VALUE_BYTES: usize = 32;
 
 const GROUP: u32 = VERIFY_GROUP_BYTES as u32;
 
-/// Why data from a server are not the block's bytes. All of them mean: ask another replica.
+/// The reason why data from a server failed verification. In every case the caller should try another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerifyError {
-    /// The data are not whole groups of a block of this length.
+    /// The data does not consist of whole groups of a block of this length.
     #[error("{data_bytes} bytes at {data_offset} are not whole groups of a block of {block_bytes} bytes")]
     Shape {
         /// Length of the block.
         block_bytes: u32,
-        /// Where the data begin.
+        /// The offset of the data in the block.
         data_offset: u32,
-        /// How many there are.
+        /// The length of the data.
         data_bytes: usize,
     },
-    /// The proof has another length than these groups need.
+    /// The proof has the wrong length for these groups.
     #[error("proof of {have} bytes where {want} are needed")]
     ProofLength {
-        /// Bytes that it has.
+        /// The actual length in bytes.
         have: usize,
-        /// Bytes that it must have.
+        /// The expected length in bytes.
         want: usize,
     },
-    /// Data and proof do not hash to the block's name.
+    /// The hash computed from the data and the proof differs from the block hash.
     #[error("data do not hash to the block's name")]
     Hash,
 }
@@ -55,14 +54,15 @@ pub enum VerifyError {
 /// The hash of a block and the chaining values of its groups, computed in one pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockTree {
-    /// The block's name in its pool.
+    /// The block hash.
     pub hash: BlockHash,
-    /// One chaining value a group, in order; empty for a block of one group, which its hash checks.
+    /// The chaining value of each group, in order. Empty if the block has only one group, because the block hash is
+    /// enough to verify that group.
     pub groups: Vec<ChainingValue>,
 }
 
 impl BlockTree {
-    /// Hashes a block, which has at least 1 byte and at most `u32::MAX`.
+    /// Hashes a block, whose length must be between 1 and `u32::MAX` bytes.
     pub fn of(block: &[u8]) -> Self {
         if block.len() <= VERIFY_GROUP_BYTES {
             return Self { hash: BlockHash::of(block), groups: Vec::new() };
@@ -76,12 +76,12 @@ impl BlockTree {
     }
 }
 
-/// Groups of a block; a block has at least one.
+/// Returns the number of groups in a block, which is at least one.
 pub fn group_count(block_bytes: u32) -> u32 {
     block_bytes.div_ceil(GROUP).max(1)
 }
 
-/// Chaining values that are kept for a block: none for a block of one group.
+/// Returns the number of chaining values that are stored for a block. None are stored for a block of one group.
 pub fn stored_group_count(block_bytes: u32) -> u32 {
     match group_count(block_bytes) {
         1 => 0,
@@ -89,8 +89,8 @@ pub fn stored_group_count(block_bytes: u32) -> u32 {
     }
 }
 
-/// Bytes `[start, end)` of the groups that cover `length` bytes from `offset` on, cut at the end of
-/// the block; None when there are no such bytes.
+/// Returns the byte range of the groups that cover `length` bytes starting at `offset`, truncated at the end of the
+/// block. Returns `None` if the requested range contains no byte of the block.
 pub fn covering_groups(block_bytes: u32, offset: u32, length: u32) -> Option<Range<u32>> {
     if offset >= block_bytes || length == 0 {
         return None;
@@ -100,9 +100,8 @@ pub fn covering_groups(block_bytes: u32, offset: u32, length: u32) -> Option<Ran
     Some(offset / GROUP * GROUP..end.min(u64::from(block_bytes)) as u32)
 }
 
-/// The hash of a block of more than one group from the chaining values of all its groups. With
-/// another number of values than the length asks for the answer is the hash of nothing, which
-/// equals no name.
+/// Computes the hash of a block with more than one group from the chaining values of all its groups. If the number of
+/// values does not match `block_bytes`, the result is all zeros, which matches no block hash.
 pub fn root_of(groups: &[ChainingValue], block_bytes: u32) -> BlockHash {
     if groups.len() < 2 || groups.len() != group_count(block_bytes) as usize {
         return BlockHash([0; 32]);
@@ -113,8 +112,8 @@ pub fn root_of(groups: &[ChainingValue], block_bytes: u32) -> BlockHash {
     BlockHash(*merge_subtrees_root(&left, &right, Mode::Hash).as_bytes())
 }
 
-/// The proof for the groups in `data` (see [`covering_groups`]) from the chaining values of all
-/// groups ([`BlockTree::groups`]).
+/// Builds the proof for the groups in `data` (see [`covering_groups`]) from the chaining values of all groups
+/// ([`BlockTree::groups`]).
 pub fn proof(groups: &[ChainingValue], block_bytes: u32, data: &Range<u32>) -> Vec<u8> {
     let mut proof = Vec::new();
     if groups.len() == group_count(block_bytes) as usize {
@@ -129,8 +128,8 @@ pub fn proof(groups: &[ChainingValue], block_bytes: u32, data: &Range<u32>) -> V
     proof
 }
 
-/// Checks that `data` are the bytes from `data_offset` on of the block named `hash`, which is
-/// `block_bytes` long. A whole block costs one plain hash.
+/// Checks that `data` is the content at `data_offset` of the block with the given `hash` and a length of `block_bytes`.
+/// Verifying a whole block costs one ordinary hash computation.
 pub fn verify(
     hash: &BlockHash,
     block_bytes: u32,
@@ -173,7 +172,7 @@ pub fn group_is_whole(hash: &BlockHash, groups: &[ChainingValue], offset: u32, g
     }
 }
 
-/// Data and proof of an answer, consumed along the walk.
+/// The data and proof of a response, which are consumed while the tree is traversed.
 struct Source<'a> {
     range: Range<u32>,
     data: &'a [u8],
@@ -183,7 +182,7 @@ struct Source<'a> {
 impl Source<'_> {
     fn chaining_value(&mut self, offset: u64, length: u64) -> ChainingValue {
         match position(offset, length, &self.range) {
-            // The number of siblings was checked against the length of the proof; zeros hash to no name.
+            // The length of the proof was already checked. If a value were missing, the zeros would fail verification.
             Position::Outside => self.proof.next().copied().unwrap_or_default(),
             Position::Inside => {
                 let start = (offset - u64::from(self.range.start)) as usize;
@@ -229,12 +228,12 @@ fn walk(offset: u64, length: u64, range: &Range<u32>, visit: &mut impl FnMut(u64
     }
 }
 
-/// Chaining value of the subtree that begins at `offset` and has these bytes.
+/// Returns the chaining value of the subtree that starts at `offset` and contains `bytes`.
 fn subtree(bytes: &[u8], offset: u64) -> ChainingValue {
     Hasher::new().set_input_offset(offset).update(bytes).finalize_non_root()
 }
 
-/// Chaining value of a subtree of `length` bytes from those of its groups.
+/// Computes the chaining value of a subtree of `length` bytes from the chaining values of its groups.
 fn fold(groups: &[ChainingValue], length: u64) -> ChainingValue {
     match groups {
         [only] => *only,
@@ -246,7 +245,7 @@ fn fold(groups: &[ChainingValue], length: u64) -> ChainingValue {
     }
 }
 
-/// Groups in the left half of a subtree of more than one group.
+/// Returns the number of groups in the left child of a subtree that has more than one group.
 fn left_groups(length: u64) -> usize {
     (left_subtree_len(length) / u64::from(GROUP)) as usize
 }
@@ -267,7 +266,7 @@ mod tests {
             .collect()
     }
 
-    /// Sizes around every group boundary of a small tree, and a few of large ones.
+    /// Returns block sizes around every group boundary of small trees, and around a few boundaries of large trees.
     fn sizes() -> Vec<usize> {
         let mut sizes: Vec<usize> = vec![1, 2, 1023, 1024, 1025, 4096];
         for groups in (1..=17).chain([31, 32, 33, 64, 255, 256]) {
@@ -360,13 +359,13 @@ mod tests {
             let mut proof = proof(&tree.groups, size, &range);
             prop_assert_eq!(verify(&tree.hash, size, range.start, &data, &proof), Ok(()));
 
-            // A wrong length: refused if the data reach the end, or if it changes the tree around them;
-            // else the data are right all the same.
+            // A wrong block length is rejected if the data reaches the end of the block, or if the length changes the
+            // tree around the data. In the remaining cases the data is still correct.
             for wrong in [size - 1, size + 1, size + GROUP, size * 2] {
                 let reaches_end = range.end == size;
                 prop_assert!(!reaches_end || verify(&tree.hash, wrong, range.start, &data, &proof).is_err());
             }
-            // Right groups in the wrong place.
+            // Correct groups at the wrong offset are rejected.
             if range.end + GROUP <= size {
                 prop_assert!(verify(&tree.hash, size, range.start + GROUP, &data, &proof).is_err());
             }

@@ -1,5 +1,5 @@
-//! Clocks behind a trait, so that a simulation can own time; and the hybrid logical clock
-//! (Kulkarni et al., "Logical Physical Clocks", 2014) that stamps what the leader decides.
+//! The [`Clock`] trait, which lets a simulation control time, and the hybrid logical clock (Kulkarni et al., "Logical
+//! Physical Clocks", 2014) that provides the timestamps for the leader's decisions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub struct Timestamp {
     pub nanos: u32,
 }
 
-/// For people, to the second: 2026-11-05 07:08:09 UTC.
+/// Formats the time with a precision of one second, as in `2026-11-05 07:08:09 UTC`.
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match OffsetDateTime::from_unix_timestamp(self.seconds) {
@@ -47,7 +47,7 @@ impl Timestamp {
         }
     }
 
-    /// Converts to the standard library's time, which holds every one that Linux has.
+    /// Converts to `SystemTime`, which can represent every Linux timestamp.
     pub fn to_system(self) -> SystemTime {
         let seconds = Duration::from_secs(self.seconds.unsigned_abs());
         let whole = if self.seconds >= 0 { UNIX_EPOCH.checked_add(seconds) } else { UNIX_EPOCH.checked_sub(seconds) };
@@ -55,7 +55,7 @@ impl Timestamp {
         whole.and_then(|whole| whole.checked_add(nanos)).unwrap_or(UNIX_EPOCH)
     }
 
-    /// This time plus a duration; saturates.
+    /// Adds a duration, saturating at the latest representable time.
     pub fn plus(self, duration: Duration) -> Self {
         let nanos = u64::from(self.nanos) + u64::from(duration.subsec_nanos());
         let seconds = self.seconds.checked_add_unsigned(duration.as_secs());
@@ -65,24 +65,24 @@ impl Timestamp {
         }
     }
 
-    /// From nanoseconds since the epoch; saturates.
+    /// Converts from nanoseconds since the epoch, saturating on overflow.
     pub fn from_nanos(nanos: i128) -> Self {
         let seconds = nanos.div_euclid(1_000_000_000).clamp(i64::MIN.into(), i64::MAX.into());
         Self { seconds: seconds as i64, nanos: nanos.rem_euclid(1_000_000_000) as u32 }
     }
 
-    /// Nanoseconds since the epoch.
+    /// Returns the time in nanoseconds since the epoch.
     pub fn as_nanos(self) -> i128 {
         i128::from(self.seconds) * 1_000_000_000 + i128::from(self.nanos)
     }
 }
 
-/// Where a process gets its time from.
+/// The source of time for a process.
 pub trait Clock: Send + Sync + 'static {
-    /// Wall-clock time; may jump.
+    /// Returns the wall-clock time, which may jump.
     fn wall(&self) -> Timestamp;
-    /// Time since an arbitrary start that never jumps and goes on while the machine sleeps
-    /// (CLOCK_BOOTTIME).
+    /// Returns the time since an arbitrary starting point. This clock never jumps, and keeps running while the machine
+    /// is suspended (CLOCK_BOOTTIME).
     fn monotonic(&self) -> Duration;
 }
 
@@ -101,17 +101,19 @@ impl Clock for SystemClock {
     }
 }
 
-/// Clocks that differ by no more than this are taken for right.
+/// Clocks that differ by at most this much are considered to agree.
 const TOLERANCE_NANOS: i128 = 1_000_000_000;
-/// Time that is ahead by less than this is waited for: leaders whose clocks are good enough may differ by as much.
+/// If the hybrid clock is ahead of the agreed time by at most this much, it waits for the agreed time to catch up
+/// instead of stepping back. The clocks of successive leaders may legitimately differ by this amount.
 const LED_AHEAD_NANOS: i128 = 10 * TOLERANCE_NANOS;
 
-/// The group's time: never goes back and never repeats. It follows the machine's wall clock, unless that
-/// is far from the clocks of most members ([`Self::agree`]); between two comparisons it runs on the
-/// monotonic clock, so a jump of the wall clock does not move it.
+/// The time of the metadata group. It never repeats and, with the exception below, never moves backward. It follows the
+/// machine's wall clock, unless that differs too much from the clocks of most members ([`Self::agree`]). Between two
+/// comparisons it advances with the monotonic clock, so a jump of the wall clock does not affect it.
 ///
-/// Time that was led ahead all the same (by a majority of wrong clocks) stands still until the truth has
-/// reached it, or returns at once where changes keep their order without it ([`Self::let_return`]).
+/// A majority of wrong clocks can still push this time far into the future. After the clocks have been corrected, the
+/// time stands still until the agreed time catches up. If mutations stay ordered without relying on timestamps, the
+/// time may instead step back immediately ([`Self::let_return`]).
 pub struct HybridClock {
     clock: Arc<dyn Clock>,
     state: Mutex<HybridState>,
@@ -120,17 +122,17 @@ pub struct HybridClock {
 #[derive(Default)]
 struct HybridState {
     last: Timestamp,
-    /// The latest of all times that were not led ahead: whoever returns to the truth goes on behind it.
+    /// The latest timestamp that was not far ahead of the agreed time. A clock that steps back resumes after it.
     near: Timestamp,
     agreed: Option<Agreed>,
-    /// Other members had a part in `agreed`.
+    /// Whether the clocks of other members contributed to `agreed`.
     shared: bool,
-    /// Two clocks say the same as `agreed`.
+    /// Whether at least two clocks matched `agreed`.
     confirmed: bool,
     may_return: bool,
 }
 
-/// What the members agreed on, and when on the monotonic clock.
+/// The time that the members agreed on, and the reading of the monotonic clock at that moment.
 #[derive(Clone, Copy)]
 struct Agreed {
     at: Duration,
@@ -144,12 +146,12 @@ impl Agreed {
 }
 
 impl HybridState {
-    /// The latest time so far that is not ahead of what counts as right by now.
+    /// Returns `near`, or the epoch if `near` is itself far ahead of the agreed time `right`.
     fn near(&self, right: Timestamp) -> Timestamp {
         if is_led_ahead(self.near, right) { Timestamp::default() } else { self.near }
     }
 
-    /// Somebody has stamped with this time.
+    /// Records that `time` was used as a timestamp.
     fn note(&mut self, time: Timestamp, right: Timestamp) {
         let near = self.near(right);
         self.near = if is_led_ahead(time, right) { near } else { near.max(time) };
@@ -161,12 +163,13 @@ fn is_led_ahead(time: Timestamp, right: Timestamp) -> bool {
 }
 
 impl HybridClock {
-    /// Follows the wall clock until the members have compared theirs.
+    /// Creates a clock that follows the wall clock until the members have compared their clocks.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, state: Mutex::default() }
     }
 
-    /// The next time: greater than every time returned or observed before, unless it returns to the truth.
+    /// Returns the next timestamp. It is greater than every timestamp that was returned or observed before, unless the
+    /// clock steps back to the agreed time.
     pub fn now(&self) -> Timestamp {
         let mut state = self.state.lock();
         let right = self.right_time(&state);
@@ -177,22 +180,23 @@ impl HybridClock {
         now
     }
 
-    /// Whether two clocks at least were alike in the last comparison, and count.
+    /// Returns whether at least two clocks matched the agreed time in the last comparison.
     pub fn is_confirmed(&self) -> bool {
         self.state.lock().confirmed
     }
 
-    /// Whether [`Self::now`] may go back to the truth if it was led far ahead.
+    /// Sets whether [`Self::now`] may step back to the agreed time when it is far ahead.
     pub fn let_return(&self, may: bool) {
         self.state.lock().may_return = may;
     }
 
-    /// What most clocks say, also while [`Self::now`] is ahead of it. May go back.
+    /// Returns the time that most clocks agree on, even while [`Self::now`] is ahead of it. The result can move
+    /// backward.
     pub fn truth(&self) -> Timestamp {
         self.right_time(&self.state.lock())
     }
 
-    /// Takes in a time seen elsewhere (a replicated entry), so that [`Self::now`] passes it.
+    /// Records a timestamp from elsewhere, such as a replicated log entry, so that [`Self::now`] returns later ones.
     pub fn observe(&self, seen: Timestamp) {
         let mut state = self.state.lock();
         let right = self.right_time(&state);
@@ -200,11 +204,14 @@ impl HybridClock {
         state.last = state.last.max(seen);
     }
 
-    /// Compares the wall clock with those of other members, given by how many nanoseconds each is ahead of
-    /// it, and follows the middle one. Of an even number the time that others shared before has a say, too;
-    /// without one the earlier of the two in the middle counts, because ctimes pass a time that is behind.
-    /// But it must not be before what was seen already: a machine may start in 1970. Returns by how many
-    /// nanoseconds the wall clock is ahead of what counts.
+    /// Compares the wall clock with the clocks of other members and follows the median. `others` contains the number of
+    /// nanoseconds by which each of those clocks is ahead of the local one. Returns the number of nanoseconds by which
+    /// the wall clock is ahead of the agreed time.
+    ///
+    /// If the number of clocks is even, the time that was previously agreed with other members breaks the tie. If there
+    /// is no such time, the earlier of the two middle clocks wins, because ctimes still increase when the clock is
+    /// behind. The later clock wins if only the earlier one is behind a timestamp that was already seen, because a
+    /// machine may boot with its clock set to 1970.
     pub fn agree(&self, others: &[i128]) -> i128 {
         let mut state = self.state.lock();
         let (wall, at) = (self.clock.wall().as_nanos(), self.clock.monotonic());
@@ -226,8 +233,8 @@ impl HybridClock {
         -correction
     }
 
-    /// No other member could be asked: the time on which they agreed last runs on, or a wrong clock would count as
-    /// soon as its machine is cut off. Returns the same as [`Self::agree`].
+    /// Keeps the previously agreed time running when no other member could be reached. Otherwise a wrong local clock
+    /// would take effect as soon as its machine is disconnected. The return value is the same as for [`Self::agree`].
     pub fn keep(&self) -> i128 {
         let mut state = self.state.lock();
         let agreed = state.agreed.filter(|_| state.shared);
@@ -257,7 +264,7 @@ mod tests {
     const SECOND: i128 = 1_000_000_000;
     const YEAR: i128 = 365 * 86_400 * SECOND;
 
-    /// A wall clock and a monotonic one, both moved by hand.
+    /// A wall clock and a monotonic clock that the test advances manually.
     #[derive(Default)]
     struct Hands(Mutex<(Timestamp, Duration)>);
 
@@ -309,18 +316,18 @@ mod tests {
     fn one_wrong_clock_leads_nobody_away() {
         let hands = Hands::at(1_000_000_000);
         let clock = HybridClock::new(hands.clone());
-        // The two others are a year behind: it is this one that is ahead.
+        // The other two clocks are a year behind, so the local clock is the wrong one.
         assert_eq!(clock.agree(&[-YEAR, -YEAR - SECOND / 2]), YEAR);
         let right = 1_000_000_000 - (YEAR / SECOND) as i64;
         assert_eq!(clock.now().seconds, right);
         hands.pass(10);
         assert_eq!(clock.now().seconds, right + 10);
-        // One of them is away: two clocks, and the time that runs.
+        // One member is unreachable. The previously agreed time breaks the tie between the remaining two clocks.
         assert_eq!(clock.agree(&[-YEAR]), YEAR);
-        // Then both.
+        // Both other members are unreachable.
         assert_eq!(clock.keep(), YEAR);
         assert_eq!(clock.now().seconds, right + 10);
-        // Somebody sets this clock right. Until the next comparison nothing has happened.
+        // The local clock is corrected. This has no effect until the next comparison.
         hands.jump(-(YEAR / SECOND) as i64);
         assert_eq!(clock.now().seconds, right + 10);
         assert_eq!(clock.agree(&[0, 5]), 0);
@@ -341,7 +348,7 @@ mod tests {
         assert_eq!(clock.now().seconds, 1_000);
         clock.agree(&[0, 0]);
         assert_eq!(clock.now().seconds, 6_000);
-        // Led ahead, it waits for the truth, which it knows.
+        // A clock that was pushed ahead stands still until the agreed time catches up.
         clock.observe(Timestamp { seconds: 7_000, nanos: 0 });
         assert_eq!((clock.now().seconds, clock.truth().seconds), (7_000, 6_000));
         hands.pass(1_500);
@@ -351,7 +358,7 @@ mod tests {
         let returned = clock.now();
         assert_eq!(returned.seconds, 7_500);
         assert!(clock.now() > returned, "from there on it grows again");
-        // A change that was stamped before is carried out only now.
+        // A mutation that received its timestamp before the step back is applied only now.
         let last = clock.now();
         clock.observe(Timestamp { seconds: 9_000, nanos: 1 });
         assert!(clock.now() > last, "no time comes twice");
@@ -362,17 +369,17 @@ mod tests {
         let hands = Hands::at(0);
         let clock = HybridClock::new(hands.clone());
         clock.observe(Timestamp { seconds: 1_000_000_000, nanos: 0 });
-        // At first nobody could be asked. That does not make it right.
+        // No other member is reachable at first, which must not make the local clock authoritative.
         clock.keep();
         assert_eq!(clock.agree(&[1_000_000_100 * SECOND]), -1_000_000_100 * SECOND);
         assert_eq!(clock.truth().seconds, 1_000_000_100);
-        // Nothing speaks against either: the earlier one.
+        // If both clocks are plausible, the earlier one wins.
         let clock = HybridClock::new(hands);
         assert_eq!(clock.agree(&[YEAR]), 0);
     }
 
     proptest! {
-        /// As long as more clocks are right than wrong, time is right.
+        /// The time is correct as long as more clocks are right than wrong.
         #[test]
         fn the_majority_is_right(
             own in -3 * YEAR..3 * YEAR,
@@ -400,7 +407,7 @@ mod tests {
                 assert!(stamp.plus(Duration::MAX) >= stamp);
             }
         }
-        // What no time is, and a server could send.
+        // An invalid timestamp, which a server could send, must not cause a panic.
         Timestamp { seconds: i64::MAX, nanos: u32::MAX }.to_system();
     }
 }

@@ -1,5 +1,5 @@
-//! The one place where bincode is used. Decoding is bounded (a length from the wire is never
-//! allocated before it is checked) and refuses trailing bytes.
+//! Encodes and decodes values with bincode, which no other module uses directly. The decoder checks every length from
+//! the wire against a limit before it allocates memory, and rejects trailing bytes.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -9,10 +9,10 @@ use crate::limits::MAX_HEADER_BYTES;
 /// A message that could not be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// The value does not serialize, or is larger than [`MAX_HEADER_BYTES`].
+    /// The value cannot be serialized.
     #[error("cannot encode: {0}")]
     Encode(String),
-    /// The bytes are no value of the type, or too long.
+    /// The bytes are not a valid value of the type, or the value exceeds the size limit.
     #[error("cannot decode: {0}")]
     Decode(String),
     /// Bytes are left after the value.
@@ -34,8 +34,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_within::<MAX_HEADER_BYTES, T>(bytes)
 }
 
-/// The size that counts against the decoder's limit. Every integer counts with its full width, so this can be many times
-/// the encoded length.
+/// Returns the size that counts against the decoder's limit. Every integer counts with its full width, so the result
+/// can be many times the encoded length.
 pub fn decoded_size<T: Serialize + ?Sized>(value: &T) -> Result<usize, CodecError> {
     let mut size = bincode::enc::write::SizeWriter::default();
     bincode::serde::encode_into_writer(value, &mut size, bincode::config::standard().with_fixed_int_encoding())

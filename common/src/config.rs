@@ -1,7 +1,6 @@
-//! The TOML file of a program: one flat structure for all four, so that a file can be checked as a
-//! whole and unknown keys are refused. It reads files and checks their form; it opens nothing that
-//! they name. It writes nothing: the maker of the file (`cairnctl`) uses [`NodeConfig::to_toml`]
-//! and `durable_file`.
+//! The TOML configuration file. All four binaries share one flat structure, so that a file can be validated as a whole
+//! and unknown keys can be rejected. This module reads and validates configuration files, but does not open the paths
+//! in them. It also writes no files: `cairnctl` does that with [`NodeConfig::to_toml`] and `durable_file`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,33 +11,34 @@ use crate::address;
 use crate::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS, MAX_REPLICAS};
 use crate::partition_table::most_partitions;
 
-/// Everything that a configuration file may say. Flags override fields after [`load`].
+/// All settings of a configuration file. Command-line flags override the fields after [`load`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
-    /// The program's name in its cluster; also the name in its certificate.
+    /// The name of this member in its cluster, which is also the name in its certificate.
     pub name: String,
-    /// Data folder (servers only).
+    /// The data directory (servers only).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<PathBuf>,
     /// UDP address of the QUIC endpoint (servers only).
     #[serde(default, deserialize_with = "address::read_one", skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
-    /// TCP address of the Prometheus endpoint; none without it.
+    /// The TCP address of the Prometheus endpoint. The endpoint is disabled if this is absent.
     #[serde(default, deserialize_with = "address::read_one", skip_serializing_if = "Option::is_none")]
     pub metrics: Option<SocketAddr>,
     /// Addresses of all metadata servers.
     #[serde(default, deserialize_with = "address::read_all")]
     pub metadata: Vec<SocketAddr>,
 
-    /// `cairn-meta`: partitions of a new cluster, a power of two.
+    /// `cairn-meta`: the number of partitions of a new cluster, which must be a power of two.
     #[serde(default = "default_partitions")]
     pub partitions: u32,
-    /// `cairn-meta`: replicas of the default pool of a new cluster, 1 to 8.
+    /// `cairn-meta`: the replication factor of a new cluster's default pool, from 1 to 8.
     #[serde(default = "default_replicas")]
     pub replicas: u8,
 
-    /// `cairn-meta`: a file that tells who removed, renamed, or changed the rights of what; none without it.
+    /// `cairn-meta`: the audit log, which records removals, renames and permission changes together with the client and
+    /// user that made them. No audit log is written if this is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit_log: Option<PathBuf>,
     /// `cairn-meta`: host names under which the status page is served, in addition to the machine's own. If it is
@@ -46,46 +46,48 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status_page_hosts: Option<Vec<String>>,
 
-    /// `cairn-chunk`: what fails together with this server; its name if absent.
+    /// `cairn-chunk`: the failure domain, such as a rack, that this server belongs to. The default is the server's
+    /// name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_domain: Option<String>,
-    /// `cairn-chunk`: a folder for each disk; `data/disk1` if empty.
+    /// `cairn-chunk`: one directory for each disk. If the list is empty, `disk1` in the data directory is used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<PathBuf>,
-    /// `cairn-chunk`: bytes that each disk may hold; 0 is the size of its file system.
+    /// `cairn-chunk`: the number of bytes that each disk may store. Zero means the size of the disk's file system.
     #[serde(default)]
     pub capacity_bytes: u64,
 
-    /// Certificate files. Last, because it is a TOML table.
+    /// The certificate files. This field follows the plain values because it is a TOML table.
     pub identity: IdentityFiles,
-    /// `cairn-meta`: the authority that signs for machines that join with a token; without it none can.
+    /// `cairn-meta`: the CA that issues certificates to machines that join with a token. Without it, no machine can
+    /// join that way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<JoiningFiles>,
 }
 
-/// Where the authority is that signs for machines that join. Both are PEM.
+/// The PEM files of the joining CA, which issues certificates to machines that join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JoiningFiles {
-    /// Its certificate, signed by the cluster's authority.
+    /// The certificate of the joining CA, signed by the cluster's CA.
     pub certificate: PathBuf,
     /// Its key (mode 0600).
     pub key: PathBuf,
 }
 
-/// Where a program's certificate is. All three are PEM.
+/// The PEM files that identify a member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct IdentityFiles {
-    /// Certificate of the cluster's authority.
+    /// The certificate of the cluster's CA.
     pub ca: PathBuf,
-    /// The program's own certificate.
+    /// The member's own certificate.
     pub certificate: PathBuf,
-    /// The key of the program's certificate (mode 0600).
+    /// The private key of the member's certificate (mode 0600).
     pub key: PathBuf,
 }
 
-/// A configuration that cannot be used. Every variant names the file and says what to do.
+/// An unusable configuration. Each error message identifies the configuration and says how to correct it.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -93,10 +95,10 @@ pub enum ConfigError {
     Read {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The file is not TOML of the right form. The text names line, column and key.
+    /// The file is not valid TOML or has the wrong structure. The message includes the line, column and key.
     #[error("{file} is no valid configuration: {reason}")]
     Form {
         /// The file.
@@ -111,17 +113,17 @@ pub enum ConfigError {
         file: PathBuf,
         /// The key.
         key: &'static str,
-        /// What is wrong and what to write.
+        /// A description of the problem and of the valid values.
         reason: String,
     },
-    /// This program needs a key that others do not.
+    /// A key is missing that this binary requires but others do not.
     #[error("the configuration of {name} has no `{key}`; add a line like {example}")]
     Missing {
-        /// The program's name.
+        /// The `name` in the configuration.
         name: String,
         /// The key.
         key: &'static str,
-        /// A line that would do.
+        /// An example of a valid line.
         example: &'static str,
     },
 }
@@ -134,22 +136,23 @@ fn default_replicas() -> u8 {
     DEFAULT_REPLICAS
 }
 
-/// Longest name of a failure domain: it is part of what a chunk server registers with.
+/// The maximum length of a failure domain's name. It is limited because a chunk server sends it when it registers.
 const MAX_DOMAIN_BYTES: usize = 255;
 
-/// Reads and checks a configuration. Relative paths in it are relative to the file's folder.
+/// Reads and validates a configuration file. Relative paths in it are resolved against the file's directory.
 pub fn load(file: &Path) -> Result<NodeConfig, ConfigError> {
     let bytes = std::fs::read(file).map_err(|source| ConfigError::Read { file: file.to_path_buf(), source })?;
     read(&bytes, file)
 }
 
-/// The same of the bytes of a file.
+/// Like [`load`], but takes the content of the file as `bytes`.
 pub fn read(bytes: &[u8], file: &Path) -> Result<NodeConfig, ConfigError> {
     let text = text_of(bytes).map_err(|reason| ConfigError::Form { file: file.to_path_buf(), reason })?;
     parse(text, file)
 }
 
-/// The text of a file as editors save it. The error says what to do.
+/// Decodes a file as UTF-8 and removes a byte order mark, which some editors add. The error says how to correct the
+/// file.
 fn text_of(bytes: &[u8]) -> Result<&str, String> {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) || bytes.contains(&0) {
@@ -165,7 +168,7 @@ fn text_of(bytes: &[u8]) -> Result<&str, String> {
     }
 }
 
-/// What the parser says, and what it means where that is not plain.
+/// Returns the parser's error message, with a hint if a number was written in quotes.
 fn explained(error: &toml::de::Error) -> String {
     let said = error.to_string().trim_end().to_owned();
     let quoted = error.message().starts_with("invalid type: string") && error.message().contains("expected u");
@@ -194,8 +197,9 @@ fn parse(text: &str, file: &Path) -> Result<NodeConfig, ConfigError> {
     Ok(config)
 }
 
-/// Whether a word may be a program's name: 1 to 63 letters, digits, `-`, `_` and `.`, because it
-/// becomes part of a certificate, a file name and a metric label. The error says what is wrong.
+/// Checks that a member's name consists of 1 to 63 letters, digits, `-`, `_` and `.`, and does not start with a dot.
+/// Names are restricted because they become part of certificates, file names and metric labels. The error describes the
+/// problem.
 pub fn check_name(name: &str) -> Result<(), String> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if name.is_empty() || name.len() > 63 || !name.chars().all(fits) || name.starts_with('.') {
@@ -205,7 +209,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 impl NodeConfig {
-    /// Refuses values that cannot work. [`load`] has called it; a program whose flags changed something calls it again.
+    /// Rejects invalid values. [`load`] already calls this, but a binary must call it again after its flags have
+    /// changed a field.
     pub fn check(&self, file: &Path) -> Result<(), ConfigError> {
         let value = |key, reason: String| Err(ConfigError::Value { file: file.to_path_buf(), key, reason });
         if let Err(reason) = check_name(&self.name) {
@@ -247,27 +252,27 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// The data folder, which every server needs.
+    /// Returns the data directory, which every server requires.
     pub fn data(&self) -> Result<&Path, ConfigError> {
         self.data.as_deref().ok_or_else(|| self.missing("data", "data = \"/var/lib/cairn/meta1\""))
     }
 
-    /// The address to serve, which every server needs.
+    /// Returns the address to listen on, which every server requires.
     pub fn listen(&self) -> Result<SocketAddr, ConfigError> {
         self.listen.ok_or_else(|| self.missing("listen", "listen = \"192.0.2.1:7001\""))
     }
 
-    /// The failure domain of a chunk server.
+    /// Returns the failure domain of a chunk server.
     pub fn failure_domain(&self) -> &str {
         self.failure_domain.as_deref().unwrap_or(&self.name)
     }
 
-    /// The disk folders of a chunk server.
+    /// Returns the directories of a chunk server's disks.
     pub fn disks(&self) -> Result<Vec<PathBuf>, ConfigError> {
         if self.disks.is_empty() { Ok(vec![self.data()?.join("disk1")]) } else { Ok(self.disks.clone()) }
     }
 
-    /// The text of a file that [`load`] reads back.
+    /// Serializes the configuration in the format that [`load`] reads.
     pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
         toml::to_string_pretty(self)
     }
@@ -309,7 +314,7 @@ key = "/pki/mount1.key"
     fn servers_may_have_host_names() {
         let named = |host: &str| parse_at(&SMALLEST.replace("127.0.0.1:7002", host));
         assert!(named("localhost:7002").unwrap().metadata.contains(&"127.0.0.1:7002".parse().unwrap()));
-        // No name is so long, so nobody is asked for it.
+        // This name is too long to be valid, so it fails without a DNS query.
         let others = named(&format!("{}:7002", "x".repeat(300))).unwrap().metadata;
         assert_eq!(others, ["127.0.0.1:7001".parse().unwrap()], "the others are enough");
         let error = parse_at(&format!("listen = \"localhost\"{SMALLEST}")).unwrap_err().to_string();

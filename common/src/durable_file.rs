@@ -1,11 +1,12 @@
-//! The only place that makes small files and folders durable: write a temporary file, fsync it,
-//! rename it, fsync the folder. After a function of this module returned Ok, power may fail and the
-//! new content (or the folder) is there; before that, the old content is there whole. After an error the
-//! same call may be made again: it begins anew and counts on nothing that failed. Big or appended files
-//! (Raft log, segments) have writers of their own, which use [`sync_folder`].
+//! Makes small files and directories durable. No other module does this on its own. A write creates a temporary file,
+//! fsyncs it, renames it, and fsyncs the directory. Once a function of this module has returned `Ok`, the new content
+//! or directory survives a power failure. Until then, a power failure leaves either the complete old content or the
+//! complete new content. A call may be retried after an error, because it starts from the beginning and relies on
+//! nothing from the failed attempt. Large or append-only files (the Raft log, segments) have their own writers, which
+//! use [`sync_folder`].
 //!
-//! A program that was killed may have left a file that is new in memory and old on the disk. Who acts on
-//! what such a program wrote (an identity, a vote) reads it with [`read_settled`].
+//! A process that was killed may leave a file whose new content is in the page cache but not on disk. Code that acts on
+//! what an earlier process wrote, such as an identity or a vote, must read it with [`read_settled`].
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
@@ -15,37 +16,37 @@ use std::path::{Path, PathBuf};
 use crate::page_cache;
 use crate::printable::ShellPath;
 
-/// Largest file that [`read`] takes, in bytes.
+/// The size of the largest file that [`read`] accepts, in bytes.
 pub const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// The mode of a new directory that is not private.
 const DIRECTORY_MODE: u32 = 0o755;
 
-/// A file operation that failed, with what was tried.
+/// The error of a failed file operation.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {path}: {source}")]
 pub struct DurableFileError {
     /// The step that failed.
     pub action: &'static str,
-    /// On what.
+    /// The path that the step was applied to.
     pub path: PathBuf,
-    /// Why.
+    /// The underlying I/O error.
     pub source: io::Error,
 }
 
 impl DurableFileError {
-    /// Whether the file or folder simply is not there.
+    /// Returns whether the file or directory does not exist.
     pub fn is_not_found(&self) -> bool {
         self.source.kind() == io::ErrorKind::NotFound
     }
 }
 
-/// Who may read a written file. The umask has no effect on it.
+/// The read permissions of a written file. The umask does not affect them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Mode 0644.
     Everybody,
-    /// Mode 0600: keys.
+    /// Mode 0600, which is used for private keys.
     Owner,
 }
 
@@ -53,19 +54,19 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Durabl
     move |source| DurableFileError { action, path: path.to_path_buf(), source }
 }
 
-/// Replaces a file (mode 0644) by `content`, durably and atomically.
+/// Replaces a file with `content`, durably and atomically. The file gets mode 0644.
 pub fn write(path: &Path, content: &[u8]) -> Result<(), DurableFileError> {
     write_with(path, content, Access::Everybody)
 }
 
-/// Replaces a file by `content`, durably and atomically. One writer per path at a time.
+/// Replaces a file with `content`, durably and atomically. A path must have only one writer at a time.
 pub fn write_with(path: &Path, content: &[u8], access: Access) -> Result<(), DurableFileError> {
     let temporary = temporary_name(path);
     let mode = match access {
         Access::Everybody => 0o644,
         Access::Owner => 0o600,
     };
-    // A leftover of a crash may have another mode, so it is removed rather than truncated.
+    // A temporary file left by a crash may have a different mode, so it is removed rather than truncated.
     match std::fs::remove_file(&temporary) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(failed("remove", &temporary)(e)),
         _ => {}
@@ -97,7 +98,7 @@ fn undo_umask(created: &File, mode: u32) -> io::Result<()> {
     }
 }
 
-/// Renames within one file system, replacing what is there; durable in both folders.
+/// Renames a file within one file system, replacing any existing target, and syncs both directories.
 pub fn rename(from: &Path, to: &Path) -> Result<(), DurableFileError> {
     std::fs::rename(from, to).map_err(failed("rename", from))?;
     sync_folder(parent(to))?;
@@ -107,11 +108,11 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), DurableFileError> {
     Ok(())
 }
 
-/// Removes a file durably. Ok if it is not there.
+/// Removes a file durably. Succeeds if the file does not exist.
 pub fn remove(path: &Path) -> Result<(), DurableFileError> {
     match std::fs::remove_file(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(e)),
-        // Also if it was gone: whoever removed it may not have lived to sync the folder.
+        // Sync even if the file was already gone, because the process that removed it may have died before its sync.
         _ => match sync_folder(parent(path)) {
             Err(error) if error.is_not_found() => Ok(()),
             synced => synced,
@@ -130,8 +131,8 @@ pub fn read(path: &Path) -> Result<Vec<u8>, DurableFileError> {
     Ok(content)
 }
 
-/// As [`read`], for what an earlier process wrote and this one acts on: what it returns is on the disk, and is
-/// there under this name after a power failure.
+/// Like [`read`], but guarantees that the returned content is on disk and will be found under this path after a power
+/// failure. Use it for files that an earlier process wrote and that this process acts on.
 pub fn read_settled(path: &Path) -> Result<Vec<u8>, DurableFileError> {
     let file = File::open(path).map_err(failed("open", path))?;
     page_cache::settle(&file).map_err(failed("read from the disk", path))?;
@@ -139,12 +140,12 @@ pub fn read_settled(path: &Path) -> Result<Vec<u8>, DurableFileError> {
     read(path)
 }
 
-/// As [`read`], as text.
+/// Like [`read`], but returns UTF-8 text.
 pub fn read_to_string(path: &Path) -> Result<String, DurableFileError> {
     text(path, read(path)?)
 }
 
-/// As [`read_settled`], as text.
+/// Like [`read_settled`], but returns UTF-8 text.
 pub fn read_settled_to_string(path: &Path) -> Result<String, DurableFileError> {
     text(path, read_settled(path)?)
 }
@@ -154,8 +155,8 @@ fn text(path: &Path, bytes: Vec<u8>) -> Result<String, DurableFileError> {
         .map_err(|e| failed("read", path)(io::Error::new(io::ErrorKind::InvalidData, e.utf8_error())))
 }
 
-/// Creates a folder and the folders above it that are missing, each durable in its parent. Ok if it
-/// is there already. New ones have mode 0755, whatever the umask is.
+/// Durably creates a directory and any missing parents. Succeeds if the directory already exists. New directories get
+/// mode 0755 regardless of the umask.
 pub fn create_folder(path: &Path) -> Result<(), DurableFileError> {
     let above = parent(path);
     let existed = path.is_dir();
@@ -172,15 +173,15 @@ pub fn create_folder(path: &Path) -> Result<(), DurableFileError> {
         }
     }
     match sync_folder(above) {
-        // Not ours, so that we did not make it there.
+        // This user has no access to the parent, so it cannot have created the directory there.
         Err(error) if existed && error.source.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        // Also if it existed: whoever made it may not have lived to sync the folder above.
+        // The parent is synced even if the directory existed, because its creator may have died before syncing.
         synced => synced,
     }
 }
 
-/// Makes a folder with its parents, durably, that only its owner may look into. One that was there, and that everybody
-/// may look into, is closed to them; a group that somebody has let in stays in.
+/// Durably creates a directory that only its owner can access, and any missing parents. An existing directory is
+/// changed to mode 0700 if it is accessible to all users. If it is shared only with a group, it is left unchanged.
 pub fn create_private_folder(path: &Path) -> Result<(), DurableFileError> {
     let existed = path.is_dir();
     create_folder(path)?;
@@ -197,7 +198,7 @@ pub fn create_private_folder(path: &Path) -> Result<(), DurableFileError> {
     }
 }
 
-/// Makes the names in a folder durable.
+/// Makes the entries of a directory durable.
 pub fn sync_folder(path: &Path) -> Result<(), DurableFileError> {
     File::open(path).and_then(|folder| folder.sync_all()).map_err(failed("fsync the folder", path))
 }

@@ -1,5 +1,5 @@
-//! Tells a broken configuration from failures that can pass. The units restart a program after every exit status except
-//! [`CONFIGURATION`].
+//! Distinguishes configuration errors from transient failures. The systemd units restart a daemon after every exit
+//! status except [`CONFIGURATION`].
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -9,10 +9,10 @@ use crate::config::ConfigError;
 use crate::identity::IdentityError;
 use crate::locked_storage;
 
-/// `EX_CONFIG` of sysexits.h: every start fails until an administrator corrects something.
+/// `EX_CONFIG` from sysexits.h. It means that every start will fail until an administrator corrects the configuration.
 pub const CONFIGURATION: u8 = 78;
 
-/// A configuration whose parts do not belong together, such as a certificate of another role.
+/// An inconsistent configuration, such as one with a certificate for the wrong role.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Misconfigured(pub String);
@@ -27,7 +27,8 @@ pub fn is_configuration_error(cause: &(dyn Error + 'static)) -> bool {
     }
 }
 
-/// An I/O error can pass, and a missing file can appear when its volume is mounted or unlocked.
+/// Returns whether a read error is permanent. An I/O error may be transient, and a missing file may appear when its
+/// volume is mounted or unlocked.
 fn stays_unreadable(file: &Path, error: &io::Error) -> bool {
     let is_wrong_path = matches!(
         error.kind(),

@@ -1,4 +1,4 @@
-//! A file is a map of extents; what no extent covers is a hole and reads as zeros.
+//! Extents, which map ranges of a file to their content. A range that no extent covers is a hole and reads as zeros.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::block::BlockId;
 use crate::ids::{DiskId, TableEpoch};
 
-/// A run of a file's bytes.
+/// A contiguous range of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Extent {
     /// Offset in the file, in bytes.
@@ -18,12 +18,12 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// First offset behind the extent.
+    /// Returns the offset just past the end of the extent.
     pub fn end(&self) -> u64 {
         self.offset + self.length
     }
 
-    /// The part of this extent within `[from, to)`, if any.
+    /// Returns the part of this extent that lies within `[from, to)`, if any.
     pub fn slice(&self, from: u64, to: u64) -> Option<Self> {
         let (start, end) = (self.offset.max(from), self.end().min(to));
         if start >= end {
@@ -47,15 +47,15 @@ impl Extent {
 /// Where an extent's bytes are.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ExtentContent {
-    /// In the metadata itself; at most [`crate::limits::INLINE_MAX_BYTES`].
+    /// The bytes are stored in the metadata. There are at most [`crate::limits::INLINE_MAX_BYTES`] of them.
     Inline(Bytes),
     /// A range of a block: `[block_offset, block_offset + extent length)`.
     Block(BlockReference),
-    /// Allocated, reads as zeros (fallocate).
+    /// The range was allocated with fallocate and reads as zeros.
     Unwritten,
 }
 
-/// A place in a block.
+/// A position in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BlockReference {
     /// The block.
@@ -66,15 +66,14 @@ pub struct BlockReference {
     pub block_length: u32,
 }
 
-/// An extent that a client commits, with the disks of its owners that do not hold the block yet:
-/// work for repair.
+/// An extent that a client commits, together with the owners that do not have its block yet and need repair.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewExtent {
-    /// The extent; for an append its offset counts from the end of the file.
+    /// The extent. For an append, its offset is relative to the end of the file.
     pub extent: Extent,
-    /// Owners that did not confirm the block durable. A quorum of the others did.
+    /// The owners that did not confirm that the block is durable. The other owners form a write quorum.
     pub missed: Vec<DiskId>,
-    /// Of a block: the table by which that quorum is one. Refused (`FsError::PutAgain`) if the block's
-    /// partition has got owners since.
+    /// For a block, the epoch of the partition table under which the quorum was reached. The commit is rejected with
+    /// `FsError::PutAgain` if the block's partition has gained owners since then.
     pub table: TableEpoch,
 }

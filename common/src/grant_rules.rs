@@ -1,7 +1,8 @@
-//! What a grant allows on one inode. The metadata servers enforce these rules. A client applies them before it answers
-//! a call from memory, so that it never acknowledges what the servers would refuse or change later.
+//! The rules for what a grant allows on one inode. The metadata servers enforce them. A client also applies them before
+//! it serves a call from its cache, so that it never acknowledges an operation that the servers would later reject or
+//! alter.
 //!
-//! A client may act as any user and group of its grant, so it has the rights of all of them together.
+//! A client may act as any user or group that its grant covers, so it has the combined permissions of all of them.
 
 use crate::mode::{CAPABILITY_XATTR, SETGID, after_write};
 use crate::posix_acl::{AclTag, PosixAcl};
@@ -13,10 +14,10 @@ const WRITE: u32 = 2;
 const SEARCH: u32 = 1;
 const STICKY: u32 = 0o1000;
 
-/// What a request does with an inode.
+/// The kind of access that a request needs to an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// It names the inode, or reads what `stat` shows.
+    /// The request refers to the inode, or reads the attributes that `stat` shows.
     Reach,
     /// It reads data, entries or `user.` attributes.
     Read,
@@ -26,11 +27,11 @@ pub enum Need {
     ReadOrWrite,
     /// It looks up a name in the directory.
     Search,
-    /// It adds or removes a name in the directory.
+    /// It adds or removes an entry in the directory.
     ChangeEntries,
     /// It changes the mode, owner, times or access control lists.
     Own,
-    /// It gives the inode another name.
+    /// It creates a hard link to the inode.
     Link,
     /// It does what only root may do.
     Administer,
@@ -41,28 +42,28 @@ pub enum Need {
 pub struct InodeFacts {
     /// Its attributes.
     pub attributes: Attributes,
-    /// Its access control list. If it has one that is not given here, the list grants nothing.
+    /// The inode's ACL. If the inode has an ACL that is not provided here, that ACL is treated as allowing nothing.
     pub acl: Option<PosixAcl>,
     /// The session has registered it as open for reading.
     pub is_open_to_read: bool,
     /// The session has registered it as open for writing.
     pub is_open_to_write: bool,
-    /// All its names are outside of the granted directory.
+    /// All hard links to the inode are outside the granted directory.
     pub is_outside: bool,
 }
 
 impl InodeFacts {
-    /// The facts about an inode in the granted directory of which only the attributes are known.
+    /// Creates the facts for an inode inside the granted directory when only its attributes are known.
     pub fn of(attributes: Attributes) -> Self {
         Self { attributes, acl: None, is_open_to_read: false, is_open_to_write: false, is_outside: false }
     }
 
-    /// Whether the session has registered it as open.
+    /// Returns whether the session has registered the inode as open.
     pub fn is_open(&self) -> bool {
         self.is_open_to_read || self.is_open_to_write
     }
 
-    /// Whether the grant allows this use of the inode. It does not consider `Grant::read_only`.
+    /// Returns whether the grant allows this access to the inode. `Grant::read_only` is not considered.
     pub fn allow(&self, grant: &Grant, need: Need) -> bool {
         if self.is_outside && !self.outlasts_move(need) {
             return false;
@@ -85,8 +86,8 @@ impl InodeFacts {
         }
     }
 
-    /// Whether an open file keeps this use after it was moved out of the granted directory. Only a writer can change it,
-    /// and nobody can link it back.
+    /// Returns whether this access is still allowed after the file was moved out of the granted directory. The session
+    /// must have the file open, and open for writing in order to change it. It can never link the file back in.
     fn outlasts_move(&self, need: Need) -> bool {
         match need {
             Need::Reach | Need::Read | Need::ReadOrWrite => self.is_open(),
@@ -95,7 +96,8 @@ impl InodeFacts {
         }
     }
 
-    /// Whether the mode and the access control list give these permission bits. An owner could give them to itself.
+    /// Returns whether the mode and the ACL allow the `wanted` permission bits. The owner always passes, because it
+    /// could change the mode.
     fn permit(&self, grant: &Grant, wanted: u32) -> bool {
         let Attributes { mode, gid, xattrs, .. } = self.attributes;
         let group = match &self.acl {
@@ -110,7 +112,7 @@ impl InodeFacts {
                 applying.fold(0, |all, entry| all | u32::from(entry.permissions))
             }
         };
-        // With a list, the group bits of the mode are its mask.
+        // If the inode has an ACL, the group bits of the mode are the ACL's mask.
         owns(grant, &self.attributes) || (group & (mode >> 3) | mode) & wanted == wanted
     }
 }
@@ -119,17 +121,18 @@ fn owns(grant: &Grant, inode: &Attributes) -> bool {
     grant.has_root() || grant.speaks_for(inode.uid)
 }
 
-/// Whether only the owner of an entry can remove it from this directory, as far as this grant is concerned.
+/// Returns whether the sticky bit of this directory limits the grant to removing entries that it owns.
 pub fn protects_entries(grant: &Grant, directory: &Attributes) -> bool {
     directory.mode & STICKY != 0 && !owns(grant, directory)
 }
 
-/// Whether an inode of this kind and group may get the setgid bit. Linux clears it silently for others, and so does Cairn.
+/// Returns whether the grant may set the setgid bit on an inode of this kind and group. If not, Cairn clears the bit
+/// silently, as Linux does.
 pub fn may_set_setgid(grant: &Grant, kind: NodeKind, gid: u32) -> bool {
     grant.has_root() || kind == NodeKind::Directory || grant.speaks_for(gid)
 }
 
-/// What reading an extended attribute needs.
+/// Returns the access that is needed to read an extended attribute.
 pub fn need_to_read_xattr(name: &[u8]) -> Need {
     if name.starts_with(b"user.") {
         Need::Read
@@ -140,18 +143,20 @@ pub fn need_to_read_xattr(name: &[u8]) -> Need {
     }
 }
 
-/// What setting an extended attribute needs.
+/// Returns the access that is needed to set an extended attribute.
 pub fn need_to_set_xattr(name: &[u8]) -> Need {
     if name.starts_with(b"user.") { Need::Write } else { Need::Administer }
 }
 
-/// What removing an extended attribute needs. Every write removes a program's capabilities.
+/// Returns the access that is needed to remove an extended attribute. Write access is enough for file capabilities,
+/// because every write removes them anyway.
 pub fn need_to_remove_xattr(name: &[u8]) -> Need {
     if name == CAPABILITY_XATTR { Need::Write } else { need_to_set_xattr(name) }
 }
 
-/// What a change of attributes needs. A writer may change the length and set the times to the present, which a client that
-/// has kept the change in memory sends as explicit times.
+/// Returns the access that is needed to change attributes. Write access is enough to change the size or to set the
+/// times to the current time. A client that has buffered such a change sends explicit timestamps, which are accepted
+/// too.
 pub fn need_to_change(changes: &AttributeChanges) -> Need {
     let AttributeChanges { mode, uid, gid, size: _, atime, mtime, clear_suid_sgid: _, ctime: _ } = *changes;
     let chooses_time = [atime, mtime].into_iter().flatten().any(|time| time != TimeChange::Now);
@@ -159,7 +164,8 @@ pub fn need_to_change(changes: &AttributeChanges) -> Need {
     if changes_rights || (chooses_time && !changes.was_kept_in_memory()) { Need::Own } else { Need::Write }
 }
 
-/// Returns the changes as they are carried out under a grant, or the new owner or group that it does not speak for.
+/// Returns the changes as they are applied under a grant. If the grant does not cover the new owner or group, returns
+/// that ID as the error.
 pub fn limit_changes(grant: &Grant, inode: &Attributes, changes: AttributeChanges) -> Result<AttributeChanges, u32> {
     if let Some(id) = [changes.uid, changes.gid].into_iter().flatten().find(|id| !grant.speaks_for(*id)) {
         return Err(id);
@@ -179,7 +185,7 @@ mod tests {
     use crate::ids::{DataVersion, InodeId};
     use crate::protocol::metadata::XattrPresence;
 
-    /// A file of user 10 and group 20 whose list lets user 30 read and write.
+    /// Returns a file of user 10 and group 20 whose ACL allows user 30 to read and write.
     fn file_with_list(mode: u32) -> InodeFacts {
         let entries: [(u16, u16, u32); 5] = [(1, 6, !0), (2, 6, 30), (4, 0, !0), (0x10, 6, !0), (0x20, 0, !0)];
         let mut value = 2u32.to_le_bytes().to_vec();

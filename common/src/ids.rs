@@ -1,4 +1,4 @@
-//! Newtypes for every id that crosses a process or is stored. An id is never reused.
+//! Newtypes for all IDs that are stored or sent between processes. An ID is never reused.
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ macro_rules! uuid_id {
         pub struct $name(pub u128);
 
         impl $name {
-            /// A new random id.
+            /// Generates a random ID.
             pub fn random() -> Self {
                 Self(Uuid::new_v4().as_u128())
             }
@@ -49,26 +49,26 @@ macro_rules! uuid_id {
 }
 
 uuid_id!(
-    /// A token with which machines join: what the cluster knows it by. Its secret does not follow from it.
+    /// The ID under which the cluster stores a join token. The token's secret cannot be derived from it.
     TokenId
 );
 
 uuid_id!(
-    /// A public key: the first 16 bytes of its hash.
+    /// The ID of a public key, which is the first 16 bytes of its hash.
     KeyId
 );
 
 uuid_id!(
-    /// A whole cluster; part of every certificate.
+    /// The ID of a cluster. Every certificate contains it.
     ClusterId
 );
 uuid_id!(
-    /// One life of a data folder: made when the folder is formatted. A wiped server comes back with
-    /// another incarnation and does not count as holding what it held.
+    /// The ID that a data directory receives when it is formatted. A wiped server restarts with a new incarnation, so
+    /// the cluster knows that it no longer has its earlier data.
     Incarnation
 );
 uuid_id!(
-    /// One formatted disk folder of a chunk server.
+    /// The ID of a formatted disk directory of a chunk server.
     DiskUuid
 );
 
@@ -81,21 +81,21 @@ numeric_id!(
     ChunkNodeId(u32)
 );
 numeric_id!(
-    /// A disk of a chunk server, numbered by the cluster when its UUID first registers. Owners of
-    /// partitions are disks.
+    /// A disk of a chunk server, numbered by the cluster when its UUID first registers. Partitions are owned by disks,
+    /// not by servers.
     DiskId(u32)
 );
 numeric_id!(
-    /// A volume: one root directory. [`VolumeId::DEFAULT`] is the only one today.
+    /// A volume, which has its own root directory. Currently only [`VolumeId::DEFAULT`] exists.
     VolumeId(u32)
 );
 numeric_id!(
-    /// A storage pool: replica count, failure rule, deduplication domain.
+    /// A storage pool, which determines the replication factor, the failure domain rule and the scope of deduplication.
     PoolId(u16)
 );
 
-/// An inode, below 2^63. Bits 48..63 are zero today and reserved for a shard number. How messages carry it:
-/// [`crate::rooted_ids`].
+/// An inode number, which is below 2^63. Bits 48..63 are currently zero and are reserved for a shard number. See
+/// [`crate::rooted_ids`] for how inode numbers are translated in messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct InodeId(pub u64);
 
@@ -114,8 +114,8 @@ numeric_id!(
     SessionEpoch(u32)
 );
 numeric_id!(
-    /// Which leader granted a session's shared leases, and how often it has taken all of them back:
-    /// the term in the upper 40 bits, the count in the lower 24. 0: none.
+    /// The generation of a session's shared leases. The upper 40 bits are the term of the leader that granted them, and
+    /// the lower 24 bits count how often that leader has revoked all of them. Zero means no generation.
     LeaseGeneration(u64)
 );
 numeric_id!(
@@ -123,12 +123,13 @@ numeric_id!(
     BackupId(u64)
 );
 numeric_id!(
-    /// A slot of a session (NFSv4.1 style): holds the last sequence number and its outcome.
+    /// A slot of a session, as in NFSv4.1. It stores the sequence number and the outcome of its last mutation.
     SlotId(u16)
 );
 numeric_id!(
-    /// Of a put: what the cluster's generation was, as far as its sender knew, when it began. Of a
-    /// replica: the highest of its puts. The generation grows each time that blocks are condemned.
+    /// A garbage collection generation. The cluster increments it each time it condemns blocks. The generation of a put
+    /// is the cluster's generation as the sender knew it when the put began. The generation of a replica is the highest
+    /// generation of its puts.
     Generation(u64)
 );
 numeric_id!(
@@ -136,19 +137,19 @@ numeric_id!(
     TableEpoch(u64)
 );
 numeric_id!(
-    /// A partition of the block name space: leading bits of the hash.
+    /// A partition of the block hash space, selected by the leading bits of the hash.
     PartitionId(u32)
 );
 numeric_id!(
-    /// Follows one FUSE call through every server that it touches.
+    /// An ID that traces one FUSE request through every server that handles it.
     RequestId(u64)
 );
 numeric_id!(
-    /// Number of the commit that last changed a record; a snapshot is such a number.
+    /// The number of the commit that last changed a record. A snapshot is also identified by such a number.
     CommitSequence(u64)
 );
 numeric_id!(
-    /// Counts changes of a file's bytes or size. A cache of extents is valid for one version.
+    /// A counter of the changes to a file's content or size. Cached extents are valid for one version.
     DataVersion(u64)
 );
 
@@ -163,12 +164,12 @@ impl PoolId {
 }
 
 impl InodeId {
-    /// The root directory of a volume. FUSE fixes this number.
+    /// The root directory of a volume. FUSE requires this number.
     pub const ROOT: Self = Self(1);
 }
 
 impl RequestId {
-    /// A new random request id, never zero.
+    /// Generates a random request ID, which is never zero.
     pub fn random() -> Self {
         Self(rand::random::<u64>() | 1)
     }

@@ -1,6 +1,6 @@
-//! The vocabulary that every Cairn program shares: ids, block names, messages, codec, transport,
-//! identity, limits, clock, telemetry. It knows nothing of RocksDB, FUSE or Raft, and no server
-//! code: the other crates depend on this one and (except `cluster-tests`) on nothing else of ours.
+//! Types and utilities that all Cairn binaries share: IDs, block hashes, messages, the codec, the transport,
+//! identities, limits, clocks and telemetry. This crate contains no server code and does not use RocksDB, FUSE or Raft.
+//! The other crates depend on this crate but not on each other, except for `cluster-tests` and `cairn`.
 
 pub mod address;
 pub mod backing_device;

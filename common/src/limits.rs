@@ -1,18 +1,18 @@
-//! Every limit of the system has its name and its reason here.
+//! The limits and timeouts of the system, with the reasons for their values.
 
 use std::time::Duration;
 
-/// Largest block, in bytes. Large files are cut at multiples of this offset.
+/// The maximum size of a block, in bytes. Large files are split into blocks at multiples of this offset.
 pub const MAX_BLOCK_BYTES: usize = 4 << 20;
-/// Group of bytes that a partial read verifies at once, in bytes (a multiple of BLAKE3's 1 KiB chunk).
+/// The size of the groups in which a partial read is verified, in bytes. It is a multiple of BLAKE3's 1 KiB chunk.
 pub const VERIFY_GROUP_BYTES: usize = 16 << 10;
-/// A file no larger than this, in bytes, may live in its inode's extent map instead of in a block.
+/// A file of at most this many bytes may be stored inline in its extent map instead of in a block.
 pub const INLINE_MAX_BYTES: usize = 4 << 10;
 /// Longest file name, in bytes (Linux NAME_MAX).
 pub const NAME_MAX_BYTES: usize = 255;
 /// Longest symlink target, in bytes (Linux PATH_MAX minus the NUL).
 pub const SYMLINK_MAX_BYTES: usize = 4095;
-/// Most hard links of one inode.
+/// The maximum number of hard links to one inode.
 pub const LINK_MAX: u32 = 65_000;
 /// Largest file, in bytes: Linux's loff_t maximum.
 pub const FILE_MAX_BYTES: u64 = i64::MAX as u64;
@@ -23,71 +23,75 @@ pub const XATTR_VALUE_MAX_BYTES: usize = 64 << 10;
 /// Largest list of extended attribute names of one inode, in bytes (Linux XATTR_LIST_MAX).
 pub const XATTR_LIST_MAX_BYTES: usize = 64 << 10;
 
-/// Largest access control list, in bytes: what Linux's FUSE takes and gives where a page is 4 KiB, 511 entries.
+/// The maximum size of an access control list, in bytes. This is 511 entries, the most that Linux FUSE supports with 4
+/// KiB pages.
 pub const POSIX_ACL_MAX_BYTES: usize = 4 << 10;
 
-/// Largest header of a frame, in bytes: a codec message.
+/// The maximum size of a frame's header, which is an encoded message, in bytes.
 pub const MAX_HEADER_BYTES: usize = 4 << 20;
-/// Largest payload of a frame, in bytes: raw file data.
+/// The maximum size of a frame's payload, which is raw file data, in bytes.
 pub const MAX_PAYLOAD_BYTES: usize = 16 << 20;
 /// Largest batch of commands in one Raft entry, in bytes.
 pub const MAX_ENTRY_BYTES: usize = 1 << 20;
-/// Most extents in one commit or in one reply.
+/// The maximum number of extents in one commit or one response.
 pub const MAX_EXTENTS_PER_MESSAGE: usize = 4096;
-/// Most changes that a mount has made by itself in one batch.
+/// The maximum number of delegated mutations in one batch.
 pub const MAX_OPERATIONS_PER_BATCH: usize = 1024;
-/// Most inode numbers that one request reserves.
+/// The maximum number of inode numbers that one request reserves.
 pub const MAX_INODES_RESERVED: u32 = 65_536;
-/// Most blocks in one put, get or has request.
+/// The maximum number of blocks in one put, get or has request.
 pub const MAX_BLOCKS_PER_REQUEST: usize = 1024;
 
-/// Partitions of a cluster: a power of two, fixed when the cluster is made.
+/// The default number of partitions. The number is a power of two and is fixed when the cluster is created.
 pub const DEFAULT_PARTITIONS: u32 = 65_536;
-/// Replicas of the default pool.
+/// The default replication factor of the default pool.
 pub const DEFAULT_REPLICAS: u8 = 3;
-/// Most replicas of a block, in any pool.
+/// The maximum replication factor of any pool.
 pub const MAX_REPLICAS: u8 = 8;
 
-/// A session that was silent for this long is ended: its locks, open files and share of the write
-/// reserve are released. Longer than [`EXCLUSIVE_LEASE`], or a mount could write after its end.
+/// A session expires when its client has been unresponsive for this long. Its locks, open files and space reservation
+/// are then released. The timeout must exceed [`EXCLUSIVE_LEASE`], because otherwise a client could still write after
+/// its session has expired.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
-/// A mount renews its session and its leases this often.
+/// The interval at which a client renews its session and its leases.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
-/// Shared leases are valid so long after the keep-alive that renewed them was sent. Kernel caches end
-/// with them; a new leader waits as long before its first change, unless every mount has checked in.
+/// How long shared leases remain valid after the keep-alive that renewed them was sent. Kernel caches expire together
+/// with the leases. A new leader waits this long before its first mutation, unless every client has checked in.
 pub const SHARED_LEASE: Duration = Duration::from_millis(1000);
-/// A mount acts on exclusive leases so long after its last renewal was sent, and may be evicted no
-/// earlier than that after the last sign of life.
+/// How long a client may use its exclusive leases after it sent its last renewal. A client may be evicted only after it
+/// has been unresponsive for at least this long.
 pub const EXCLUSIVE_LEASE: Duration = Duration::from_secs(10);
 const _: () = assert!(SESSION_TIMEOUT.as_millis() > EXCLUSIVE_LEASE.as_millis(), "sessions must outlive their leases");
-/// Most inodes in one message about leases.
+/// The maximum number of inodes in one lease message.
 pub const MAX_LEASES_PER_MESSAGE: usize = 4096;
-/// Shared leases that one session may hold; beyond it none are granted.
+/// The maximum number of shared leases of one session. The leader grants no leases beyond this limit.
 pub const MAX_LEASES_PER_SESSION: usize = 1 << 20;
-/// Locks that one session may hold (ENOLCK beyond it). What an unlock leaves in two pieces may exceed it.
+/// The maximum number of locks of one session. Further requests fail with ENOLCK, but an unlock that splits a lock in
+/// two may exceed the limit.
 pub const MAX_LOCKS_PER_SESSION: u64 = 65_536;
-/// Locks that one file may have, of all sessions (ENOLCK beyond it): each new one is compared with them.
+/// The maximum number of locks on one file, across all sessions. Further requests fail with ENOLCK. The limit exists
+/// because each new lock is compared with all existing ones.
 pub const MAX_LOCKS_PER_FILE: usize = 16_384;
-/// Locks that one session may wait for at once (ENOLCK beyond it).
+/// The maximum number of locks that one session may wait for at once. Further requests fail with ENOLCK.
 pub const MAX_LOCK_WAITS_PER_SESSION: usize = 1024;
-/// Locks, and waits for some, that one answer shows an administrator.
+/// The maximum number of locks, and of waiting lock requests, in one report to an administrator.
 pub const MAX_LOCKS_PER_REPORT: usize = 4096;
-/// Slots of a session: the most changes that one mount has under way at once.
+/// The number of slots of a session, which is the maximum number of mutations that one client has in flight.
 pub const SESSION_SLOTS: u16 = 128;
 /// A call that finds no quorum fails with ETIMEDOUT after this long.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// A single attempt at one server; then another is tried.
+/// The timeout of one attempt at one server, after which another server is tried.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A chunk server that was silent for this long is shown as down.
+/// A chunk server that has sent no heartbeat for this long is shown as down.
 pub const CHUNK_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A chunk server reports this often.
+/// The interval between a chunk server's heartbeats.
 pub const CHUNK_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// A client's time stamp is cut to the leader's clock plus this.
+/// A timestamp from a client is capped at the leader's time plus this duration.
 pub const MAX_STAMP_AHEAD: Duration = Duration::from_millis(500);
-/// The log that each database writes about itself begins a new file behind so many bytes.
+/// The size at which each database rotates its diagnostic log, in bytes.
 pub const DATABASE_LOG_FILE_BYTES: usize = 4 << 20;
-/// Files of that log which are kept.
+/// The number of diagnostic log files that each database keeps.
 pub const DATABASE_LOG_FILES: usize = 3;
-/// The list of its files that each database keeps is begun anew behind so many bytes: every flush adds to it, and
-/// every start reads it.
+/// The size at which each database rewrites its manifest (the list of its files), in bytes. The size is limited because
+/// every flush appends to the manifest and every start reads it.
 pub const DATABASE_MANIFEST_BYTES: usize = 16 << 20;

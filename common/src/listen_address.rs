@@ -1,5 +1,5 @@
-//! A machine that boots may start its services before its network has an address. A server that binds
-//! then fails, although nothing is wrong.
+//! Waits for a server's listen address to become available. During boot, services may start before the network is
+//! configured, and binding would then fail even though the configuration is correct.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Longest wait for an address. Then the program ends with an error, and its service manager tries again.
+/// How long to wait for the address. After that, the server exits with an error and its service manager restarts it.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -21,17 +21,18 @@ const PAUSE: Duration = Duration::from_millis(250);
     PATIENCE.as_secs()
 )]
 pub struct NoSuchAddress {
-    /// What is to be served.
+    /// The address that the server should listen on.
     pub address: SocketAddr,
 }
 
-/// Returns when the machine has the address that is to be served (at once, nearly always). Call it before
-/// anything else is started.
+/// Waits until this machine has the given IP address, which is nearly always the case immediately. Call this before
+/// starting anything else.
 pub async fn wait_for(address: SocketAddr) -> Result<(), NoSuchAddress> {
     wait_until(address, PATIENCE, exists).await
 }
 
-/// Any port does: whether the real one is free is found out by the server itself.
+/// Returns whether this machine has the IP address. The check binds an arbitrary port, and leaves it to the server to
+/// find out whether its own port is free.
 fn exists(address: SocketAddr) -> bool {
     match UdpSocket::bind((address.ip(), 0)) {
         Err(error) => error.kind() != io::ErrorKind::AddrNotAvailable,
@@ -67,7 +68,7 @@ mod tests {
     #[tokio::test]
     async fn an_address_that_comes_late_is_waited_for_and_a_wrong_one_is_named() {
         wait_for("127.0.0.1:7001".parse().unwrap()).await.unwrap();
-        // For documentation only (RFC 5737): no machine has it.
+        // This address is reserved for documentation (RFC 5737), so no machine has it.
         let nobodys = "192.0.2.1:7001".parse().unwrap();
         let message = wait_until(nobodys, PAUSE, exists).await.unwrap_err().to_string();
         assert!(message.contains("192.0.2.1") && message.contains("configuration"), "{message}");

@@ -1,21 +1,22 @@
-//! The locks of one owner on one file, as Linux keeps them: what is set replaces what was there,
-//! neighbours of the same kind become one, and a hole in the middle makes two. Pure.
+//! Pure functions on the byte-range locks that one owner has on one file, with the semantics of Linux. A new lock
+//! replaces any locks in its range, adjacent locks of the same kind merge, and unlocking the middle of a lock splits it
+//! in two.
 
 use crate::protocol::locks::LockRange;
 
-/// Locked bytes.
+/// A locked byte range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockSpan {
-    /// Which.
+    /// The bytes that are locked.
     pub range: LockRange,
-    /// For writing.
+    /// True for a write lock, and false for a read lock.
     pub write: bool,
-    /// The process that took them.
+    /// The process that acquired the lock.
     pub pid: u32,
 }
 
-/// The locks of an owner (ascending, none touching another of the same kind) after a range of them is
-/// locked, or unlocked if `set` is None.
+/// Returns the locks of an owner after `range` is locked as `set` specifies, or unlocked if `set` is `None`. The result
+/// is sorted, and no two locks of the same kind are adjacent.
 pub fn replace(spans: &[LockSpan], range: LockRange, set: Option<(bool, u32)>) -> Vec<LockSpan> {
     let mut left: Vec<LockSpan> = Vec::with_capacity(spans.len() + 2);
     for span in spans {
@@ -46,7 +47,7 @@ pub fn replace(spans: &[LockSpan], range: LockRange, set: Option<(bool, u32)>) -
     merged
 }
 
-/// Whether any byte of a range is locked.
+/// Returns whether any byte of `range` is locked.
 pub fn holds_any(spans: &[LockSpan], range: LockRange) -> bool {
     spans.iter().any(|span| span.range.overlaps(range))
 }
@@ -59,7 +60,7 @@ mod tests {
 
     const BYTES: u64 = 24;
 
-    /// Every byte by itself: None, or whether it is locked for writing.
+    /// The state of each byte: `None` if it is unlocked, and otherwise whether it is locked for writing.
     type Model = [Option<bool>; BYTES as usize];
 
     fn model_of(spans: &[LockSpan]) -> Model {

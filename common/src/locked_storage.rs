@@ -47,7 +47,7 @@ pub enum Locked {
 
 /// Fails if the directory, which need not exist, lacks its fscrypt key or its mounted file system.
 pub fn check(directory: &Path) -> Result<(), Locked> {
-    // In this order, so that a file system that is mounted in between is not accepted without its key.
+    // Check the mount first. Otherwise a file system that is mounted between the two checks could pass without its key.
     check_mounted(directory, &fs::read("/etc/fstab").unwrap_or_default())?;
     check_key(directory)
 }
@@ -79,8 +79,8 @@ pub async fn wait(check: impl Fn() -> Result<(), Locked>) {
     }
 }
 
-/// Returns the nearest existing ancestor of a path and the whole path, both with symbolic links resolved. Names in a
-/// locked directory do not exist until it is unlocked, so a link that points into one dangles.
+/// Returns the nearest existing ancestor of a path and the whole path, both with symbolic links resolved. The entries
+/// of a locked directory cannot be found until it is unlocked, so a link that points into such a directory dangles.
 fn resolve(path: &Path) -> (PathBuf, PathBuf) {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     match (path.canonicalize(), path.parent(), path.file_name()) {
@@ -119,7 +119,7 @@ struct KeyStatus {
     other_results: [u32; 15],
 }
 
-/// Fails if the directory is not encrypted.
+/// Returns whether the kernel lacks the key of an encrypted directory. Fails if the directory is not encrypted.
 fn lacks_key(directory: &File) -> io::Result<bool> {
     const GET_POLICY: libc::Ioctl = libc::_IOWR::<[u8; 9]>(b'f' as u32, 22);
     const GET_KEY_STATUS: libc::Ioctl = libc::_IOWR::<KeyStatus>(b'f' as u32, 26);
@@ -148,7 +148,7 @@ fn lacks_key(directory: &File) -> io::Result<bool> {
 }
 
 fn check_mounted(directory: &Path, fstab: &[u8]) -> Result<(), Locked> {
-    // A directory with content is in use where it is, whatever the table says.
+    // A non-empty directory is evidently in use at this path, regardless of what fstab says.
     if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Ok(());
     }
@@ -189,8 +189,8 @@ fn unescape(mut field: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Compares devices instead of reading the mount table, because systemd bind-mounts each writable directory of a unit
-/// onto itself.
+/// Returns whether a file system is mounted at `point`. This compares device numbers instead of reading the mount
+/// table, because systemd bind-mounts each writable directory of a unit onto itself.
 fn is_mounted(point: &Path) -> bool {
     match (fs::metadata(point), fs::metadata(point.join(".."))) {
         (Ok(own), Ok(parent)) => own.dev() != parent.dev(),

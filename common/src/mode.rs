@@ -1,17 +1,19 @@
-//! What lets a program do more than who runs it: bits of its file's mode, and the rule by which they go, and its
-//! capabilities. Numbers are those of stat(2); nothing else of a mode is known here.
+//! The file attributes that give an executable more privileges than its user has: the setuid and setgid bits, and file
+//! capabilities. This module also defines when a write clears the bits. The values are those of stat(2).
 
-/// Programs run as the file's owner.
+/// The setuid bit. An executable with this bit runs as the file's owner.
 pub const SETUID: u32 = 0o4000;
-/// Programs run as the file's group; what is made in a directory gets its group.
+/// The setgid bit. An executable with this bit runs with the file's group, and new entries of a directory with this bit
+/// inherit its group.
 pub const SETGID: u32 = 0o2000;
-/// The extended attribute that holds a program's capabilities (capabilities(7)). Whoever changes the file's bytes or
-/// owner takes it away, root too.
+/// The extended attribute that stores an executable's capabilities (capabilities(7)). Any change to the file's content
+/// or owner removes it, even a change made by root.
 pub const CAPABILITY_XATTR: &[u8] = b"security.capability";
 const GROUP_EXECUTE: u32 = 0o0010;
 
-/// The mode that a write by somebody without CAP_FSETID leaves on a regular file: suid goes, and sgid where it is not
-/// a mark for locking.
+/// Returns the mode of a regular file after a write by a process without CAP_FSETID. The setuid bit is cleared. The
+/// setgid bit is cleared only if the file is group-executable, because otherwise it marks the file for mandatory
+/// locking.
 pub fn after_write(mode: u32) -> u32 {
     let sgid = if mode & GROUP_EXECUTE != 0 { SETGID } else { 0 };
     mode & !(SETUID | sgid)

@@ -1,4 +1,5 @@
-//! A directory entry's name: 1 to 255 arbitrary bytes without `/` and NUL, neither `.` nor `..`.
+//! The name of a directory entry. It consists of 1 to 255 arbitrary bytes other than `/` and NUL, and is neither `.`
+//! nor `..`.
 
 use std::fmt;
 
@@ -8,12 +9,13 @@ use serde::{Deserialize, Serialize};
 use crate::limits::NAME_MAX_BYTES;
 use crate::protocol::FsError;
 
-/// A checked name. A decoded one is checked again with [`Name::new`] by the server that receives it.
+/// A validated file name. Decoding does not validate, so a server must call [`Name::check`] on each name that it
+/// receives.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Name(Bytes);
 
 impl Name {
-    /// Checks the bytes. Errors: `NameTooLong`, or `Invalid` for the forbidden names and bytes.
+    /// Validates a name. Fails with `NameTooLong`, or with `Invalid` for a forbidden name or byte.
     pub fn new(bytes: impl Into<Bytes>) -> Result<Self, FsError> {
         let name = Self(bytes.into());
         name.check()?;
@@ -32,7 +34,7 @@ impl Name {
         Ok(())
     }
 
-    /// The bytes of the name.
+    /// Returns the bytes of the name.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

@@ -1,5 +1,6 @@
-//! What a change of names does to the inodes concerned: one set of rules, for the state machine and for a mount that makes
-//! such changes by itself and tells of them later. Both must come to the same attributes.
+//! The rules for how a namespace operation changes the affected inodes. The state machine uses them, and so does a
+//! client that performs operations locally under a directory delegation and sends them later. Both must compute the
+//! same attributes.
 
 use std::time::Duration;
 
@@ -12,23 +13,23 @@ use crate::mode::SETGID;
 use crate::protocol::FsError;
 use crate::protocol::metadata::{Attributes, NewNode, NodeKind};
 
-/// By so much a ctime is later than that of the change before, at least: mounts order answers of one data version
-/// by it.
+/// The step by which a ctime is advanced past the previous one. Clients use the ctime to order responses that have the
+/// same data version.
 pub const TICK: Duration = Duration::from_nanos(1);
 
 /// Permission bits, without suid, sgid and sticky.
 const PERMISSION_BITS: u32 = 0o777;
 
-/// The ctime of an inode that changes at `time` and that was changed at `before`. Mounts order what they are told of an
-/// inode by it, so it never becomes an earlier one.
+/// Returns the new ctime of an inode that changes at `time` and whose ctime was `before`. The ctime never moves
+/// backward, because clients use it to order the attributes that they receive.
 pub fn changed_at(time: Timestamp, before: Timestamp) -> Timestamp {
     if time >= before { time } else { before.plus(TICK) }
 }
 
-/// Kind, device number and symlink target of a new inode.
+/// Returns the kind, device number and symlink target of a new inode.
 ///
 /// # Errors
-/// A symlink cannot have this target.
+/// Fails if the symlink target is empty, contains a NUL byte, or is too long.
 pub fn node_parts(node: &NewNode) -> Result<(NodeKind, u64, Option<&Bytes>), FsError> {
     Ok(match node {
         NewNode::File => (NodeKind::File, 0, None),
@@ -43,13 +44,13 @@ pub fn node_parts(node: &NewNode) -> Result<(NodeKind, u64, Option<&Bytes>), FsE
     })
 }
 
-/// Links of a new inode with its first name.
+/// Returns the link count of a newly created inode.
 pub fn first_links(kind: NodeKind) -> u32 {
     if kind == NodeKind::Directory { 2 } else { 1 }
 }
 
-/// Mode and group of what is made in a directory with this mode and group. A setgid directory hands its group down, and to
-/// directories the bit as well.
+/// Returns the mode and group of an inode that is created in a directory with the given mode and group. In a setgid
+/// directory, new inodes inherit the group, and new subdirectories also inherit the setgid bit.
 pub fn inherited((parent_mode, parent_gid): (u32, u32), kind: NodeKind, (mode, gid): (u32, u32)) -> (u32, u32) {
     match (parent_mode & SETGID != 0, kind) {
         (false, _) => (mode, gid),
@@ -58,35 +59,37 @@ pub fn inherited((parent_mode, parent_gid): (u32, u32), kind: NodeKind, (mode, g
     }
 }
 
-/// The mode of what is made in a directory without a default access control list.
+/// Applies the umask to the mode of an inode that is created in a directory without a default ACL.
 pub fn masked(mode: u32, umask: u32) -> u32 {
     mode & !(umask & PERMISSION_BITS)
 }
 
-/// What of a directory follows from its entries.
+/// The attributes of a directory that depend on its entries.
 #[derive(Debug)]
 pub struct DirectoryFields<'d> {
-    /// Entries.
+    /// The number of entries.
     pub size: &'d mut u64,
-    /// 2, and one for each subdirectory.
+    /// The link count, which is 2 plus the number of subdirectories.
     pub links: &'d mut u32,
-    /// When an entry was added or removed.
+    /// The time when an entry was last added or removed.
     pub mtime: &'d mut Timestamp,
-    /// The same, or later.
+    /// The ctime, which such a change sets to the new mtime or a later time.
     pub ctime: &'d mut Timestamp,
-    /// Counts these changes.
+    /// A counter of the additions and removals.
     pub data_version: &'d mut DataVersion,
 }
 
 impl DirectoryFields<'_> {
-    /// An entry of this kind is added. None: the directory has as many as can be counted, and nothing was changed.
+    /// Updates the attributes for a new entry of this kind. Returns `None`, and changes nothing, if a counter would
+    /// overflow.
     pub fn added(self, kind: NodeKind, time: Timestamp) -> Option<()> {
         let (entries, directories) = (self.size.checked_add(1)?, self.links.checked_add(is_directory(kind))?);
         self.changed(entries, directories, time);
         Some(())
     }
 
-    /// An entry of this kind is removed. None: the directory does not count it, and nothing was changed.
+    /// Updates the attributes for a removed entry of this kind. Returns `None`, and changes nothing, if a counter would
+    /// underflow.
     pub fn removed(self, kind: NodeKind, time: Timestamp) -> Option<()> {
         let (entries, directories) = (self.size.checked_sub(1)?, self.links.checked_sub(is_directory(kind))?);
         self.changed(entries, directories, time);
@@ -105,7 +108,7 @@ fn is_directory(kind: NodeKind) -> u32 {
 }
 
 impl Attributes {
-    /// Those of a directory that follow from its entries.
+    /// Returns the attributes of a directory that depend on its entries.
     pub fn directory_fields(&mut self) -> DirectoryFields<'_> {
         let Self { size, links, mtime, ctime, data_version, .. } = self;
         DirectoryFields { size, links, mtime, ctime, data_version }

@@ -1,12 +1,12 @@
-//! Reads files from the disk and not from the kernel's memory, for whoever recovers after a crash.
+//! Ensures that crash recovery reads what is on disk, and not what is only in the page cache.
 //!
-//! When Linux cannot write a page back, it reports that to one fsync and then calls the page clean. The
-//! next fsync succeeds without writing anything, and reads go on showing bytes that the disk never got.
-//! So neither a sync that succeeds nor what a read shows proves that bytes are durable, once a process of
-//! an earlier life may have met such an error.
+//! When Linux fails to write back a page, it reports the error to one fsync and then marks the page clean. The next
+//! fsync succeeds without writing anything, and reads keep returning bytes that never reached the disk. If an earlier
+//! process may have encountered such an error, neither a successful sync nor a successful read proves that data is
+//! durable.
 //!
-//! [`settle`] makes a file's pages come from the disk. What is read *after* it is durable, as long as
-//! nothing was written since. Call it before recovery relies on anything:
+//! [`settle`] forces later reads of a file to match the disk. Data that is read *after* the call is durable, provided
+//! that nothing has been written since. Call it before recovery relies on a file:
 //!
 //! ```no_run
 //! # fn main() -> std::io::Result<()> {
@@ -17,9 +17,9 @@
 //! # }
 //! ```
 //!
-//! It is no repair: the bytes of a failed write are gone, and recovery finds what was there before, or
-//! zeros. While a program runs, a failed fsync stays a failure: nothing written since the last one that
-//! succeeded may be called durable, whatever later ones say.
+//! This does not repair anything. The bytes of a failed write are lost, and recovery finds the previous content or
+//! zeros. A running process must also treat a failed fsync as permanent: nothing that was written since the last
+//! successful fsync may be considered durable, even if later fsyncs succeed.
 
 use std::fs::File;
 use std::io;
@@ -32,31 +32,31 @@ use rustix::fs::{Advice, OFlags};
 
 use crate::unwritten_ranges;
 
-/// Bytes that are looked at at once.
+/// The number of bytes that are checked for cached pages at once.
 const WINDOW_BYTES: usize = 64 << 20;
-/// Bytes that are compared at once.
+/// The number of bytes that are compared with the disk at once.
 const COMPARE_BYTES: usize = 1 << 20;
-/// Buffers and offsets of reads past the page cache are multiples of this, in bytes; no disk wants more.
+/// The alignment of buffers and offsets for direct I/O, in bytes. No disk requires more.
 const DIRECT_ALIGN: usize = 64 << 10;
-/// A page that is just being read by somebody else cannot be dropped: so often it is tried.
+/// The number of attempts to drop the cached pages. A page cannot be dropped while another process is reading it.
 const ATTEMPTS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(25);
 /// File systems whose only storage is memory: `tmpfs` and `ramfs`.
 const IN_MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// Writes out what is dirty, drops the cached pages of the file, and makes sure that those which stay are
-/// what the disk has. After it returned Ok, reads show what a power failure would leave.
+/// Writes back the dirty pages of a file, drops its cached pages, and verifies that any remaining pages match the disk.
+/// After it returns `Ok`, reads return what would survive a power failure.
 ///
-/// Costs an fdatasync, and reading again what is wanted. The caller must own the file or may write to it
-/// (else Linux does not tell which pages it keeps); it may be open for reading only.
+/// The cost is one fdatasync, and data must be read from disk again afterward. The file may be open read-only, but the
+/// caller must own it or have write permission. Otherwise Linux does not reveal which pages are cached.
 pub fn settle(file: &File) -> io::Result<()> {
     if let Err(error) = file.sync_data() {
-        // It may be an error that an earlier process did not live to see, or one that is over. What could not
-        // be written is dropped below; only a disk that goes on failing is one that cannot be used.
+        // The error may be transient, or left over from a process that died before seeing it. The pages that could not
+        // be written are dropped below. The disk is unusable only if it keeps failing.
         tracing::warn!(%error, "a file was not written back; what the disk has of it counts");
         file.sync_data()?;
     }
-    // The memory is the disk.
+    // An in-memory file system has no disk to compare with.
     if IN_MEMORY.contains(&(rustix::fs::fstatfs(file)?.f_type as u64)) {
         return Ok(());
     }
@@ -81,8 +81,8 @@ pub fn settle(file: &File) -> io::Result<()> {
     ))
 }
 
-/// [`settle`]s every file that lies in a folder, not in folders below it. Ok if there is no such folder.
-/// Nobody may have the files open for writing: call it before a database is opened.
+/// Calls [`settle`] on every file in a directory, without descending into subdirectories. Succeeds if the directory
+/// does not exist. No process may have the files open for writing, so call this before opening a database.
 pub fn settle_folder(folder: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -96,11 +96,11 @@ pub fn settle_folder(folder: &Path) -> io::Result<()> {
             File::open(&path).and_then(|file| settle(&file)).map_err(within)?;
         }
     }
-    // Names that a process had just made when it was killed.
+    // Also sync the directory entries that a process may have created just before it was killed.
     File::open(folder)?.sync_all()
 }
 
-/// Bytes of pages that are in the cache and differ from what is on the disk.
+/// Returns the number of cached bytes that differ from the disk.
 fn unlike_the_disk(file: &File) -> io::Result<u64> {
     let length = file.metadata()?.len();
     let mut direct = None;
@@ -113,7 +113,7 @@ fn unlike_the_disk(file: &File) -> io::Result<u64> {
                 Some(direct) => direct,
                 None => match reopen_direct(file)? {
                     Some(opened) => direct.insert(opened),
-                    // This file system has no way past its cache.
+                    // This file system does not support direct I/O.
                     None => return Ok(0),
                 },
             };
@@ -124,20 +124,20 @@ fn unlike_the_disk(file: &File) -> io::Result<u64> {
     Ok(differing)
 }
 
-/// Where pages of a window are in the cache: offsets, each the start of [`COMPARE_BYTES`].
+/// Returns the offsets of the pieces in a window that contain cached pages. Each piece is [`COMPARE_BYTES`] long.
 fn cached_pieces(file: &File, at: u64, length: usize) -> io::Result<Vec<u64>> {
-    // SAFETY: it only asks.
+    // SAFETY: `sysconf` only returns a value and has no preconditions.
     let page = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).map_err(io::Error::other)?;
     let mut pages = vec![0_u8; length.div_ceil(page)];
     let offset = libc::off_t::try_from(at).map_err(io::Error::other)?;
-    // SAFETY: the mapping is made here, never read or written, and unmapped before anybody else could know of
-    // it; `pages` has a byte for each of its pages.
+    // SAFETY: the mapping is created here, is never read or written, and is unmapped before other code can learn its
+    // address. `pages` has one byte for each page of the mapping.
     let answer = unsafe {
         let mapping =
             libc::mmap(std::ptr::null_mut(), length, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), offset);
         if mapping == libc::MAP_FAILED {
             let error = io::Error::last_os_error();
-            // What cannot be mapped has no pages.
+            // A file that cannot be mapped has no cached pages.
             return if error.raw_os_error() == Some(libc::ENODEV) { Ok(Vec::new()) } else { Err(error) };
         }
         let answer = match libc::mincore(mapping, length, pages.as_mut_ptr()) {
@@ -153,7 +153,7 @@ fn cached_pieces(file: &File, at: u64, length: usize) -> io::Result<Vec<u64>> {
     Ok(cached.map(|(piece, _)| at + (piece * COMPARE_BYTES) as u64).collect())
 }
 
-/// The same file, read past the page cache; None if the file system cannot.
+/// Reopens the file for direct I/O. Returns `None` if the file system does not support that.
 fn reopen_direct(file: &File) -> io::Result<Option<File>> {
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     match File::options().read(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path) {
@@ -163,13 +163,13 @@ fn reopen_direct(file: &File) -> io::Result<Option<File>> {
     }
 }
 
-/// How many bytes of a piece the cache and the disk have different.
+/// Returns the number of bytes in a piece that differ between the page cache and the disk.
 fn differing_bytes(cached: &File, direct: &File, at: u64) -> io::Result<u64> {
     let mut room = vec![0; COMPARE_BYTES + DIRECT_ALIGN];
     let start = room.as_ptr().align_offset(DIRECT_ALIGN);
     let on_disk = &mut room[start..start + COMPARE_BYTES];
     let on_disk_bytes = match direct.read_at(on_disk, at) {
-        // Some file systems say only now that they have no way past their cache.
+        // Some file systems reject direct I/O only when the file is read, not when it is opened.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(0),
         read => read?,
     };
@@ -187,7 +187,7 @@ mod tests {
         !cached_pieces(file, 0, length).unwrap().is_empty()
     }
 
-    /// Whether the file system of the test keeps files in memory only.
+    /// Returns whether the test runs on an in-memory file system.
     fn is_in_memory(file: &File) -> bool {
         IN_MEMORY.contains(&(rustix::fs::fstatfs(file).unwrap().f_type as u64))
     }
@@ -215,7 +215,7 @@ mod tests {
         std::fs::write(&path, vec![7; 3 << 20]).unwrap();
         let file = File::options().read(true).write(true).open(&path).unwrap();
         let length = 3 << 20;
-        // SAFETY: the mapping is private to this test, and as long as the file.
+        // SAFETY: only this test uses the mapping, and it has the same length as the file.
         let mapping = unsafe {
             let mapping = libc::mmap(
                 std::ptr::null_mut(),
@@ -231,7 +231,7 @@ mod tests {
         assert!(has_cached_pages(&file));
         settle(&file).unwrap();
         assert!(has_cached_pages(&file), "they are mapped, and what the disk has");
-        // SAFETY: made above, used by nobody else.
+        // SAFETY: the mapping was created above, and nothing else uses it.
         assert_eq!(unsafe { libc::munmap(mapping, length) }, 0);
     }
 }

@@ -1,5 +1,5 @@
-//! The partition table: which disks hold which blocks. The metadata leader computes it
-//! (`metadata-server/src/placement`), Raft replicates it, everybody looks blocks up in it.
+//! The partition table, which maps blocks to the disks that store them. The metadata leader computes it
+//! (`metadata-server/src/placement`), Raft replicates it, and clients and servers use it to locate blocks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,45 +10,45 @@ use crate::block::BlockId;
 use crate::ids::{ChunkNodeId, DiskId, PartitionId, PoolId, TableEpoch};
 use crate::limits::MAX_HEADER_BYTES;
 
-/// What the codec counts for a row besides its disks, for one of its disks, and for the location of a disk: it
-/// goes by the widths of integers, not by the bytes that they take.
+/// The sizes that count against the decoder's limit for a row without its owners, for one owner, and for the location
+/// of one disk. The decoder counts the full width of each integer, not its encoded length.
 const ROW_BYTES: usize = 16;
 const OWNER_BYTES: usize = 4;
 const LOCATION_BYTES: usize = 128;
 
-/// Most partitions of a cluster with so many replicas: the table is one message, and an eighth of it is for
-/// moves and locations.
+/// Returns the maximum number of partitions for a replication factor. The table must fit into one message, of which an
+/// eighth is reserved for moving partitions and disk locations.
 pub fn most_partitions(replicas: u8) -> u32 {
     let rows = MAX_HEADER_BYTES / 8 * 7 / (ROW_BYTES + OWNER_BYTES * usize::from(replicas));
-    // Less than 2^32: a row takes more than a byte.
+    // The result fits into a `u32`, because there are fewer rows than bytes in a message.
     1 << rows.ilog2()
 }
 
-/// Owners of one partition, best first. During a move a put needs a quorum of `current` and of
-/// `next`; otherwise `next` is empty.
+/// The owners of one partition, in order of preference. While the partition moves, a put needs a quorum of both
+/// `current` and `next`. At other times, `next` is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionRow {
     /// Disks that hold the partition's blocks.
     pub current: Vec<DiskId>,
-    /// Disks that will hold them, while they are being filled.
+    /// The future owners, while the partition's blocks are being copied to them.
     pub next: Vec<DiskId>,
 }
 
 impl PartitionRow {
-    /// Every disk that a put must be sent to: `current`, then those of `next` not among them.
+    /// Returns every disk that a put must be sent to: those in `current`, followed by the remaining ones in `next`.
     pub fn write_set(&self) -> Vec<DiskId> {
         let mut set = self.current.clone();
         set.extend(self.next.iter().filter(|disk| !self.current.contains(disk)));
         set
     }
 
-    /// Whether the disk is in the write set.
+    /// Returns whether the disk is in the write set.
     pub fn owns(&self, disk: DiskId) -> bool {
         self.current.contains(&disk) || self.next.contains(&disk)
     }
 
-    /// Whether the disks that confirmed make a write quorum (majority of `current`, and of `next`
-    /// during a move).
+    /// Returns whether the disks that confirmed a put form a write quorum. A quorum is a majority of `current` and,
+    /// during a move, also a majority of `next`.
     pub fn is_quorum(&self, confirmed: impl Fn(DiskId) -> bool) -> bool {
         let majority = |owners: &[DiskId]| owners.iter().filter(|d| confirmed(**d)).count() > owners.len() / 2;
         !self.current.is_empty() && majority(&self.current) && (self.next.is_empty() || majority(&self.next))
@@ -60,31 +60,32 @@ impl PartitionRow {
 pub struct DiskLocation {
     /// The chunk server that has the disk.
     pub node: ChunkNodeId,
-    /// Its name, for messages to people.
+    /// The server's name, for log and error messages.
     pub name: String,
-    /// Where it listens.
+    /// The address that the server listens on.
     pub address: SocketAddr,
 }
 
-/// The table of the default pool, and of the [folder pools](crate::pools) that there are.
+/// The partition table of the default pool and of all [directory pools](crate::pools).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionTable {
-    /// Grows with every change of a row or of a location.
+    /// The version of the table. It increases whenever a row or a location changes.
     pub epoch: TableEpoch,
-    /// The pool that `replicas` and `rows` are of: the default one.
+    /// The pool that `replicas` and `rows` describe, which is the default pool.
     pub pool: PoolId,
-    /// Replicas that the pool asks for.
+    /// The replication factor of the default pool.
     pub replicas: u8,
-    /// One row a partition; the length is a power of two, or 0 while too few disks have registered.
+    /// One row per partition. The length is a power of two, or zero until enough disks have registered.
     pub rows: Vec<PartitionRow>,
-    /// Every disk that a row names.
+    /// The location of every disk that appears in a row.
     pub disks: BTreeMap<DiskId, DiskLocation>,
-    /// The rows of folder pools. `cairn/1` does not know them: they travel in a [`WholeTable`].
+    /// The rows of the directory pools. The `cairn/1` protocol does not support them, so they are sent only as part of
+    /// a [`WholeTable`].
     #[serde(skip)]
     pub folder_pools: BTreeMap<PoolId, Vec<PartitionRow>>,
 }
 
-/// A table with its folder pools, as a message.
+/// The wire format of a table that includes its directory pools.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WholeTable(PartitionTable, BTreeMap<PoolId, Vec<PartitionRow>>);
 
@@ -102,7 +103,7 @@ impl From<WholeTable> for PartitionTable {
 }
 
 impl Default for PartitionTable {
-    /// Before any disk has registered.
+    /// Returns the empty table of a cluster in which no disk has registered yet.
     fn default() -> Self {
         let (rows, disks, folder_pools) = Default::default();
         Self { epoch: TableEpoch(0), pool: PoolId::DEFAULT, replicas: 0, rows, disks, folder_pools }
@@ -110,50 +111,50 @@ impl Default for PartitionTable {
 }
 
 impl PartitionTable {
-    /// Its pools, in order.
+    /// Returns the pools of the table, in order.
     pub fn pools(&self) -> impl Iterator<Item = PoolId> {
         [self.pool].into_iter().chain(self.folder_pools.keys().copied())
     }
 
-    /// Replicas that a pool asks for.
+    /// Returns the replication factor of a pool.
     pub fn replicas_of(&self, pool: PoolId) -> u8 {
         pool.replicas().unwrap_or(self.replicas)
     }
 
-    /// The most that any of its pools asks for.
+    /// Returns the highest replication factor of all pools.
     pub fn most_replicas(&self) -> u8 {
         self.pools().filter_map(PoolId::replicas).fold(self.replicas, u8::max)
     }
 
-    /// The rows of a pool; none if the table does not have it.
+    /// Returns the rows of a pool, which are empty if the table does not contain the pool.
     pub fn rows_of(&self, pool: PoolId) -> &[PartitionRow] {
         if pool == self.pool { &self.rows } else { self.folder_pools.get(&pool).map_or(&[], Vec::as_slice) }
     }
 
-    /// The partitions of all pools, in order.
+    /// Returns the partitions of all pools, in order.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &PartitionRow)> {
         self.pools().flat_map(|pool| pool.partitions(self.rows.len() as u32).map(PartitionId).zip(self.rows_of(pool)))
     }
 
-    /// Their rows.
+    /// Returns the rows of all pools.
     pub fn all_rows(&self) -> impl Iterator<Item = &PartitionRow> {
         self.partitions().map(|(_, row)| row)
     }
 
-    /// The row of a partition; without owners if the table does not have it.
+    /// Returns the row of a partition, or a row without owners if the table does not contain the partition.
     pub fn row(&self, partition: PartitionId) -> &PartitionRow {
         static NOBODY: PartitionRow = PartitionRow { current: Vec::new(), next: Vec::new() };
         self.rows_of(partition.pool()).get(partition.index() as usize).unwrap_or(&NOBODY)
     }
 
-    /// How much of [that room](Self::room_for_owners) the rows of a new pool take.
+    /// Returns how much of the [remaining capacity](Self::room_for_owners) the rows of a new pool would use.
     pub fn room_of_pool(&self, pool: PoolId) -> usize {
         let rows = pool.partitions(self.rows.len() as u32).len();
         rows * (ROW_BYTES / OWNER_BYTES + usize::from(self.replicas_of(pool)))
     }
 
-    /// How many further owners rows can name until the table is too large for a message, when it names
-    /// `disks` disks.
+    /// Returns how many more owners can be added to the rows before the table is too large for one message, assuming
+    /// that it lists the locations of `disks` disks.
     pub fn room_for_owners(&self, disks: usize) -> usize {
         let owners: usize = self.all_rows().map(|row| row.current.len() + row.next.len()).sum();
         let used = (self.all_rows().count() + self.folder_pools.len()) * ROW_BYTES
@@ -162,13 +163,13 @@ impl PartitionTable {
         MAX_HEADER_BYTES.saturating_sub(used) / OWNER_BYTES
     }
 
-    /// The row of a block, or None while the table has no rows of its pool.
+    /// Returns the row of a block, or `None` if the table has no rows for the block's pool yet.
     pub fn row_of(&self, block: &BlockId) -> Option<&PartitionRow> {
         let rows = self.rows_of(block.pool);
         rows.len().is_power_of_two().then(|| &rows[block.hash.part(rows.len() as u32) as usize])
     }
 
-    /// Whether the disk has the block, or will have it.
+    /// Returns whether the disk is a current or future owner of the block.
     pub fn owns(&self, disk: DiskId, block: &BlockId) -> bool {
         self.row_of(block).is_some_and(|row| row.owns(disk))
     }
@@ -179,7 +180,8 @@ mod tests {
     use super::*;
     use crate::codec;
 
-    /// A table whose rows have `replicas` owners; `moving` of them as many more.
+    /// Returns a table whose rows have `replicas` owners each. The first `moving` rows also have `replicas` future
+    /// owners.
     fn table(partitions: u32, replicas: u8, moving: usize) -> PartitionTable {
         let owners = |from: u32| (from..from + u32::from(replicas)).map(DiskId).collect::<Vec<_>>();
         let mut rows = vec![PartitionRow { current: owners(u32::MAX - 99), next: vec![] }; partitions as usize];

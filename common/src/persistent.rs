@@ -1,5 +1,5 @@
-//! Background work that a defect does not end: a panic ends one round of it, and the next begins. What a round
-//! had taken out of shared state and not put back is its own affair: guards put it back when they are dropped.
+//! Runs background work that must survive a bug. If the work panics, it is started again. The work itself must keep
+//! shared state consistent across a panic, by using guards that restore the state when they are dropped.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
-/// Between a panic and the next round: a defect that comes back at once must not use up a processor.
+/// The delay before a restart, so that a recurring panic does not saturate a CPU.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Does `work` until it returns; after a panic it is begun anew.
+/// Runs `work` until it returns, and restarts it after each panic.
 pub async fn run<F: Future<Output = ()>>(what: &'static str, mut work: impl FnMut() -> F) {
     while AssertUnwindSafe(async { work().await }).catch_unwind().await.is_err() {
         tracing::error!(what, "background work panicked, and is begun anew");

@@ -1,32 +1,32 @@
-//! Numbers of pools and of their partitions. Beside the default pool there is a *folder pool* for each other number of
-//! replicas that folders ask for. Partitions are numbered in the order of the names of their blocks, across pools, so a
-//! range of partitions is a range of keys.
+//! The numbering of pools and their partitions. In addition to the default pool, there is one *directory pool*
+//! (`FOLDER_POOLS`) for each other replication factor that is set on a directory. Partitions are numbered in the order
+//! of their block IDs across all pools, so a range of partitions corresponds to a range of keys.
 
 use std::ops::Range;
 
 use crate::ids::{PartitionId, PoolId};
 use crate::limits::MAX_REPLICAS;
 
-/// The number of a folder pool is this and its replicas.
+/// The ID of a directory pool is this value plus the pool's replication factor.
 const FOLDER_POOLS: u16 = 0x100;
-/// Most partitions of a folder pool: the rows of all pools are one message.
+/// The maximum number of partitions of a directory pool. The rows of all pools must fit into one message.
 const FOLDER_POOL_PARTITIONS: u32 = 4096;
-/// The bits of a partition's number above these say its pool.
+/// The number of low bits of a partition ID that hold its index. The bits above them identify the pool.
 const INDEX_BITS: u32 = 24;
 
 impl PoolId {
-    /// The folder pool with so many replicas, 1 to [`MAX_REPLICAS`].
+    /// Returns the directory pool with the given replication factor, which must be from 1 to [`MAX_REPLICAS`].
     pub fn with_replicas(replicas: u8) -> Self {
         Self(FOLDER_POOLS + u16::from(replicas))
     }
 
-    /// The replicas of a folder pool; None of any other.
+    /// Returns the replication factor of a directory pool, or `None` for any other pool.
     pub fn replicas(self) -> Option<u8> {
         let replicas = u8::try_from(self.0.checked_sub(FOLDER_POOLS)?).ok()?;
         (1..=MAX_REPLICAS).contains(&replicas).then_some(replicas)
     }
 
-    /// The numbers of its partitions, in a cluster whose default pool has so many.
+    /// Returns the IDs of the pool's partitions, in a cluster whose default pool has `of_default` partitions.
     pub fn partitions(self, of_default: u32) -> Range<u32> {
         let Some(replicas) = self.replicas() else { return 0..of_default };
         let first = u32::from(replicas) << INDEX_BITS;
@@ -35,7 +35,7 @@ impl PoolId {
 }
 
 impl PartitionId {
-    /// The pool that it is a part of.
+    /// Returns the pool that the partition belongs to.
     pub fn pool(self) -> PoolId {
         match (self.0 >> INDEX_BITS) as u8 {
             0 => PoolId::DEFAULT,
@@ -43,7 +43,7 @@ impl PartitionId {
         }
     }
 
-    /// Its place in that pool.
+    /// Returns the index of the partition within its pool.
     pub fn index(self) -> u32 {
         self.0 % (1 << INDEX_BITS)
     }

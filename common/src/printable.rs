@@ -1,9 +1,10 @@
-//! Text of users where people read it: a terminal or a log. What it could do there besides being read is spelled out.
+//! Escapes untrusted text for display in a terminal or a log, so that the text cannot control the terminal or forge
+//! lines.
 
 use std::fmt::{self, Display, Formatter, Write};
 use std::path::Path;
 
-/// Shows text on one line: line breaks, escape codes and what turns the direction of writing are spelled out.
+/// Displays text on one line, with line breaks, control characters and bidirectional formatting characters escaped.
 #[derive(Clone, Copy, Debug)]
 pub struct Printable<'a>(pub &'a str);
 
@@ -30,8 +31,8 @@ impl<T: Display> Display for PrintableLines<T> {
     }
 }
 
-/// Shows encoded JSON with the same value, and escapes the characters that JSON allows in a string but that a terminal
-/// acts on.
+/// Displays encoded JSON without changing its value, and escapes the characters that JSON allows in a string but that a
+/// terminal would interpret.
 #[derive(Clone, Copy, Debug)]
 pub struct PrintableJson<'a>(pub &'a str);
 
@@ -59,13 +60,13 @@ impl Display for ShellPath<'_> {
         let printable = self.0.to_str().filter(|text| !text.contains(needs_escape));
         match printable.and_then(|text| shlex::try_quote(text).ok()) {
             Some(quoted) => f.write_str(&quoted),
-            // Only this form of quoting spells out bytes that a terminal would interpret or replace.
+            // Only this form of quoting can escape bytes that a terminal would interpret or replace.
             None => write!(f, "$'{}'", bytes.escape_ascii()),
         }
     }
 }
 
-/// Control characters, line separators, direction marks, and the byte order mark.
+/// Returns true for control characters, line separators, direction marks, and the byte order mark.
 fn needs_escape(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')

@@ -1,4 +1,5 @@
-//! The version that a program reports. Its `main` supplies the commit, so that no library depends on it.
+//! The version that a binary reports. The binary's `main` supplies the commit ID, so that no library depends on the
+//! commit.
 
 use std::sync::OnceLock;
 

@@ -1,6 +1,7 @@
-//! A mount may see one folder of a cluster as the root, inode 1. Numbers are exchanged where messages are read and
-//! written, so that nobody else has to know: by the servers if the folder was granted to the mount, which then cannot
-//! name the real root, and by the mount if it has chosen the folder itself.
+//! Translates inode numbers for a client that sees a subdirectory of the cluster as its root, inode 1. The translation
+//! happens when messages are encoded and decoded, so no other code needs to know about it. If the client's grant
+//! confines it to the directory, the servers translate, and the client cannot refer to the real root. If the client
+//! chose the directory itself, the client translates.
 
 use std::cell::Cell;
 
@@ -8,13 +9,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ids::InodeId;
 
-/// How numbers differ between messages and the program that reads or writes them.
+/// How inode numbers are translated between messages and the process that encodes or decodes them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Exchange {
     Nothing,
-    /// Messages call this folder the root, and the program calls it by its number.
+    /// Inode 1 in messages refers to this directory, which the process knows by its real number.
     Granted(u64),
-    /// The program calls this folder the root, and the root by the folder's number.
+    /// The process swaps the two numbers: it uses inode 1 for this directory, and the directory's number for the real
+    /// root.
     Chosen(u64),
 }
 
@@ -22,18 +24,18 @@ thread_local! {
     static EXCHANGE: Cell<Exchange> = const { Cell::new(Exchange::Nothing) };
 }
 
-/// Reads or writes messages of a mount that was granted this folder.
+/// Runs `work`, which encodes or decodes messages of a client whose grant confines it to the given directory.
 pub fn with_root<T>(folder: InodeId, work: impl FnOnce() -> T) -> T {
     with(if folder == InodeId::ROOT { Exchange::Nothing } else { Exchange::Granted(folder.0) }, work)
 }
 
-/// Reads or writes messages for a mount that has chosen this folder as its root.
+/// Runs `work`, which encodes or decodes messages in a client that has chosen the given directory as its root.
 pub fn with_chosen_root<T>(folder: InodeId, work: impl FnOnce() -> T) -> T {
     with(if folder == InodeId::ROOT { Exchange::Nothing } else { Exchange::Chosen(folder.0) }, work)
 }
 
 fn with<T>(exchange: Exchange, work: impl FnOnce() -> T) -> T {
-    /// Also after a panic.
+    /// Restores the previous translation when dropped, even after a panic.
     struct Restore(Exchange);
     impl Drop for Restore {
         fn drop(&mut self) {
@@ -52,7 +54,7 @@ fn swapped(number: u64, folder: u64) -> u64 {
     }
 }
 
-/// What messages carry.
+/// An inode number as it appears in messages.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "InodeId")]
 struct Carried(u64);

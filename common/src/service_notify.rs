@@ -1,7 +1,7 @@
-//! What a program reports to the service manager (systemd, `Type=notify`): that it is ready, how a long start
-//! goes, that it stops, and, for as long as its real work goes on, that it works (`WatchdogSec=` of the
-//! unit: a program that does not say so for that long is ended and started again). Without a service
-//! manager nothing of this does anything.
+//! Notifies the service manager (systemd, `Type=notify`) when the process is ready, when it stops, and how a slow start
+//! is progressing. While the process is working normally, this module also sends watchdog notifications. The service
+//! manager restarts a process that sends none for the unit's `WatchdogSec=`. Without a service manager, this module
+//! does nothing.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,30 +14,31 @@ use tokio::task::JoinHandle;
 
 use crate::printable::Printable;
 
-/// Units allow ten starts in a minute; this and `RestartSec=1` make fewer.
+/// The minimum lifetime of a process that fails. The units allow ten starts per minute, and this value together with
+/// `RestartSec=1` stays below that limit.
 const SHORTEST_LIFE: Duration = Duration::from_secs(6);
-/// Probes in the time after which a silent program is ended.
+/// The number of probe rounds per watchdog timeout.
 const ROUNDS: u32 = 4;
 
-/// The program serves.
+/// Reports that the process is ready to serve requests.
 pub fn ready() {
     notify(&[NotifyState::Ready]);
 }
 
-/// The program has been asked to end, and does.
+/// Reports that the process is shutting down on request.
 pub fn stopping() {
     notify(&[NotifyState::Stopping]);
 }
 
-/// The start takes longer than the unit allows, and goes on: `status` says how far it is, and the next
-/// call (or [`ready`]) comes within `within`.
+/// Extends the unit's start timeout during a slow start. `status` describes the progress. The process must call this
+/// function again, or [`ready`], before `within` has passed.
 pub fn starting(status: &str, within: Duration) {
     let micros = u32::try_from(within.as_micros()).unwrap_or(u32::MAX);
     notify(&[NotifyState::Status(&Printable(status).to_string()), NotifyState::ExtendTimeoutUsec(micros)]);
 }
 
-/// A program that has failed, and may do better when it is tried again (a full disk, a port in use), ends no
-/// earlier than this returns: a unit that limits the number of starts would leave it down for good.
+/// Delays the exit of a process after a failure that a restart may cure, such as a full disk or a port in use. Without
+/// the delay, the unit could reach its start limit and leave the service down permanently.
 pub fn before_another_try(begun: Instant) {
     if std::env::var_os("NOTIFY_SOCKET").is_some() {
         std::thread::sleep(SHORTEST_LIFE.saturating_sub(begun.elapsed()));
@@ -50,17 +51,17 @@ fn notify(states: &[NotifyState<'_>]) {
     }
 }
 
-/// Threads that wait for their disk at the moment: a slow disk is no hang, and a new process would wait
-/// for it, too.
+/// Counts the threads that are currently waiting for their disk. A slow disk is not treated as a hang, because a
+/// restarted process would have to wait for it too.
 #[derive(Clone, Debug, Default)]
 pub struct DiskWait(Arc<AtomicUsize>);
 
-/// The wait goes on until this is dropped.
+/// A guard that counts as a waiting thread until it is dropped.
 #[derive(Debug)]
 pub struct Waiting<'a>(&'a DiskWait);
 
 impl DiskWait {
-    /// The calling thread is about to write, sync or read.
+    /// Records that the calling thread is about to write, sync or read.
     pub fn begin(&self) -> Waiting<'_> {
         self.0.fetch_add(1, Ordering::Relaxed);
         Waiting(self)
@@ -77,7 +78,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// A part of the program's real work that can be asked whether it goes on.
+/// A liveness check of one component of the process.
 #[derive(Clone)]
 pub struct Probe {
     name: &'static str,
@@ -86,7 +87,8 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// What `ask` returns ends when that part has answered: whatever it answers, it does not hang.
+    /// Creates a probe. The future that `ask` returns must complete when the component has responded. Any response
+    /// shows that the component is not hanging.
     pub fn new<F>(name: &'static str, ask: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
@@ -94,7 +96,8 @@ impl Probe {
         Self { name, ask: Arc::new(move || Box::pin(ask())), disks: Vec::new() }
     }
 
-    /// Its silence does not count while one of these threads waits for its disk. May be called again for others.
+    /// Makes the probe ignore a missing response while a thread counted in `disk` is waiting. May be called several
+    /// times to add more disks.
     #[must_use]
     pub fn unless_waiting(mut self, disk: DiskWait) -> Self {
         self.disks.push(disk);
@@ -115,9 +118,9 @@ impl Probe {
     }
 }
 
-/// Notifies the service manager again and again, as long as every probe answers.
-/// Must be called inside the runtime that serves: if that does not run, nothing is said. Returns the task, for whoever
-/// begins anew with other probes; None without a service manager that wants to know.
+/// Starts a task that sends watchdog notifications for as long as every probe responds. Call this inside the runtime
+/// that serves requests, so that the notifications stop if that runtime stalls. Returns the task, so that the caller
+/// can replace it with one that has other probes, or `None` if no watchdog is enabled.
 pub fn watch(probes: Vec<Probe>) -> Option<JoinHandle<()>> {
     let limit = sd_notify::watchdog_enabled()?;
     tracing::info!(?limit, "the service manager watches over this program");
@@ -162,7 +165,7 @@ mod tests {
         notified(vec![Probe::new("works", || async {})]).await;
         let disk = DiskWait::default();
         let waiting = disk.begin();
-        // A slow disk is no hang.
+        // A slow disk does not count as a hang.
         notified(vec![hangs().unless_waiting(disk.clone())]).await;
         drop(waiting);
         let probes = vec![Probe::new("works", || async {}), hangs().unless_waiting(disk)];
@@ -175,7 +178,7 @@ mod tests {
         let (stuck, rounds) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicUsize::new(0)));
         let (asked, asks) = (stuck.clone(), rounds.clone());
         let probe = Probe::new("part", move || {
-            // It is stuck for three probes.
+            // The component hangs for the first three probes.
             if asks.fetch_add(1, Ordering::Relaxed) == 3 {
                 asked.store(false, Ordering::Relaxed);
             }

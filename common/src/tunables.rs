@@ -1,10 +1,11 @@
-//! The limits that decide which code path runs: windows, page and batch sizes, slots, cache capacities, inline sizes and
-//! removal bounds. Their relations are asserted in one place, [`Tunables::check`].
+//! The limits that determine which code path runs: windows, page and batch sizes, slots, cache capacities, inline sizes
+//! and removal bounds. [`Tunables::check`] asserts the relations between them.
 //!
-//! The programs always run with [`Tunables::PRODUCTION`]; no flag or configuration key changes them. An ordinary test
-//! never reaches those values, so the simulation and the in-process tests draw small ones for each seed
-//! ([`Tunables::small`]) and install them on the one thread that runs their clients and servers. Some of the values are
-//! part of the wire protocol or of the replicated state machine, so all members of a cluster must use the same ones.
+//! The binaries always run with [`Tunables::PRODUCTION`], and no flag or configuration key changes that. An ordinary
+//! test never reaches the production limits. The simulation and the in-process tests therefore derive small values from
+//! each seed ([`Tunables::small`]) and install them on the single thread that runs their clients and servers. Some
+//! values are part of the wire protocol or of the replicated state machine, so all members of a cluster must use the
+//! same ones.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -24,7 +25,7 @@ macro_rules! tunables {
         }
 
         impl Tunables {
-            /// The values that the programs run with.
+            /// The values that the binaries run with.
             pub const PRODUCTION: Self = Self { $($name: $production,)+ };
 
             fn drawn(seed: u64) -> Self {
@@ -35,57 +36,60 @@ macro_rules! tunables {
 }
 
 tunables! {
-    // Messages: the client must keep to these, and the server enforces them.
+    // Message limits, which the client must respect and the server enforces.
 
-    /// The most extents in one commit, one response, or one step of a range operation.
+    /// The maximum number of extents in one commit, one response, or one step of a range operation.
     extents_per_message: usize = limits::MAX_EXTENTS_PER_MESSAGE, small 4..=12;
-    /// The most operations in one batch of the operation log, and the most inodes in one request to hold them.
+    /// The maximum number of operations in one batch of the operation log, and of inodes in one delegation request.
     operations_per_batch: usize = limits::MAX_OPERATIONS_PER_BATCH, small 1..=8;
-    /// The most inodes in one message about leases or open files.
+    /// The maximum number of inodes in one message about leases or open files.
     leases_per_message: usize = limits::MAX_LEASES_PER_MESSAGE, small 6..=12;
-    /// The most inode numbers that one request reserves.
+    /// The maximum number of inode numbers that one request reserves.
     inodes_reserved: u32 = limits::MAX_INODES_RESERVED, small 2..=32;
     /// The largest inline extent, in bytes. A file no larger than this is stored in the metadata.
     inline_bytes: usize = limits::INLINE_MAX_BYTES, small 8..=2048;
-    /// The request slots of a session: the most mutations that one client has in flight.
+    /// The number of slots of a session, which is the maximum number of mutations that one client has in flight.
     session_slots: u16 = limits::SESSION_SLOTS, small 2..=4;
-    /// The most entries of the access list in one message.
+    /// The maximum number of access list entries in one message.
     access_entries_per_message: usize = 4096, small 1..=4;
 
     // The metadata server.
 
-    /// The most shared leases of one session. Beyond it, none are granted.
+    /// The maximum number of shared leases of one session. The leader grants no leases beyond this limit.
     leases_per_session: usize = limits::MAX_LEASES_PER_SESSION, small 2..=16;
-    /// The most locks of one session (ENOLCK beyond it).
+    /// The maximum number of locks of one session. Further requests fail with ENOLCK.
     locks_per_session: u64 = limits::MAX_LOCKS_PER_SESSION, small 4..=16;
-    /// The most locks on one file, of all sessions (ENOLCK beyond it).
+    /// The maximum number of locks on one file, across all sessions. Further requests fail with ENOLCK.
     locks_per_file: usize = limits::MAX_LOCKS_PER_FILE, small 4..=16;
-    /// The most locks that one session waits for at once (ENOLCK beyond it).
+    /// The maximum number of locks that one session waits for at once. Further requests fail with ENOLCK.
     lock_waits_per_session: usize = limits::MAX_LOCK_WAITS_PER_SESSION, small 4..=8;
-    /// The most extents that one command removes with a deleted or truncated file. The rest becomes garbage, which later
-    /// commands collect. This is replicated behaviour: a change needs a feature level.
+    /// The maximum number of extents that one command removes when a file is deleted or truncated. The rest becomes
+    /// garbage, which later commands collect. This affects the replicated state, so a change needs a new feature level.
     removals_per_command: usize = 10_000, small 0..=4;
-    /// The most extents that one command of the garbage collection looks at.
+    /// The maximum number of extents that one garbage collection command examines.
     garbage_batch: u32 = 1000, small 1..=4;
-    /// The most extents or entries that one command of a replica conversion looks at. This is replicated behaviour.
+    /// The maximum number of extents or entries that one replica conversion command examines. This affects the
+    /// replicated state.
     conversion_step: usize = 1024, small 2..=8;
-    /// The most extents that are returned with an open. This is replicated behaviour.
+    /// The maximum number of extents in the response to an open. This affects the replicated state.
     opened_extents: usize = 16, small 0..=3;
-    /// The most inline bytes in one page of extents, so that the page fits into a message.
+    /// The maximum number of inline bytes in one page of extents, so that the page fits into a message.
     extent_page_inline_bytes: usize = 1 << 20, small 8..=2048;
-    /// The most entries or inodes in one response to a listing.
+    /// The maximum number of entries or inodes in one page of a listing.
     server_page_entries: u32 = 4096, small 1..=4;
-    /// The most recalls in one response to a poll.
+    /// The maximum number of recalls in one response to a poll.
     recalls_per_poll: usize = 1024, small 1..=3;
-    /// The most blocks that one command condemns or releases. Commands are paced, so this is also the rate of deletion.
+    /// The maximum number of blocks that one command condemns or releases. These commands are paced, so this also
+    /// limits the rate of deletion.
     blocks_per_command: usize = 1000, small 6..=16;
-    /// The most referenced blocks that the inventory reads at once.
+    /// The maximum number of referenced blocks that the inventory reads at once.
     referenced_blocks_page: usize = 4096, small 2..=8;
-    /// The most tombstones in a row that a scan steps over before it looks for a range that is known to be empty.
+    /// The maximum number of consecutive tombstones that a scan skips before it checks for a range that is known to be
+    /// empty.
     skipped_tombstones: usize = 32, small 1..=3;
-    /// The most empty key ranges that a database or a transaction remembers, at about 200 bytes each.
+    /// The maximum number of empty key ranges that a database or a transaction remembers, at about 200 bytes each.
     empty_ranges: usize = 16_384, small 1..=8;
-    /// A transaction of the state machine takes no further log entry once it has changed this many keys.
+    /// A transaction of the state machine accepts no further log entries once it has changed this many keys.
     transaction_keys: usize = 16_384, small 1..=32;
 
     // File data on the client.
@@ -98,54 +102,58 @@ tunables! {
     synced_inline_bytes: u64 = 16 << 10, small 16..=4096;
     /// Extents are queried in windows of this length, in bytes.
     extent_window_bytes: u64 = 256 << 20, small 64..=8192;
-    /// The most extents of one file that the lease cache keeps.
+    /// The maximum number of extents of one file in the lease cache.
     cached_extents: usize = 32, small 1..=8;
-    /// The most extents that are kept for one open file. Beyond it, they are queried again.
+    /// The maximum number of extents that are cached for one open file. Beyond this limit, extents are queried again.
     open_file_extents: usize = 65_536, small 1..=16;
-    /// The most inline file data that the lease cache keeps, in bytes.
+    /// The maximum amount of inline file data in the lease cache, in bytes.
     cached_inline_bytes: usize = 64 << 20, small 16..=4096;
-    /// The most unused blocks that wait to be reported. The inventory finds the others later.
+    /// The maximum number of unused blocks that wait to be reported to the leader. The inventory finds the others
+    /// later.
     discards_kept: usize = 65_536, small 1..=4;
 
-    // Names, open files and locks on the client.
+    // Directory entries, open files and locks on the client.
 
-    /// The most inodes in the lease cache, at about 600 bytes each.
+    /// The maximum number of inodes in the lease cache, at about 600 bytes each.
     cached_inodes: usize = 100_000, small 2..=16;
-    /// The most names in the lease cache, at about 100 bytes each.
+    /// The maximum number of directory entries in the lease cache, at about 100 bytes each.
     cached_names: usize = 200_000, small 2..=16;
-    /// The most extended attributes of one inode that the lease cache keeps.
+    /// The maximum number of extended attributes of one inode in the lease cache.
     cached_xattrs: usize = 32, small 0..=2;
-    /// The most entries of a cached listing.
+    /// The maximum number of entries in a cached directory listing.
     cached_listing_entries: usize = 1 << 16, small 1..=8;
-    /// The most entries of a listing that the client numbers itself.
+    /// The maximum number of entries in a listing whose positions the client assigns itself.
     numbered_listing_entries: usize = 8192, small 1..=8;
-    /// The entries in the first page of a listing.
+    /// The number of entries in the first page of a listing.
     first_page_entries: u32 = 512, small 1..=3;
-    /// The entries in each later page.
+    /// The number of entries in each later page.
     page_entries: u32 = 2048, small 1..=4;
-    /// The entries in a page that is fetched for the attributes next to a looked-up name: about 150 KiB.
+    /// The number of entries in a page that prefetches the attributes of entries near a looked-up one. Such a page is
+    /// about 150 KiB.
     prefetch_page_entries: u32 = 1024, small 1..=4;
-    /// The inodes in one page of the files that the server keeps open for this client.
+    /// The number of inodes in one page of the list of files that are registered as open for this client.
     registrations_page: u32 = 1024, small 1..=3;
-    /// The client does not take the exclusive lease on a directory with more entries, because it must know all of them.
+    /// The maximum number of entries in a directory for which the client requests a delegation. It is limited because
+    /// the client must know every entry.
     held_directory_entries: u64 = 8192, small 1..=8;
-    /// The most directories and files that the client holds in order to change names locally.
+    /// The maximum number of directories and files that the client keeps leased for local namespace operations.
     held_inodes: usize = 4096, small 2..=8;
-    /// The most inodes of which the client remembers that no other client has seen them.
+    /// The maximum number of inodes that the client remembers as not yet seen by any other client.
     unseen_inodes: usize = 1 << 17, small 2..=8;
-    /// The most recalled inodes whose last attributes are remembered.
+    /// The maximum number of recalled inodes whose last attributes are remembered.
     recalled_inodes: usize = 4096, small 1..=4;
-    /// The most operations that wait in the log. The next caller waits until some are stored.
+    /// The maximum number of pending operations in the operation log. Further callers wait until some are stored.
     log_operations: usize = 8192, small 2..=16;
-    /// The log is sent without delay once this many operations wait.
+    /// The operation log is sent immediately once this many operations are pending.
     log_operations_due: usize = 2048, small 1..=8;
-    /// No operation is added to a batch that would grow beyond this many bytes.
+    /// The maximum size of a batch of operations, in bytes. An operation that would exceed it goes into the next batch.
     batch_bytes: usize = 512 << 10, small 1024..=8192;
-    /// The most registrations of open files that one mutation releases.
+    /// The maximum number of open-file registrations that one mutation releases.
     release_batch: usize = 1024, small 1..=3;
-    /// The most unused registrations. Beyond it, they are released without delay.
+    /// The maximum number of unused open-file registrations. Beyond this limit, they are released immediately.
     idle_registrations: usize = 1024, small 0..=3;
-    /// The most locks on one file that the server has not been told of. A recall waits until it has been.
+    /// The maximum number of locks on one file that the client grants locally. A recall must wait until the client has
+    /// sent all of them to the server.
     local_locks_per_file: usize = 64, small 1..=4;
 }
 
@@ -155,13 +163,14 @@ thread_local! {
     static CURRENT: Cell<&'static Tunables> = const { Cell::new(&Tunables::PRODUCTION) };
 }
 
-/// The values in force on this thread.
+/// Returns the values in force on this thread.
 pub fn tunables() -> &'static Tunables {
     CURRENT.get()
 }
 
 impl Tunables {
-    /// Values for a test. Each one is small for three seeds out of four, and has its production value otherwise.
+    /// Derives values for a test from a seed. Each value is small for three out of four seeds, and has its production
+    /// value otherwise.
     pub fn small(seed: u64) -> Self {
         let mut drawn = Self::drawn(seed);
         drawn.operations_per_batch = drawn.operations_per_batch.min(drawn.leases_per_message);
@@ -175,11 +184,11 @@ impl Tunables {
         drawn
     }
 
-    /// Puts these values in force on this thread, for a test that runs all of its clients and servers there. They are
-    /// never freed.
+    /// Installs these values on the current thread, for a test that runs all of its clients and servers on that thread.
+    /// The values are never freed.
     ///
     /// # Panics
-    /// If they do not fit together.
+    /// Panics if the values are inconsistent with each other.
     pub fn install(self) {
         self.check();
         CURRENT.set(Box::leak(Box::new(self)));
@@ -214,8 +223,8 @@ impl Tunables {
     }
 }
 
-/// A small value for one limit, or `None` for its production value. It depends on the name and not on the position, so a
-/// new limit does not change what a seed draws for the others.
+/// Returns a small value for one limit, or `None` if the limit keeps its production value. The result depends on the
+/// limit's name and not on its position, so adding a limit does not change the values that a seed gives the others.
 fn draw<T: TryFrom<u64>>(seed: u64, name: &str, range: RangeInclusive<u64>) -> Option<T> {
     let hash = blake3::Hasher::new().update(&seed.to_le_bytes()).update(name.as_bytes()).finalize();
     let number = hash.as_bytes()[..8].iter().fold(0, |number: u64, byte| (number << 8) | u64::from(*byte));

@@ -1,6 +1,6 @@
-//! Ranges of a file that the disk never got, because their first write-back failed. ext4 of Linux 7.3 answers reads of
-//! them with EIO until it is mounted again, and with zeros from then on. Recovery cannot tell that from a broken disk,
-//! so they are made into holes here.
+//! Handles file ranges that never reached the disk because their first write-back failed. On Linux 7.3, ext4 fails
+//! reads of such ranges with EIO until the file system is mounted again, and returns zeros after that. Recovery cannot
+//! distinguish this EIO from a broken disk, so this module turns the ranges into holes.
 
 use std::fs::File;
 use std::io;
@@ -11,9 +11,9 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::FallocateFlags;
 
 const FS_IOC_FIEMAP: libc::Ioctl = 0xC020_660B_u32 as libc::Ioctl;
-/// The extent has no place on the disk.
+/// The flag of an extent that has no disk blocks allocated yet.
 const FIEMAP_EXTENT_DELALLOC: u32 = 0x4;
-/// Extents that are asked for at once.
+/// The number of extents that one ioctl requests.
 const EXTENTS: usize = 64;
 
 /// `struct fiemap`.
@@ -46,8 +46,9 @@ struct Map {
     extents: [Extent; EXTENTS],
 }
 
-/// Makes them read as zeros. The file must have been synced, and its pages dropped. Only what has no place on the disk and
-/// cannot be read is touched: a range that fails on the disk itself may be readable again later.
+/// Makes the unwritten ranges of a file read as zeros. The file must have been synced and its cached pages dropped.
+/// Only ranges that are both unallocated and unreadable are changed, because a range that fails on the disk itself may
+/// become readable again.
 pub(crate) fn clear(file: &File) -> io::Result<()> {
     let is_unreadable = |at| file.read_at(&mut [0], at).is_err_and(|error| error.raw_os_error() == Some(libc::EIO));
     for range in without_place(file).into_iter().filter(|range| is_unreadable(range.start)) {
@@ -60,13 +61,14 @@ pub(crate) fn clear(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// None where the file system does not tell.
+/// Returns the ranges that have no disk blocks allocated yet. The result is empty if the file system does not support
+/// FIEMAP.
 fn without_place(file: &File) -> Vec<Range<u64>> {
     let (mut ranges, mut start) = (Vec::new(), 0);
     loop {
         let header = Header { start, length: u64::MAX - start, extent_count: EXTENTS as u32, ..Default::default() };
         let mut map = Map { header, extents: [Extent::default(); EXTENTS] };
-        // SAFETY: `map` is laid out as the kernel expects, with room for as many extents as it says.
+        // SAFETY: `map` has the layout that the kernel expects, and space for `extent_count` extents.
         if unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP, &raw mut map) } != 0 {
             return ranges;
         }

@@ -1,8 +1,8 @@
-//! Keeps a program's access list up to date. The leader holds a request until the list changes, so a revocation arrives
-//! within a round trip.
+//! Keeps the access list of a process up to date. The leader holds a request open until the list changes, so a
+//! revocation arrives within one round trip.
 //!
-//! Other metadata servers answer only if they have a newer list. That is how a program which was away learns about a new
-//! leader whose key it does not know yet.
+//! Other metadata servers return a list only if theirs is newer. This is how a process that was disconnected learns
+//! about a new leader whose key it does not know yet.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -24,13 +24,13 @@ use crate::transport::{Transport, TransportError, request};
 const POLL_MS: u32 = 10_000;
 /// The time that a server has for its response, in addition to the time for which it holds the request.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a round in which no leader has answered with a list.
+/// The delay after a round in which no leader returned a list.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Follows the cluster's access list until the task is aborted or the runtime ends.
 ///
-/// Servers keep a copy in `file`. Chunk servers and mounts admit only metadata servers until the leader has answered. Call
-/// this before serving.
+/// Servers keep a copy of the list in `file`. Chunk servers and clients admit only metadata servers until the leader
+/// has responded. Call this before serving requests.
 pub fn follow_access_list(
     identity: &Identity,
     transport: Arc<dyn Transport>,
@@ -74,7 +74,7 @@ struct Follower {
     gate: Arc<Gate>,
     transport: Arc<dyn Transport>,
     role: Role,
-    /// The server that last answered as the leader.
+    /// The server that last responded as the leader.
     leader: Option<SocketAddr>,
 }
 
@@ -84,12 +84,12 @@ enum Asked {
     Current,
     /// The server cannot provide a list. It may or may not be the leader.
     TooOld,
-    /// Another server must be asked, preferably this one.
+    /// Another server must be asked, preferably the one at the given address.
     Elsewhere(Option<SocketAddr>),
 }
 
 impl Follower {
-    /// Asks the servers until the leader has answered.
+    /// Asks the servers in turn until the leader responds or all of them have been tried.
     async fn round(&mut self, servers: Vec<SocketAddr>) {
         // A new leader is asked not to hold the request, so that the gate opens at once.
         let known_leader = self.leader.take();
@@ -148,7 +148,7 @@ impl Follower {
             if page.version.lineage < in_force.lineage {
                 return Asked::Elsewhere(None);
             }
-            // Only the leader may take the version back, as it does after a backup was restored.
+            // Only the leader may lower the version, which happens after a backup is restored.
             if page.is_current || page.version.changes > in_force.changes {
                 let list = AccessList::new(page.version.changes, page.policy, entries);
                 self.gate.install(Arc::new(list.with_lineage(page.version.lineage)));
@@ -157,7 +157,8 @@ impl Follower {
         }
     }
 
-    /// Asks a server of an earlier release. Returns whether the list in force is now all that such a cluster provides.
+    /// Fetches the revocations from a server of an earlier release. Returns true if the list in force now contains
+    /// everything that such a cluster can provide.
     async fn ask_for_revocations(&self, server: SocketAddr) -> bool {
         let (id, message) = (RequestId::random(), ChunkControlRequest::Revocations);
         let list =

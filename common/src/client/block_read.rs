@@ -1,6 +1,5 @@
-//! Reads a range of a block from the best replica, checks it against the block's name, and goes on
-//! to the next replica when the bytes are wrong, missing or slow. The promise: bytes that come out
-//! are the block's bytes (P5).
+//! Reads a range of a block from the best replica and verifies it against the block hash. If a replica is corrupt,
+//! missing or slow, the client tries the next one. A read never returns bytes that differ from the block's content.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -24,17 +23,18 @@ use crate::transport::patience::Patience;
 use crate::transport::{TransportError, request as send_request};
 use bytes::Bytes;
 
-/// First wait before another round over the replicas, and the longest.
+/// The initial and the maximum delay between two rounds over the replicas.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
-/// A server from which nothing came for so long may hang.
+/// A server that has sent nothing for this long is suspected of hanging.
 const SILENCE: Duration = Duration::from_secs(1);
-/// Ranges above this length, in bytes, are hashed on the blocking pool: about 0.1 ms.
+/// Ranges of more than this many bytes are hashed on the blocking pool. Hashing this much takes about 0.1 ms.
 const HASH_INLINE_BYTES: usize = 256 << 10;
 
-/// A server is far if it takes so many times as long as the nearest, and that much longer.
+/// A server counts as distant if its round-trip time exceeds that of the nearest owner multiplied by the factor, plus
+/// the duration.
 const FAR: (u32, Duration) = (3, Duration::from_millis(3));
 
-/// What is read.
+/// The parameters of a read.
 #[derive(Clone, Copy, Debug)]
 struct Wanted {
     request: RequestId,
@@ -44,21 +44,22 @@ struct Wanted {
     length: u32,
 }
 
-/// Why a replica did not help.
+/// The reason why a replica could not serve a read.
 #[derive(Debug)]
 enum Miss {
-    /// It does not have the right bytes: another one must, and the block is reported for repair.
+    /// The replica is missing or corrupt. It is reported for repair, and another replica must serve the read.
     Bad(String),
-    /// It may have them.
+    /// The attempt failed, but the replica may be intact.
     Unsure(String),
-    /// It does not permit this certificate to read.
+    /// The server does not authorize this certificate to read.
     Forbidden(String),
 }
 
 impl ChunkClient {
-    /// The verification groups that cover `[offset, offset + length)` of a block of `block_bytes`.
-    /// Waits at most `call_timeout` while nothing moves. `NoReplica`: every owner was asked and answered with something
-    /// else. `Refused`: no owner gave the bytes, and most of them forbid the read.
+    /// Reads the verification groups that cover `[offset, offset + length)` of a block that is `block_bytes` long. The
+    /// read times out after `call_timeout` without progress. It fails with `NoReplica` if every owner responded but
+    /// none returned the correct bytes, and with `Refused` if no owner returned the bytes and most owners forbade the
+    /// read.
     pub async fn read(
         &self,
         request: RequestId,
@@ -103,7 +104,7 @@ impl ChunkClient {
             if left.is_zero() {
                 return Err(ClientError::TimedOut { what: "read a block", waited, tried });
             }
-            // Owners that have all answered will say the same later: only another table can help.
+            // If every owner reported a bad replica, waiting is pointless. Only a newer partition table can help.
             if !all_bad {
                 tracing::warn!(%request, %block, tried, "no replica has answered yet");
                 tokio::time::sleep(back_off.min(left)).await;
@@ -120,8 +121,8 @@ impl ChunkClient {
     }
 }
 
-/// Asks the owners one after another, a further one whenever the last is slow, until one has given
-/// right bytes.
+/// Tries the owners in order until one returns the correct bytes. If an owner is slow, the next one is asked in
+/// parallel.
 async fn read_round(
     shared: &Arc<Shared>,
     wanted: Wanted,
@@ -171,8 +172,8 @@ async fn read_round(
     }
 }
 
-/// Waits for an answer. None: it is time to ask another server, too, because this one is slower than others are, or, where
-/// that would cost too much, because nothing at all comes from it.
+/// Waits for a response. Returns `None` when the caller should also ask another server. That is the case when this
+/// server is slower than usual or, if the budget for hedged reads is used up, when it sends nothing at all.
 async fn until_slow<T>(
     shared: &Shared,
     wanted: Wanted,
@@ -190,7 +191,7 @@ async fn until_slow<T>(
     Patience::new(&*shared.transport, Some(server), SILENCE).wait(answer).await
 }
 
-/// Owners in the order in which to ask them.
+/// Returns the owners of a block in the order in which they should be asked.
 fn candidates(shared: &Shared, table: &PartitionTable, block: &BlockId) -> Vec<(DiskId, DiskLocation)> {
     let Some(row) = table.row_of(block) else { return Vec::new() };
     let round_trip = |location: &DiskLocation| shared.transport.round_trip(location.address);
@@ -213,7 +214,7 @@ fn candidates(shared: &Shared, table: &PartitionTable, block: &BlockId) -> Vec<(
     ranked.into_iter().map(|(_, disk, location)| (disk, location)).collect()
 }
 
-/// One attempt at one replica, verified.
+/// Makes one attempt to read from one replica, and verifies the result.
 async fn read_replica(
     shared: &Arc<Shared>,
     wanted: Wanted,
@@ -255,7 +256,8 @@ async fn read_replica(
     };
     match got {
         GotRange::Missing => {
-            // This is normal for a block that was just written or deleted. The leader can tell, and warns if it is not.
+            // This is normal for a block that was just written or deleted. The leader knows whether that is the case,
+            // and logs a warning otherwise.
             shared.report_damage(block, disk);
             Err(Miss::Bad(say("block is missing")))
         }
@@ -271,7 +273,7 @@ async fn read_replica(
                 return bad("not the range that was asked for");
             }
             let (data, proof) = (payload.slice(..data_end), payload.slice(data_end..));
-            // The length of the block is ours, from the extent, never the server's.
+            // The block length comes from the client's own extent, never from the server.
             match verify(block.hash, block_bytes, data_offset, data.clone(), proof).await {
                 Ok(()) => Ok(VerifiedRange { offset: data_offset, bytes: data }),
                 Err(error) => {

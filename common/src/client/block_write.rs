@@ -1,6 +1,6 @@
-//! Puts a block on its owners. The promise: `Ok` means that the block is on stable storage on a write
-//! quorum of the partition's row (of both rows during a move), and names the owners that did not
-//! confirm it.
+//! Writes a block to its owners. A successful result guarantees that the block is on stable storage on a write quorum
+//! of the partition's owners (of both the old and the new owners while the partition moves). The result lists the
+//! owners that did not confirm the write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,19 +24,20 @@ use crate::protocol::chunk::PutOutcome;
 use crate::transport::TransportError;
 use crate::transport::patience::Patience;
 
-/// First wait before another round, and the longest.
+/// The initial and the maximum delay between two rounds.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 
-/// A put that finds no quorum, and a full disk, for so long is refused: the others are slow or gone, and a
-/// program is not to wait for them when a full disk is as much in its way.
+/// A put fails with `NoSpace` if it has no quorum after this long and at least one disk is full. The other owners are
+/// then slow or down, and the application should not wait for them when a full disk also prevents the quorum.
 const FULL_PATIENCE: Duration = Duration::from_secs(2);
 
-/// So long a put waits that has somewhere else to go.
+/// The timeout of a put that can fall back to another pool.
 const BRIEF_PATIENCE: Duration = Duration::from_secs(1);
-/// A smaller block is sent to each owner: a second round trip would cost more.
+/// Blocks smaller than this are always sent directly to every owner, because forwarding them between owners would cost
+/// more in the extra round trip than it saves.
 const PASSED_ON_BYTES: usize = 64 << 10;
 
-/// What comes back from an owner.
+/// The pending response of an owner.
 type Answer = oneshot::Receiver<Result<(PutOutcome, Generation), TransportError>>;
 
 async fn answered(
@@ -47,36 +48,36 @@ async fn answered(
     (disk, location, answer.await)
 }
 
-/// Which room of the disks a put may take.
+/// The disk space that a put may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutRoom {
-    /// All but the write reserve: the program can still get ENOSPC.
+    /// Everything except the write reserve. The application can still be given ENOSPC.
     Free,
-    /// The write reserve, too: the bytes were acknowledged to a program, under a grant.
+    /// The write reserve as well, because the write was already acknowledged under a space reservation.
     Reserve,
 }
 
-/// What a put must fulfil, because a commit of the block was refused. By default nothing.
+/// Extra conditions that a put must meet after a commit of the block was rejected. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PutTerms {
-    /// The owners are those of a table newer than this one.
+    /// The put must use a partition table that is newer than this epoch.
     pub newer_than: Option<TableEpoch>,
-    /// Replicas are at least as new: older ones may be deleted.
+    /// The minimum generation of the replicas. Older replicas may be deleted.
     pub at_least: Generation,
 }
 
 /// Where a block is durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
-    /// The table by which a write quorum has it.
+    /// The epoch of the partition table under which the write quorum was reached.
     pub table: TableEpoch,
-    /// Its owners by that table that did not confirm it.
+    /// The owners in that table that did not confirm the block.
     pub missed: Vec<DiskId>,
-    /// The oldest generation among those that did.
+    /// The oldest generation among the confirmed replicas.
     pub generation: Generation,
 }
 
-/// One block on its way to a quorum, over as many rounds as it takes.
+/// The state of one put, which is kept across rounds until the block reaches a quorum.
 struct Put<'a> {
     shared: &'a Arc<Shared>,
     request: RequestId,
@@ -84,11 +85,11 @@ struct Put<'a> {
     bytes: Bytes,
     room: PutRoom,
     at_least: Generation,
-    /// The owners that it is sent to.
+    /// The owners that the block is sent to.
     row: PartitionRow,
-    /// Those that have it on stable storage, and how new it is there.
+    /// The owners that have the block on stable storage, with the generation of each replica.
     confirmed: BTreeMap<DiskId, Generation>,
-    /// The owners are asked whether they have it before it is sent.
+    /// Whether to ask the owners if they already have the block before sending it.
     ask_first: bool,
     tried: Vec<String>,
     full_disks: usize,
@@ -98,19 +99,19 @@ struct Put<'a> {
 
 /// How a round ended.
 enum Round {
-    /// Durable; these owners did not confirm.
+    /// The block is durable. The listed owners did not confirm it.
     Quorum(Vec<DiskId>),
-    /// Not durable; fetch a table newer than this one first, if given.
+    /// The block is not durable. If `refresh` is set, a table newer than that epoch must be fetched first.
     Failed { refresh: Option<TableEpoch> },
 }
 
 impl ChunkClient {
-    /// Makes a block durable on a write quorum. Waits at most `call_timeout` while nothing moves.
+    /// Makes a block durable on a write quorum. The put times out after `call_timeout` without progress.
     ///
     /// # Errors
-    /// `NoSpace` when full disks, alone or with servers that do not answer, leave no quorum; some disks
-    /// may have the block all the same, and no commit names it. `Refused` when so many owners forbid the put that no quorum
-    /// is left.
+    /// Returns `NoSpace` if full disks, alone or together with unresponsive servers, prevent a quorum. Some disks may
+    /// still have stored the block, although no commit references it. Returns `Refused` if the owners that forbid the
+    /// put leave too few others for a quorum.
     pub async fn put(
         &self,
         request: RequestId,
@@ -168,7 +169,7 @@ impl ChunkClient {
                 tokio::time::sleep(back_off.min(left)).await;
                 back_off = (back_off * 2).min(BACK_OFF.1);
             }
-            // The first refresh after a refusal is asked for at once.
+            // Only the first table refresh after a rejected commit happens without a delay.
             pause = true;
             if let Some(known) = refresh {
                 let left = patience.left();
@@ -182,7 +183,8 @@ impl ChunkClient {
         }
     }
 
-    /// The same for bytes that can go to another pool: one brief attempt, at owners that are well, outside of the reserve.
+    /// Makes one short attempt to put a block that can fall back to another pool. The attempt requires a quorum of
+    /// healthy owners and does not use the write reserve.
     pub async fn try_put(
         &self,
         request: RequestId,
@@ -238,7 +240,8 @@ impl<'a> Put<'a> {
         Placed { table: table.epoch, missed, generation }
     }
 
-    /// Other owners: who has lost the partition may delete what it confirmed, also if it gets the partition back.
+    /// Switches to the owners in `row`. If they have changed, earlier confirmations are discarded, because a disk that
+    /// has lost the partition may delete a block that it confirmed, even if it later owns the partition again.
     fn follow(&mut self, row: &PartitionRow) {
         if self.row != *row {
             self.ask_first |= !self.confirmed.is_empty();
@@ -247,7 +250,7 @@ impl<'a> Put<'a> {
         }
     }
 
-    /// Sends the block to an owner; `from`: has it taken from this disk.
+    /// Sends the block to an owner. If `from` is set, the owner fetches the block from that disk instead.
     fn send(&self, table: TableEpoch, disk: DiskId, location: &DiskLocation, from: Option<DiskId>) -> Answer {
         let (outcome, answer) = oneshot::channel();
         let job = PutJob {
@@ -267,8 +270,9 @@ impl<'a> Put<'a> {
         answer
     }
 
-    /// Behind a thin link the bytes are sent once: leaves the owner that gets them, if none has them, and answers the
-    /// others.
+    /// Ensures that a block crosses a low-bandwidth link only once. Leaves one owner in `unsent` to receive the bytes
+    /// (or none, if an owner already has the block), and returns the owners that should fetch the block from another
+    /// owner.
     fn split_behind<'t>(&self, unsent: &mut Vec<(DiskId, &'t DiskLocation)>) -> Vec<(DiskId, &'t DiskLocation)> {
         let is_thin = unsent.iter().all(|(_, location)| self.shared.puts.is_thin(location.address));
         if self.bytes.len() < PASSED_ON_BYTES || !is_thin {
@@ -278,8 +282,8 @@ impl<'a> Put<'a> {
         unsent.split_off(unsent.len().min(usize::from(self.confirmed.is_empty())))
     }
 
-    /// Sends the block to every owner that has not confirmed it yet, and waits for a quorum, then a
-    /// short grace for the others.
+    /// Sends the block to every owner that has not confirmed it yet. Waits for a quorum, and then for a short grace
+    /// period in which the remaining owners can respond.
     async fn round(&mut self, table: &PartitionTable, row: &PartitionRow, patience: &Patience<'_>) -> Round {
         self.follow(row);
         if std::mem::take(&mut self.ask_first) {
@@ -304,7 +308,7 @@ impl<'a> Put<'a> {
                 }
             }
         }
-        // These take the block from an owner that has it, and get it from here if that fails.
+        // These owners fetch the block from an owner that has it. If that fails, the client sends it to them directly.
         let mut behind = self.split_behind(&mut unsent);
         let (mut waiting, mut fetching) = (FuturesUnordered::new(), BTreeSet::new());
         for (disk, location) in unsent {

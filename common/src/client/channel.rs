@@ -1,5 +1,6 @@
-//! Sends a request of a session to whoever leads, until there is a definite answer or the time is
-//! over. A leader that lets one request wait (for other mounts) and answers others has not failed.
+//! Sends the requests of a session to the current leader, and retries until there is a definite response or the
+//! deadline passes. A leader that delays one request (while it waits for other clients) but responds to other requests
+//! is not treated as failed.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -21,23 +22,23 @@ use crate::rooted_ids::with_chosen_root;
 use crate::telemetry::metric_names::MOUNT_FAILOVERS;
 use crate::transport::{Call, Transport, TransportError};
 
-/// First wait after a server that could not help, and the longest.
+/// The initial and the maximum delay after a failed attempt.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
 
-/// A leader that has not answered a request that needs no wait for this long may be dead: a tenth of a
-/// failover, many times what an answer takes.
+/// The leader may be dead if it takes this long to respond to a request that involves no waiting. The value is a tenth
+/// of the failover time, and many times the normal response time.
 const SILENCE: Duration = Duration::from_millis(150);
-/// Pause between two rounds of requests for another leader, and the longest wait for one answer.
+/// The interval between two rounds of searching for another leader, and the timeout of each request in a round.
 const SCOUT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The way to the leader.
+/// Routes requests to the leader.
 pub(super) struct Channel {
     transport: Arc<dyn Transport>,
     pub(super) route: LeaderRoute,
     pub(super) settings: MetadataClientSettings,
-    /// Who answered last, and when.
+    /// The server that responded last, and the time of its response.
     answered: Mutex<Option<(SocketAddr, Instant)>>,
-    /// The folder that the caller calls the root.
+    /// The directory that the caller uses as its root.
     root: OnceLock<InodeId>,
 }
 
@@ -46,7 +47,7 @@ impl Channel {
         Self { transport, route, settings, answered: Mutex::new(None), root: OnceLock::new() }
     }
 
-    /// From here on the caller's root is this folder. To be said once.
+    /// Makes the given directory the caller's root. May be called only once.
     pub(super) fn choose_root(&self, folder: InodeId) {
         let first = self.root.set(folder);
         debug_assert!(first.is_ok(), "it was chosen before");
@@ -60,7 +61,7 @@ impl Channel {
         Instant::now() + self.settings.call_timeout
     }
 
-    /// Asks whoever leads until there is a definite answer or the time is over.
+    /// Sends a request to the current leader, and retries until there is a definite response or `deadline` passes.
     pub(super) async fn call(
         &self,
         what: &'static str,
@@ -114,8 +115,8 @@ impl Channel {
         }
     }
 
-    /// Turns to another server after a failed attempt, if that can help; else the caller's error. True: there
-    /// is nobody better to ask at once.
+    /// Handles a failed attempt. Switches to another server if that can help, and otherwise returns the error for the
+    /// caller. Returns true if the caller should wait before retrying, because no better server is known.
     fn leave(
         &self,
         address: SocketAddr,
@@ -127,7 +128,7 @@ impl Channel {
         match error {
             TransportError::Refused { error, .. } => match error {
                 ServiceError::NotLeader { leader } => Ok(!self.route.not_leader(address, leader)),
-                // It is alive, and may be a new leader that is not ready yet.
+                // The server is alive, and may be a new leader that is not ready yet.
                 ServiceError::Unavailable { .. } => Ok(!self.route.not_leader(address, None)),
                 ServiceError::Internal { .. } => {
                     self.route.failed(address);
@@ -145,7 +146,7 @@ impl Channel {
                 self.route.failed(address);
                 Ok(false)
             }
-            // The caller asks in an older way.
+            // The caller falls back to an older request type.
             TransportError::TooOld { .. } => Err(ClientError::TooOld { reason }),
             TransportError::NoAnswer { .. } if self.has_answered(address, attempted) => Ok(true),
             TransportError::Unreachable { .. } | TransportError::NoAnswer { .. } | TransportError::Invalid { .. } => {
@@ -155,9 +156,9 @@ impl Channel {
         }
     }
 
-    /// Asks the other servers who leads while the one that is asked now is silent, and turns all calls to the
-    /// leader that they name. A dead server is noticed only when attempts time out, and every mount must
-    /// have found the new leader before that changes anything. `message` is one that may be answered twice.
+    /// Asks the other servers for the leader while the current server is unresponsive, and redirects all calls to the
+    /// leader that they report. Without this, a dead server would be noticed only when an attempt times out, and a new
+    /// leader applies no mutations until every client has found it. `message` must be safe to process twice.
     pub(super) async fn look_for_leader(&self, message: &MetadataRequest) -> Infallible {
         tokio::time::sleep(SILENCE).await;
         loop {
@@ -170,7 +171,7 @@ impl Channel {
         }
     }
 
-    /// Asks one server, and waits no longer than `timeout`.
+    /// Asks one server for the address of the leader, and waits for at most `timeout`.
     pub(super) async fn ask_who_leads(
         &self,
         address: SocketAddr,
@@ -189,17 +190,18 @@ impl Channel {
         leader
     }
 
-    /// How far a server is, if that is known.
+    /// Returns the shortest round-trip time to a server, if it is known.
     pub(super) fn distance(&self, server: SocketAddr) -> Option<Duration> {
         self.transport.shortest_round_trip(server)
     }
 
-    /// Whether a server has answered another call since then: it is alive, and leads as far as it knows.
+    /// Returns whether the server has responded to another call after `since`. If so, it is alive and considers itself
+    /// the leader.
     fn has_answered(&self, address: SocketAddr, since: Instant) -> bool {
         self.answered.lock().is_some_and(|(who, when)| who == address && when > since)
     }
 
-    /// One attempt at one server.
+    /// Makes one attempt to send the request to one server.
     async fn attempt(
         &self,
         address: SocketAddr,
@@ -234,11 +236,12 @@ impl Channel {
     }
 }
 
-/// What became of asking one server once.
+/// The outcome of one attempt.
 enum Attempt {
     Answered(MetadataReply),
-    /// Given up for a reason that says nothing about the server. It may be the next leader: were it taken for
-    /// dead, it would not be asked for a second, and the whole cluster would wait for this mount.
+    /// The attempt was abandoned for a reason unrelated to the server's health. The server may be the next leader. If
+    /// it were marked as failed, this client would avoid it for one second, and the whole cluster would wait for this
+    /// client.
     GivenUp(&'static str),
     Failed(TransportError),
 }
@@ -252,7 +255,7 @@ mod tests {
     use super::*;
     use crate::transport::Answer;
 
-    /// The first server never answers, the second always.
+    /// A transport on which the first server never responds and the second always does.
     struct OneIsSilent;
 
     fn address(port: u16) -> SocketAddr {
@@ -281,8 +284,8 @@ mod tests {
         channel.call("test", RequestId::random(), &message, Instant::now() + within).await
     }
 
-    /// In a failover calls wait for one server after another. One that they were called away from may be the
-    /// next leader: taken for dead, it was not asked for a second, and the whole cluster waited.
+    /// During a failover, calls try one server after another. A server that they were redirected away from may be the
+    /// next leader. If it were marked as failed, the client would avoid it for one second and stall the whole cluster.
     #[tokio::test(start_paused = true)]
     async fn a_server_that_is_given_up_for_another_does_not_count_as_dead() {
         let channel = channel();
@@ -297,7 +300,7 @@ mod tests {
         assert_eq!(channel.route.current(), address(1));
     }
 
-    /// The last attempt of a call may have a millisecond left, and meet the new leader.
+    /// The last attempt of a call may reach the new leader with only a millisecond left before the deadline.
     #[tokio::test(start_paused = true)]
     async fn a_server_that_had_no_time_to_answer_does_not_count_as_dead() {
         let channel = channel();

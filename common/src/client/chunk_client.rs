@@ -1,6 +1,6 @@
-//! Blocks on chunk servers: [`ChunkClient::put`] is done when a block is on stable storage on a write
-//! quorum of its owners ([`super::block_write`]), [`ChunkClient::read`] gives only verified bytes
-//! ([`super::block_read`]). It keeps no data.
+//! Writes and reads blocks on chunk servers. [`ChunkClient::put`] returns once a block is on stable storage on a write
+//! quorum of its owners ([`super::block_write`]). [`ChunkClient::read`] returns only verified bytes
+//! ([`super::block_read`]). The chunk client caches no data.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -22,34 +22,34 @@ use crate::partition_table::PartitionTable;
 use crate::short_circuit::LocalBlocks;
 use crate::transport::Transport;
 
-/// Damage that was reported already is not reported again, up to so many.
+/// The maximum number of damaged replicas that are remembered to avoid duplicate reports.
 const REPORTED_MAX: usize = 4096;
 
-/// Where the partition table comes from, and where damage is reported to: the metadata group.
+/// Provides the partition table and receives damage reports. In production, this is the metadata group.
 #[async_trait]
 pub trait TableSource: Send + Sync + 'static {
-    /// The newest table that is here.
+    /// Returns the newest cached table.
     fn table(&self) -> Arc<PartitionTable>;
-    /// A table newer than `known` if there is one.
+    /// Returns a table newer than `known`, if there is one.
     async fn refresh(&self, known: TableEpoch) -> Result<Arc<PartitionTable>, ClientError>;
-    /// Reports replicas that gave wrong bytes or none.
+    /// Reports replicas that are corrupt or missing.
     async fn report_damage(&self, damaged: Vec<(BlockId, DiskId)>) -> Result<(), ClientError>;
 }
 
-/// Bounds of a chunk client.
+/// The timeouts and options of a chunk client.
 #[derive(Clone, Debug)]
 pub struct ChunkClientSettings {
-    /// A whole put or read.
+    /// The timeout of a whole put or read.
     pub call_timeout: Duration,
-    /// One attempt at one server to make blocks durable: disks under load take their time.
+    /// The timeout of one put request to one server. It must allow for disks that are slow under load.
     pub put_timeout: Duration,
-    /// One attempt at one server to read.
+    /// The timeout of one read request to one server.
     pub get_timeout: Duration,
     /// How long a put that has its quorum waits for the other owners.
     pub straggler_grace: Duration,
-    /// A read asks a second server no earlier than this.
+    /// The minimum time that a read waits before it also asks a second server.
     pub hedge_after: Duration,
-    /// Blocks on chunk servers of this machine are read from their files.
+    /// Whether blocks on chunk servers of this machine are read directly from the servers' files.
     pub reads_local_files: bool,
 }
 
@@ -66,12 +66,12 @@ impl Default for ChunkClientSettings {
     }
 }
 
-/// Bytes of a block that were checked against its name.
+/// Bytes of a block that were verified against the block hash.
 #[derive(Clone, Debug)]
 pub struct VerifiedRange {
-    /// Where they begin in the block; a multiple of `VERIFY_GROUP_BYTES`.
+    /// The offset of the bytes in the block, which is a multiple of `VERIFY_GROUP_BYTES`.
     pub offset: u32,
-    /// The bytes: whole verification groups, or to the end of the block.
+    /// Whole verification groups. The last group is shorter if the block ends there.
     pub bytes: Bytes,
 }
 
@@ -89,13 +89,13 @@ pub(super) struct Shared {
     pub(super) puts: Arc<PutQueues>,
     pub(super) duplicates: Duplicates,
     pub(super) hedges: Hedges,
-    /// None: everything is read over the network.
+    /// Direct access to local chunk servers. If it is `None`, all reads use the network.
     pub(super) local: Option<Arc<LocalBlocks>>,
     reported: Mutex<HashSet<(BlockId, DiskId)>>,
 }
 
 impl ChunkClient {
-    /// A client that places blocks by the tables of `tables`.
+    /// Creates a client that places blocks according to the partition tables from `tables`.
     pub fn new(transport: Arc<dyn Transport>, tables: Arc<dyn TableSource>, settings: ChunkClientSettings) -> Self {
         let health = Arc::new(ServerHealth::default());
         let puts = PutQueues::new(transport.clone(), health.clone(), settings.put_timeout);
@@ -106,14 +106,14 @@ impl ChunkClient {
         }
     }
 
-    /// What it sends with.
+    /// Returns the transport that this client uses.
     pub fn transport(&self) -> Arc<dyn Transport> {
         self.shared.transport.clone()
     }
 }
 
 impl Shared {
-    /// Reports a bad replica in the background, each once.
+    /// Reports a bad replica in the background, unless it was already reported.
     pub(super) fn report_damage(self: &Arc<Self>, block: BlockId, disk: DiskId) {
         {
             let mut reported = self.reported.lock();

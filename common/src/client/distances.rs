@@ -1,4 +1,5 @@
-//! Tells the leader how far this mount is from each metadata server, so that leadership can move near to who asks.
+//! Reports this client's round-trip time to each metadata server to the leader, so that leadership can move close to
+//! the active clients.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,14 +9,14 @@ use super::session::Session;
 use crate::ids::{RequestId, TableEpoch};
 use crate::protocol::metadata::MetadataRequest;
 
-/// How often.
+/// The interval between two reports.
 const INTERVAL: Duration = Duration::from_secs(20);
-/// A leader that is nearer than this is near enough: nobody else is asked how far they are.
+/// If the round-trip time to the leader is below this value, the other servers are not measured.
 const NEAR: Duration = Duration::from_millis(3);
-/// Longest wait for a server that does not lead.
+/// The timeout of a request to a server that is not the leader.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Tells it as long as the session lasts.
+/// Sends reports periodically for as long as the session lasts.
 pub(super) async fn tell(session: Arc<Session>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -32,7 +33,7 @@ pub(super) async fn tell(session: Arc<Session>) {
             leader_us: micros(leader),
             others_us: others.into_iter().map(|(server, distance)| (server, micros(distance))).collect(),
         };
-        // A leader of an older release does not take it.
+        // A leader of an older release rejects this request.
         if let Err(error) =
             session.done("tell distances", RequestId::random(), &message, session.channel.deadline()).await
         {
@@ -41,9 +42,9 @@ pub(super) async fn tell(session: Arc<Session>) {
     }
 }
 
-/// The other servers and how far they are, of those that answer.
+/// Returns the round-trip time to each of the other servers that responds.
 async fn measure_others(session: &Session) -> Vec<(std::net::SocketAddr, Duration)> {
-    // Any question that only the leader answers: the connection measures.
+    // Any request that only the leader serves will do, because the connection itself measures the round-trip time.
     let message = MetadataRequest::PartitionTable { known: TableEpoch(u64::MAX) };
     let mut found = Vec::new();
     for server in session.channel.route.others() {

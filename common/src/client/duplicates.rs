@@ -1,37 +1,38 @@
-//! Whether to ask the owners for a block before its bytes are sent. A question costs a round trip, and only
-//! equal data is worth it: one block in sixteen is asked for, and the next ones as long as that finds any.
+//! Decides whether to ask the owners if they already have a block before sending it. Such a probe costs a round trip
+//! and pays off only for duplicate data. The client therefore probes for one block in sixteen, and for every block as
+//! long as the probes find duplicates.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Smaller blocks are sent as fast as they are asked for, in bytes.
+/// The minimum block size for a probe, in bytes. Sending a smaller block takes no longer than probing for it.
 const WORTH_ASKING_BYTES: usize = 64 << 10;
-/// Without a find lately one block in so many is asked for.
+/// The number of blocks per probe while no duplicates are being found.
 const PROBE_EVERY: u32 = 16;
-/// So many questions in vain end the asking.
+/// The number of consecutive unsuccessful probes after which the client stops probing for every block.
 const PATIENCE: u32 = 8;
 
-/// What the last questions have brought.
+/// The results of recent probes.
 #[derive(Debug, Default)]
 pub(super) struct Duplicates {
     blocks: AtomicU32,
-    /// Questions that may still be in vain.
+    /// The number of further probes that may fail before the client returns to sampling.
     patience: AtomicU32,
 }
 
 impl Duplicates {
-    /// Whether to ask for a block of so many bytes.
+    /// Returns whether the client should probe for a block of the given size.
     pub(super) fn are_likely(&self, bytes: usize) -> bool {
         bytes >= WORTH_ASKING_BYTES
             && (self.patience.load(Ordering::Relaxed) > 0
                 || self.blocks.fetch_add(1, Ordering::Relaxed).is_multiple_of(PROBE_EVERY))
     }
 
-    /// An owner had the block, or none.
+    /// Records whether a probe found the block on an owner.
     pub(super) fn answered(&self, found: bool) {
         if found {
             self.patience.store(PATIENCE, Ordering::Relaxed);
         } else {
-            // Two at once may count as one.
+            // Two concurrent updates may count as one, which is harmless.
             let left = self.patience.load(Ordering::Relaxed).saturating_sub(1);
             self.patience.store(left, Ordering::Relaxed);
         }

@@ -1,4 +1,4 @@
-//! Why a client's call failed. Each variant has one errno (`fuse-client/src/errno.rs`).
+//! The errors of client calls. Each variant maps to one errno (`fuse-client/src/errno.rs`).
 
 use std::time::Duration;
 
@@ -6,64 +6,65 @@ use crate::block::BlockId;
 use crate::ids::SessionId;
 use crate::protocol::FsError;
 
-/// A failed call. Nothing but `Fs` and `NoSpace` says for certain that nothing was changed.
+/// The error of a failed call. Only `Fs` and `NoSpace` guarantee that nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// The operation was carried out and has this answer.
+    /// The cluster executed the operation, and its result is this file system error.
     #[error("{0}")]
     Fs(#[from] FsError),
-    /// No quorum answered within the bound. A change may still happen later, but only once.
+    /// No quorum responded before the timeout. A mutation may still take effect later, but at most once.
     #[error("{what}: no answer within {waited:?}; last tried: {tried}")]
     TimedOut {
-        /// What was asked for.
+        /// A description of the operation.
         what: &'static str,
-        /// How long.
+        /// How long the client waited.
         waited: Duration,
-        /// The last server and what it said.
+        /// The last server that was tried, and the outcome of that attempt.
         tried: String,
     },
-    /// The cluster ended the session: what depended on it is over.
+    /// The cluster ended the session, so everything that depended on the session is invalid.
     #[error("session {session} was ended by the cluster (silent for too long, or evicted)")]
     SessionFenced {
         /// The session.
         session: SessionId,
     },
-    /// No server takes this program's certificate, or the role may not do this.
+    /// No server accepts the certificate of this process, or its role is not authorized for the operation.
     #[error("refused by the cluster: {reason}")]
     Refused {
-        /// Who said so, and why.
+        /// The server that refused, and its reason.
         reason: String,
     },
-    /// Every owner of a block was asked, and none has its right bytes.
+    /// Every owner of a block was asked, and none has an intact replica.
     #[error("no replica of block {block} gives its bytes: {tried}")]
     NoReplica {
         /// The block.
         block: BlockId,
-        /// Each disk and what it answered.
+        /// Each disk that was tried, with its response.
         tried: String,
     },
     /// The disks of too many owners are full.
     #[error("no space: {reason}")]
     NoSpace {
-        /// Which disks.
+        /// A description of the disks that are full.
         reason: String,
     },
-    /// The cluster has another idea of a slot's last change: a defect. The slot is not used again.
+    /// The cluster and the client disagree about the last mutation of a slot, which indicates a bug. The slot is not
+    /// used again.
     #[error("slot out of sequence: {reason}")]
     OutOfSequence {
-        /// Who said so.
+        /// The server's error message.
         reason: String,
     },
-    /// The metadata servers are older than this program and do not know the request.
+    /// The metadata servers run an older release than this process and do not support the request.
     #[error("{reason}")]
     TooOld {
-        /// Which server, and what it speaks.
+        /// The server and the protocol version that it supports.
         reason: String,
     },
-    /// A server answered something that does not belong to the request: a defect.
+    /// A server's response does not match the request, which indicates a bug.
     #[error("unexpected answer: {reason}")]
     Protocol {
-        /// Who answered what.
+        /// A description of the unexpected response.
         reason: String,
     },
 }

@@ -1,24 +1,24 @@
-//! When a read asks a second server although the first may still answer. A server that hangs must not cost much time, and
-//! a thin link has no room for everything twice.
+//! Decides when to hedge a read, that is, to ask a second server while the first may still respond. A hanging server
+//! must not delay reads for long, but a low-bandwidth link cannot carry all data twice.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Of the bytes that are read, one in so many may be asked for twice.
+/// The number of bytes that must be read to earn one byte of hedging budget.
 const SHARE: i64 = 20;
-/// Bytes that may be asked for twice from the beginning, and at most at once.
+/// The initial and the maximum hedging budget, in bytes.
 const ROOM: (i64, i64) = (1 << 20, 16 << 20);
-/// An answer that takes so many times as long as others did is slow.
+/// A response is slow if it takes this many times the average for its size.
 const SLOW: u32 = 3;
-/// Shorter answers say nothing about how fast bytes come.
+/// The minimum size of a response that is used to estimate throughput.
 const TELLING_BYTES: u64 = 64 << 10;
 
-/// What earlier reads have shown.
+/// The hedging budget and the throughput estimate, both derived from earlier reads.
 #[derive(Debug)]
 pub(super) struct Hedges {
-    /// Bytes that may be asked for twice.
+    /// The remaining hedging budget, in bytes.
     room: AtomicI64,
-    /// Nanoseconds that 1 KiB takes, on average.
+    /// The average time to read 1 KiB, in nanoseconds.
     pace: AtomicU64,
 }
 
@@ -29,27 +29,27 @@ impl Default for Hedges {
 }
 
 impl Hedges {
-    /// How long to wait for so many bytes, at least `least`.
+    /// Returns how long to wait for a read of `bytes` bytes before hedging it. The result is at least `least`.
     pub(super) fn patience(&self, least: Duration, bytes: u32) -> Duration {
         let usual = Duration::from_nanos(self.pace.load(Ordering::Relaxed) * (u64::from(bytes) >> 10));
         least.max(usual * SLOW)
     }
 
-    /// So many bytes came in this time.
+    /// Records that a read of `bytes` bytes completed in the given time.
     pub(super) fn answered(&self, bytes: u64, took: Duration) {
         let _ = self
             .room
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| Some((room + bytes as i64 / SHARE).min(ROOM.1)));
         if bytes >= TELLING_BYTES {
-            // Less than 584 years.
+            // The cast cannot overflow for durations below 584 years.
             let now = took.as_nanos() as u64 / (bytes >> 10);
-            // Two at once may count as one.
+            // One of two concurrent updates may be lost, which is harmless.
             let before = self.pace.load(Ordering::Relaxed);
             self.pace.store(if before == 0 { now } else { (7 * before + now) / 8 }, Ordering::Relaxed);
         }
     }
 
-    /// Whether so many bytes may be asked for twice. Then they are counted.
+    /// Deducts `bytes` from the hedging budget. Returns false, and deducts nothing, if the budget is too small.
     pub(super) fn take(&self, bytes: u32) -> bool {
         let take = |room: i64| (room >= i64::from(bytes)).then(|| room - i64::from(bytes));
         self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()

@@ -1,5 +1,6 @@
-//! Asks the owners of a block whether they have it, before bytes are sent: for equal data, and when replicas
-//! only have to become newer. Who does not answer soon is sent the bytes.
+//! Asks the owners of a block whether they already have it before the client sends it. This avoids sending duplicate
+//! data, or a block whose replicas only need a newer generation. An owner that does not respond quickly is sent the
+//! block.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +17,13 @@ use crate::protocol::Service;
 use crate::protocol::chunk::{ChunkReply, ChunkRequest};
 use crate::transport::request as send_request;
 
-/// A question must not cost more than the bytes would.
+/// The timeout of a probe. It is short because a probe must not take longer than sending the block would.
 const PATIENCE: Duration = Duration::from_millis(50);
-/// To make a replica newer takes a disk's sync.
+/// The timeout of a probe that raises the generation of a replica, which requires a disk sync.
 const RAISE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Owners that have the block whole and durable, at least as new as `at_least`, and how new they are.
+/// Returns the owners that have an intact, durable replica of generation `at_least` or newer, with the generation of
+/// each replica.
 pub(super) async fn holders(
     shared: &Arc<Shared>,
     request: RequestId,
@@ -51,7 +53,7 @@ pub(super) async fn holders(
     while let Some(answer) = questions.next().await {
         match answer.ok().flatten().filter(|(_, generation)| *generation >= at_least) {
             Some((disk, generation)) => drop(holders.insert(disk, generation)),
-            // New data, most likely: nobody else is waited for.
+            // The block is most likely new, so the client does not wait for the other owners.
             None if at_least == Generation(0) => break,
             None => {}
         }

@@ -1,4 +1,5 @@
-//! Tells every new leader which program this mount runs, for administrators who update a cluster.
+//! Reports this client's software version to every new leader, so that administrators can see it when they upgrade a
+//! cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::protocol::programs::Program;
 /// How often the client checks for a new leader.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Tells it as long as the session lasts. Each leadership has a lease generation of its own, also at the same address.
+/// Reports the version after each leader change for as long as the session lasts. A change is detected by the lease
+/// generation, which differs for every leadership term, even if the leader's address stays the same.
 pub(super) async fn tell(session: Arc<Session>) {
     let mut told = None;
     // The first tick is immediate, so that the status shows the version as soon as the file system is mounted.
@@ -30,7 +32,7 @@ pub(super) async fn tell(session: Arc<Session>) {
         match session.done("tell the program", RequestId::random(), &message, session.channel.deadline()).await {
             Ok(()) => {}
             Err(ClientError::TimedOut { .. }) => continue,
-            // A leader of an older release does not take it.
+            // A leader of an older release rejects this request.
             Err(error) => tracing::debug!(%error, "the leader does not know which program this mount runs"),
         }
         told = generation;

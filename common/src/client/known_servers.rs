@@ -1,7 +1,8 @@
-//! The metadata servers that a program knows of: those of its configuration, and those that the leader listed last.
+//! The metadata servers that a process knows: those in its configuration, and those in the leader's latest list.
 //!
-//! Servers join, move and go while configurations stay as they were written. So the leader's list is kept in a file, and
-//! a program that starts finds the cluster even if all configured servers are gone.
+//! Servers are added, moved and removed without the configuration files being updated. The leader's list is therefore
+//! saved in a file, so that a restarted process finds the cluster even if none of the configured servers exists any
+//! more.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::durable_file;
 
-/// Clones share what they learn.
+/// The known metadata servers. Clones share the same list.
 #[derive(Clone, Debug)]
 pub struct KnownServers {
     lists: Arc<Mutex<Lists>>,
@@ -27,7 +28,7 @@ struct Lists {
     learned: BTreeSet<SocketAddr>,
 }
 
-/// Learns until the program ends.
+/// Creates a list that is kept only in memory.
 impl From<Vec<SocketAddr>> for KnownServers {
     fn from(configured: Vec<SocketAddr>) -> Self {
         let learned = configured.iter().copied().collect();
@@ -36,8 +37,8 @@ impl From<Vec<SocketAddr>> for KnownServers {
 }
 
 impl KnownServers {
-    /// Keeps what it learns beside the file that renewed certificates go to, where the program may write. What was learned
-    /// under another configuration does not count: the administrator has the last word.
+    /// Creates a list that is saved next to the renewed certificate, because the process may write there. A list that
+    /// was saved under a different configuration is ignored, so the administrator's changes take precedence.
     pub fn kept_beside(certificate: &Path, configured: Vec<SocketAddr>) -> Self {
         let file = certificate.with_extension("servers");
         let kept = durable_file::read_to_string(&file).ok().and_then(|text| toml::from_str::<Lists>(&text).ok());
@@ -47,7 +48,8 @@ impl KnownServers {
         }
     }
 
-    /// All of them, in the order of the configuration; last those that the leader does not list.
+    /// Returns all known servers in the order of the configuration, except that servers missing from the leader's list
+    /// come last.
     pub fn list(&self) -> Vec<SocketAddr> {
         let Lists { configured, learned } = &*self.lists.lock();
         let others = learned.iter().filter(|server| !configured.contains(server));
@@ -56,7 +58,7 @@ impl KnownServers {
         servers
     }
 
-    /// The leader lists these. Waits for the disk if that is news.
+    /// Records the leader's list of servers. If the list has changed, this blocks while the file is written.
     pub fn learn(&self, servers: &[SocketAddr]) {
         let servers: BTreeSet<SocketAddr> = servers.iter().copied().collect();
         let mut lists = self.lists.lock();

@@ -1,5 +1,5 @@
-//! Which metadata server to ask next: the leader as far as it is known, else one after another,
-//! leaving out those that failed a moment ago. Keeps no connection and waits for nothing.
+//! Chooses the metadata server for the next request. This is the leader if it is known. Otherwise the servers are tried
+//! in turn, skipping those that failed recently. This module holds no connections and never waits.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use tokio::time::Instant;
 
 use super::known_servers::KnownServers;
 
-/// A server that failed is not asked again for this long while another can be.
+/// How long a failed server is avoided, provided that another server is available.
 const FAILURE_MEMORY: Duration = Duration::from_secs(1);
 
-/// The way to the leader, shared by all calls of a client.
+/// Tracks which server is believed to be the leader. All calls of a client share one instance.
 #[derive(Debug)]
 pub struct LeaderRoute {
     known: KnownServers,
@@ -46,7 +46,7 @@ impl Server {
 }
 
 impl LeaderRoute {
-    /// Starts with the first of the servers; None if there are none.
+    /// Creates a route that starts at the first known server. Returns `None` if there are no servers.
     pub fn new(known: KnownServers) -> Option<Self> {
         let servers = known.list();
         let current = *servers.first()?;
@@ -59,29 +59,30 @@ impl LeaderRoute {
         })
     }
 
-    /// Whom to ask now.
+    /// Returns the server that requests should be sent to.
     pub fn current(&self) -> SocketAddr {
         self.state.lock().current
     }
 
-    /// How many servers there are.
+    /// Returns the number of servers.
     pub fn server_count(&self) -> usize {
         self.state.lock().servers.len()
     }
 
-    /// All but the one to ask now.
+    /// Returns all servers except the current one.
     pub fn others(&self) -> Vec<SocketAddr> {
         let state = self.state.lock();
         state.servers.iter().map(|server| server.address).filter(|address| *address != state.current).collect()
     }
 
-    /// Follows the route: a call that waits for a server that is no longer the one to ask gives up.
+    /// Subscribes to changes of the current server, so that a call can stop waiting for the previous one.
     pub fn subscribe(&self) -> watch::Receiver<SocketAddr> {
         self.changes.subscribe()
     }
 
-    /// `from` does not lead. Goes to the hint unless that failed a moment ago, else to the next
-    /// server. True: the hint was followed, there is no need to wait.
+    /// Records that `from` is not the leader. Switches to the server in `hint` unless that server failed recently, and
+    /// otherwise to the next server. Returns true if the caller can retry immediately, because the hint was followed or
+    /// the route has already changed.
     pub fn not_leader(&self, from: SocketAddr, hint: Option<SocketAddr>) -> bool {
         let now = Instant::now();
         let mut state = self.state.lock();
@@ -104,8 +105,8 @@ impl LeaderRoute {
         false
     }
 
-    /// Another server has named this one as the leader, which may be what it knew before that failed. All calls
-    /// go there, also those that are waiting.
+    /// Redirects all calls, including waiting ones, to a leader that another server has reported. The report is ignored
+    /// if that leader failed recently, because the reporting server may not know about the failure yet.
     pub fn found(&self, leader: SocketAddr) {
         let now = Instant::now();
         let mut state = self.state.lock();
@@ -117,13 +118,13 @@ impl LeaderRoute {
         }
     }
 
-    /// Notified when another leader was found. Not of every change of the route: while nobody leads, each failed call
-    /// makes one.
+    /// Subscribes to the discovery of a new leader. Other changes of the route cause no notification, because every
+    /// failed call changes the route while there is no leader.
     pub fn subscribe_found(&self) -> watch::Receiver<()> {
         self.found.subscribe()
     }
 
-    /// `from` did not answer.
+    /// Records that `from` did not respond, and switches to the next server if `from` is the current one.
     pub fn failed(&self, from: SocketAddr) {
         let now = Instant::now();
         let mut state = self.state.lock();
@@ -137,7 +138,7 @@ impl LeaderRoute {
         }
     }
 
-    /// This server has answered: what failed before is forgotten.
+    /// Records that a server has responded, which clears its last failure.
     pub fn is_alive(&self, address: SocketAddr) {
         let mut state = self.state.lock();
         for server in state.servers.iter_mut().filter(|server| server.address == address) {
@@ -145,7 +146,7 @@ impl LeaderRoute {
         }
     }
 
-    /// The addresses of the group, as the leader lists them; the current one stays in use.
+    /// Replaces the list of servers with the leader's list. The current server stays in use even if it is not listed.
     pub fn learn(&self, servers: &[SocketAddr]) {
         if servers.is_empty() {
             return;

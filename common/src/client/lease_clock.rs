@@ -1,7 +1,7 @@
-//! How long this session may act on its leases. Written by the keep-alive, read without a lock by
-//! whoever answers from memory. Counts from the moment a keep-alive was *sent*, on a clock that goes on
-//! while the machine sleeps: of the client's and the leader's idea of a lease's end, the client's is
-//! always the earlier one.
+//! Tracks how long the leases of a session remain valid. The keep-alive task writes this state, and code that serves
+//! requests from the cache reads it without a lock. A lease is timed from the moment when the keep-alive was *sent*, on
+//! a clock that keeps running while the machine is suspended. As a result, a lease always expires on the client before
+//! it expires on the leader.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,55 +12,57 @@ use crate::clock::{Clock, HybridClock, Timestamp};
 use crate::ids::LeaseGeneration;
 use crate::limits;
 
-/// The leases of a session in time.
+/// The expiry times of a session's leases.
 pub struct LeaseClock {
     clock: Arc<dyn Clock>,
-    /// The group's time. Leases have nothing to do with it.
+    /// The cluster's time of day. It has no effect on leases.
     time: HybridClock,
-    /// Generation whose grants count.
+    /// The generation whose leases the client accepts.
     adopted: AtomicU64,
-    /// Generation that keep-alives carry: that of `adopted`, once its open files are reclaimed.
+    /// The generation that keep-alives carry. It becomes equal to `adopted` once the leases on open files have been
+    /// reclaimed.
     checked_in: AtomicU64,
-    /// End of all shared leases, in nanoseconds of the clock; 0: none is valid.
+    /// The expiry of all shared leases, in nanoseconds on the monotonic clock. Zero means that no shared lease is
+    /// valid.
     shared_expiry: AtomicU64,
     exclusive_expiry: AtomicU64,
-    /// When the last request was sent whose answer says that the session goes on; 0: none yet.
+    /// The send time of the last request whose response confirmed that the session is alive, or zero if there was none.
     confirmed: AtomicU64,
 }
 
-/// What the clock said at one moment: whatever it allows was allowed at some time between the calls
-/// before it and its return.
+/// A snapshot of the lease clock. A lease that is valid in the snapshot was valid at some point during the call that
+/// took the snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseTime {
-    /// Generation whose grants count; the default (0) is none.
+    /// The generation whose leases the client accepts. The default (0) means that there is none.
     pub generation: LeaseGeneration,
-    /// Shared leases of this generation are valid before it.
+    /// The time at which shared leases of this generation expire.
     pub shared_expiry: Duration,
-    /// Exclusive leases may be acted on before it.
+    /// The time until which the client may use its exclusive leases.
     pub exclusive_expiry: Duration,
-    /// Now, on the clock of both expiries.
+    /// The time of the snapshot, on the same clock as the two expiries.
     pub now: Duration,
 }
 
 impl LeaseTime {
-    /// Whether shared leases are valid.
+    /// Returns whether shared leases are valid.
     pub fn shared_valid(&self) -> bool {
         self.now < self.shared_expiry
     }
 
-    /// Whether exclusive leases may be acted on.
+    /// Returns whether the client may use its exclusive leases.
     pub fn exclusive_valid(&self) -> bool {
         self.now < self.exclusive_expiry
     }
 
-    /// What remains of shared leases.
+    /// Returns the time until shared leases expire.
     pub fn shared_left(&self) -> Duration {
         self.shared_expiry.saturating_sub(self.now)
     }
 }
 
 impl LeaseClock {
-    /// No lease is valid yet.
+    /// Creates a clock on which no lease is valid yet.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             time: HybridClock::new(clock.clone()),
@@ -73,40 +75,40 @@ impl LeaseClock {
         }
     }
 
-    /// The clock that both expiries are of.
+    /// Returns the current time on the clock that the expiries refer to.
     pub fn now(&self) -> Duration {
         self.clock.monotonic()
     }
 
-    /// The time of day for what this mount stamps: its machine's, unless that is far from the group's. May
-    /// go back.
+    /// Returns the time of day for the timestamps that this client sets. This is the local time, unless it differs too
+    /// much from the cluster's time. The result can move backward.
     pub fn time_of_day(&self) -> Timestamp {
         self.time.truth()
     }
 
-    /// A request sent at `sent` has just been answered with the group's time.
+    /// Records the cluster's time from a response that has just arrived. The request was sent at `sent`.
     pub(super) fn set_cluster_time(&self, time: Timestamp, sent: Duration) {
         let under_way = self.clock.monotonic().saturating_sub(sent).as_nanos() as i128;
         let ahead = time.as_nanos() + under_way / 2 - self.clock.wall().as_nanos();
-        // It speaks for a majority.
+        // The leader's time represents a majority of the servers, so it counts twice and outvotes the local clock.
         self.time.agree(&[ahead, ahead]);
     }
 
-    /// The session goes on: a request says so that was sent at `sent`.
+    /// Records that the response to a request sent at `sent` confirmed that the session is alive.
     pub(super) fn confirm_session(&self, sent: Duration) {
         self.confirmed.fetch_max(nanos(sent), Ordering::SeqCst);
     }
 
-    /// Whether the session may be over by now: nothing has confirmed it for as long as an exclusive lease lasts, and no
-    /// session of a silent mount ends before that.
+    /// Returns whether the session may have expired. This is the case if it has not been confirmed for the duration of
+    /// an exclusive lease, which is the earliest time at which the session of an unresponsive client expires.
     pub fn is_session_uncertain(&self) -> bool {
         let confirmed = self.confirmed.load(Ordering::SeqCst);
         confirmed != 0 && self.now() >= Duration::from_nanos(confirmed) + limits::EXCLUSIVE_LEASE
     }
 
-    /// Expiries, generation and time. Read in this order: an expiry that is read before its generation
-    /// is of that generation or an earlier one that was valid then, and the time comes last, so that a
-    /// process that was stopped in between finds its leases over.
+    /// Takes a snapshot of the expiries, the generation and the time, in that order. The expiries are read before the
+    /// generation, so they belong to that generation or to an earlier one that was valid at the time. The time is read
+    /// last, so that a process that was suspended between the reads sees its leases as expired.
     pub fn read(&self) -> LeaseTime {
         let shared_expiry = Duration::from_nanos(self.shared_expiry.load(Ordering::SeqCst));
         let exclusive_expiry = Duration::from_nanos(self.exclusive_expiry.load(Ordering::SeqCst));
@@ -114,13 +116,13 @@ impl LeaseClock {
         LeaseTime { generation, shared_expiry, exclusive_expiry, now: self.clock.monotonic() }
     }
 
-    /// The generation that keep-alives carry.
+    /// Returns the generation that keep-alives carry.
     pub fn checked_in(&self) -> LeaseGeneration {
         LeaseGeneration(self.checked_in.load(Ordering::SeqCst))
     }
 
-    /// A keep-alive sent at `sent` was answered with the generation that it carried. Expiries never go
-    /// back while the generation stays.
+    /// Extends the leases after the leader has confirmed the generation of a keep-alive that was sent at `sent`. Within
+    /// one generation, expiries never move backward.
     pub(super) fn renewed(&self, generation: LeaseGeneration, sent: Duration, shared: Duration, exclusive: Duration) {
         if generation.0 == 0 || self.checked_in() != generation || self.adopted.load(Ordering::SeqCst) != generation.0 {
             return;
@@ -129,26 +131,25 @@ impl LeaseClock {
         self.exclusive_expiry.fetch_max(nanos(sent + exclusive), Ordering::SeqCst);
     }
 
-    /// A leader does not know the shared leases: none is valid from here on. Exclusive ones are in the
-    /// replicated state and stay.
+    /// Invalidates all shared leases, because the leader does not know about them. Exclusive leases are part of the
+    /// replicated state and remain valid.
     pub(super) fn lose_shared(&self) {
         self.shared_expiry.store(0, Ordering::SeqCst);
     }
 
-    /// From here on grants of this generation count and others do not. Called when everything that an
-    /// earlier one granted is dropped. Answers from memory begin with the first keep-alive after
-    /// [`Self::check_in`].
+    /// Accepts only leases of this generation from now on. The caller must first drop everything that it cached under
+    /// earlier generations. The cache becomes usable again with the first keep-alive after [`Self::check_in`].
     pub fn adopt(&self, generation: LeaseGeneration) {
         self.lose_shared();
         self.adopted.store(generation.0, Ordering::SeqCst);
     }
 
-    /// Leases of open files are reclaimed: keep-alives may say so.
+    /// Records that the leases on open files have been reclaimed, so that keep-alives carry the new generation.
     pub(super) fn check_in(&self, generation: LeaseGeneration) {
         self.checked_in.store(generation.0, Ordering::SeqCst);
     }
 
-    /// Nothing is valid any more: the session is over.
+    /// Invalidates all leases because the session has ended.
     pub(super) fn end(&self) {
         self.lose_shared();
         self.exclusive_expiry.store(0, Ordering::SeqCst);

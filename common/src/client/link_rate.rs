@@ -1,4 +1,4 @@
-//! How much the way from this machine to the chunk servers carries, as far as puts have shown it.
+//! Estimates the bandwidth from this machine to the chunk servers from the duration of puts.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -6,21 +6,22 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A request with less tells more about disks than about the link.
+/// The minimum size of a request that is measured. The duration of a smaller request depends more on the disks than on
+/// the link.
 const TELLING_BYTES: usize = 1 << 20;
-/// Bytes a second below which a link is thin: a disk of today takes more.
+/// A link has low bandwidth below this rate, in bytes per second. Current disks write faster than this.
 const THIN: f64 = 25e6;
-/// Between machines of one room a packet and its answer take less, unless the link is full.
+/// The round-trip time from which a server counts as distant. A local network is faster unless it is saturated.
 const FAR: Duration = Duration::from_millis(2);
 
-/// The rate of all puts together.
+/// The combined throughput of all puts.
 #[derive(Debug, Default)]
 pub(super) struct LinkRate {
     under_way: AtomicU32,
     bytes_a_second: Mutex<Option<f64>>,
 }
 
-/// A put under way; ends when dropped.
+/// A guard that represents a put in flight.
 #[derive(Debug)]
 pub(super) struct Sending<'a> {
     rate: &'a LinkRate,
@@ -34,15 +35,16 @@ impl LinkRate {
         Sending { rate: self, begun: Instant::now() }
     }
 
-    /// Whether a block is to be sent once, to a server this far away, and passed on there. Far links may be thin until
-    /// they have shown otherwise.
+    /// Returns whether the link to a server with this round-trip time has low bandwidth, in which case a block is sent
+    /// once and forwarded between the servers. A high-latency link is assumed to have low bandwidth until a measurement
+    /// shows otherwise.
     pub(super) fn is_thin(&self, round_trip: Option<Duration>) -> bool {
         round_trip.is_some_and(|round_trip| round_trip >= FAR)
             && self.bytes_a_second.lock().is_none_or(|rate| rate < THIN)
     }
 
     fn sent(&self, bytes: usize, took: Duration) {
-        // Others went over the same link meanwhile.
+        // Concurrent puts shared the link with this one.
         let at_once = f64::from(self.under_way.load(Ordering::Relaxed).max(1));
         let now = bytes as f64 * at_once / took.as_secs_f64().max(1e-6);
         let mut rate = self.bytes_a_second.lock();
@@ -51,7 +53,7 @@ impl LinkRate {
 }
 
 impl Sending<'_> {
-    /// All bytes have arrived.
+    /// Records that the server has received all bytes of the put.
     pub(super) fn arrived(&self, bytes: usize) {
         if bytes >= TELLING_BYTES {
             self.rate.sent(bytes, self.begun.elapsed());

@@ -1,5 +1,5 @@
-//! Reads blocks in files of chunk servers on the same machine ([`crate::short_circuit`]). Whatever stands in the way of
-//! that, the caller reads over the network.
+//! Reads blocks directly from the files of chunk servers on the same machine ([`crate::short_circuit`]). If such a read
+//! fails for any reason, the caller reads over the network.
 
 use std::sync::Arc;
 
@@ -9,13 +9,13 @@ use crate::short_circuit::{LocalBlock, LocalBlocks, Replica};
 use crate::telemetry::metric_names::{MOUNT_GET_BYTES, MOUNT_LOCAL_READ_BYTES};
 
 impl ChunkClient {
-    /// Fills `target` from a place in a block, if that takes no waiting.
+    /// Fills `target` from `offset` in a block if that is possible without waiting. Returns whether it succeeded.
     pub fn read_local_now(&self, block: &BlockId, offset: u32, target: &mut [u8]) -> bool {
         let known = self.shared.local.as_ref().and_then(|local| local.known(block));
         known.is_some_and(|known| known.read(offset, target, false)) && count(target)
     }
 
-    /// The same, and waits for the disk as long as for a server that is well.
+    /// Like `read_local_now`, but waits for the disk for as long as a read would wait for a healthy server.
     pub async fn read_local(&self, block: BlockId, block_bytes: u32, offset: u32, target: &mut [u8]) -> bool {
         let Some((local, replicas)) = self.local_replicas(&block) else { return false };
         local.connect(&replicas).await;
@@ -24,7 +24,7 @@ impl ChunkClient {
             let mut bytes = vec![0; length];
             let read = |bytes: &mut [u8]| Some(local.find(block, block_bytes, &replicas)?.read(offset, bytes, true));
             if !read(&mut bytes)? {
-                // Where a block was moved from, there is a hole now.
+                // The block may have been moved, which leaves a hole at its old location.
                 let old = local.forget(&block)?;
                 if !read(&mut bytes)? {
                     return Some(Err(old.replica().0));
@@ -52,7 +52,7 @@ impl ChunkClient {
         }
     }
 
-    /// Has the whole block brought into memory. False: it is not on this machine.
+    /// Starts to prefetch the whole block into memory. Returns false if the block is not on this machine.
     pub fn expect_local(&self, block: BlockId, block_bytes: u32) -> bool {
         let Some((local, replicas)) = self.local_replicas(&block) else { return false };
         if !local.known(&block).is_some_and(|known| known.is_expected()) {
@@ -65,7 +65,7 @@ impl ChunkClient {
         true
     }
 
-    /// Its replicas that may be on this machine, on servers that are well.
+    /// Returns the replicas of a block that are on healthy servers and may be on this machine.
     fn local_replicas(&self, block: &BlockId) -> Option<(Arc<LocalBlocks>, Vec<Replica>)> {
         let local = self.shared.local.clone()?;
         let table = self.shared.tables.table();
@@ -77,7 +77,7 @@ impl ChunkClient {
     }
 }
 
-/// They are from a chunk server, too.
+/// Counts a local read in the metrics, including the total of bytes read from chunk servers. Always returns true.
 fn count(read: &[u8]) -> bool {
     metrics::counter!(MOUNT_GET_BYTES).increment(read.len() as u64);
     metrics::counter!(MOUNT_LOCAL_READ_BYTES).increment(read.len() as u64);

@@ -1,6 +1,6 @@
-//! A session with the metadata group. Finds and follows the leader; every call is bounded; a change
-//! happens exactly once, however many servers it had to be sent to. It caches nothing but the
-//! partition table, and promises no order among calls that run at the same time.
+//! A session with the metadata group. The client finds the leader and follows leader changes. Every call except
+//! `submit` has a timeout, and a mutation takes effect exactly once, no matter how many servers it had to be sent to.
+//! The client caches only the partition table, and does not order concurrent calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -34,29 +34,29 @@ use crate::protocol::metadata::{Attributes, LeaseGrant, MetadataReply, MetadataR
 use crate::protocol::write_reserve::ReserveReport;
 use crate::transport::Transport;
 
-/// Answer of a read.
+/// The response to a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// The answer; an error may be worth a lease, too (a name that is absent).
+    /// The result. An error can also be cached under a lease, for example when a directory entry does not exist.
     pub result: Result<QueryResult, FsError>,
-    /// State that it shows.
+    /// The commit sequence number of the state that the result reflects.
     pub sequence: CommitSequence,
-    /// Leases that came with it.
+    /// The leases that were granted with the result.
     pub grant: Option<LeaseGrant>,
 }
 
 /// Shared leases on open files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reclaimed {
-    /// Attributes of those that are leased now.
+    /// The attributes of the files that are now leased.
     pub held: Vec<Attributes>,
-    /// State that they show.
+    /// The commit sequence number of the state that the attributes reflect.
     pub sequence: CommitSequence,
     /// Generation of the leases.
     pub generation: LeaseGeneration,
 }
 
-/// Asks for the group's time, before a program can write something that is stamped.
+/// Fetches the cluster's time. This must happen before an application can make a change that needs a timestamp.
 async fn learn_time(session: &Session) -> Result<(), ClientError> {
     let sent = session.leases.now();
     let (leases, reserve) = (LeaseGeneration::default(), ReserveReport::default());
@@ -78,7 +78,7 @@ pub struct MetadataClient {
 }
 
 impl MetadataClient {
-    /// Opens a session. What the cluster asks of the mount arrives at `events`.
+    /// Opens a session. Requests from the cluster to the client are delivered to `events`.
     pub async fn open(
         transport: Arc<dyn Transport>,
         settings: MetadataClientSettings,
@@ -115,28 +115,29 @@ impl MetadataClient {
         Ok(Self { session, _tasks: tasks })
     }
 
-    /// The session's number.
+    /// Returns the ID of the session.
     pub fn session(&self) -> SessionId {
         self.session.id
     }
 
-    /// Becomes true when the cluster has ended the session.
+    /// Returns a receiver whose value becomes true when the cluster has ended the session.
     pub fn fenced(&self) -> watch::Receiver<bool> {
         self.session.fenced.subscribe()
     }
 
-    /// How long this session may act on its leases.
+    /// Returns the clock that tracks how long the session's leases remain valid.
     pub fn leases(&self) -> &Arc<LeaseClock> {
         &self.session.leases
     }
 
-    /// What this session may acknowledge before it is committed.
+    /// Returns the session's space reservation, which limits the writes that it may acknowledge before they are
+    /// committed.
     pub fn write_grant(&self) -> &Arc<WriteGrant> {
         &self.session.grant
     }
 
-    /// The grant of the certificate. A leader of release 0.2.0 tells only whether it is read-only, and an older one has
-    /// no grants.
+    /// Fetches the grant of the client's certificate. A leader of release 0.2.0 reports only whether the grant is
+    /// read-only, and older leaders do not support grants.
     pub async fn grant(&self) -> Result<KnownGrant, ClientError> {
         let session = self.session.id;
         for message in [MetadataRequest::Grant { session }, MetadataRequest::Rights { session }] {
@@ -154,7 +155,8 @@ impl MetadataClient {
         Ok(KnownGrant::ALL)
     }
 
-    /// The pool for new blocks of a file; see [`MetadataRequest::PoolOf`]. The default one if no answer comes soon.
+    /// Returns the pool for new blocks of a file (see [`MetadataRequest::PoolOf`]). Falls back to the default pool if
+    /// the leader does not respond quickly.
     pub async fn pool_of(&self, request: RequestId, inodes: Vec<InodeId>) -> PoolId {
         let message = MetadataRequest::PoolOf { session: self.session.id, inodes };
         let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
@@ -164,19 +166,20 @@ impl MetadataClient {
         }
     }
 
-    /// From here on inode 1 is this folder, in calls and answers. To be said once, before anything is cached.
+    /// Makes inode 1 refer to the given directory in all later requests and responses. May be called only once, before
+    /// anything is cached.
     pub fn choose_root(&self, folder: InodeId) {
         self.session.channel.choose_root(folder);
     }
 
-    /// Everything of earlier generations is dropped and leases of open files are reclaimed: the next
-    /// keep-alive, sent at once, says so.
+    /// Sends an immediate keep-alive that checks in with `generation`. The caller must already have dropped everything
+    /// that it cached under earlier generations and reclaimed the leases on its open files.
     pub fn check_in(&self, generation: LeaseGeneration) {
         self.session.leases.check_in(generation);
         self.session.renew_now.notify_one();
     }
 
-    /// A linearizable read. `lease`: ask for shared leases on what the answer is about.
+    /// Performs a linearizable read. If `lease` is true, also requests shared leases on the inodes in the result.
     pub async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
         let message = MetadataRequest::Query { session: self.session.id, query, lease };
         self.session.asked.fetch_add(1, Ordering::Relaxed);
@@ -195,8 +198,8 @@ impl MetadataClient {
         }
     }
 
-    /// Gives shared leases of a generation back. After an error it is not known whether the leader has
-    /// taken them, and it may still do so.
+    /// Returns shared leases of a generation to the leader. After an error, the leader may have processed the request,
+    /// or may still process it later.
     pub async fn return_leases(
         &self,
         request: RequestId,
@@ -208,7 +211,7 @@ impl MetadataClient {
         self.session.done("return leases", request, &message, self.session.channel.deadline()).await
     }
 
-    /// A change. `TimedOut` leaves it under way: it may still happen, once.
+    /// Performs a mutation. After `TimedOut`, the mutation remains in flight and may still take effect, at most once.
     pub async fn mutate(
         &self,
         request: RequestId,
@@ -226,9 +229,9 @@ impl MetadataClient {
         }
     }
 
-    /// A change whose answer is always definite: it is retried until a leader has answered or the
-    /// session is over, also when the returned future is dropped. A caller that must keep the order
-    /// of changes waits for it.
+    /// Performs a mutation without a timeout, so that its outcome is always known. The mutation is retried until a
+    /// leader responds or the session ends, even if the returned future is dropped. A caller that needs its mutations
+    /// to be applied in order must await each one.
     pub fn submit(
         &self,
         request: RequestId,
@@ -242,8 +245,8 @@ impl MetadataClient {
             let result = session.settle(request, &slot, &mutation, &*memory).await;
             match &result {
                 Ok(_) | Err(ClientError::Fs(_)) => session.slots.settled(slot),
-                // It was refused before it was proposed, so the number is still free. A session that has ended sends
-                // nothing more, and those who wait for a slot must get one to learn that.
+                // The mutation was rejected before it was proposed, so its sequence number is still unused. An ended
+                // session sends nothing more, but tasks that wait for a slot must get one to learn that it has ended.
                 Err(
                     ClientError::SessionFenced { .. }
                     | ClientError::Refused { .. }
@@ -268,27 +271,30 @@ impl MetadataClient {
         })
     }
 
-    /// Blocks that this mount has put and will never commit. Older metadata servers do not know of it.
+    /// Reports blocks that this client has put and will never commit. Older metadata servers do not support this
+    /// request.
     pub async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError> {
         let message = MetadataRequest::Discard { session: self.session.id, blocks };
         self.session.done("discard blocks", RequestId::random(), &message, self.session.channel.deadline()).await
     }
 
-    /// What a recall waits for is on its way. Older metadata servers do not know of it.
+    /// Notifies the leader that the data which a recall waits for is still being sent. Older metadata servers do not
+    /// support this request.
     pub async fn still_sending(&self) -> Result<(), ClientError> {
         let message = MetadataRequest::StillSending { session: self.session.id };
         let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
         self.session.done("say that data is on its way", RequestId::random(), &message, deadline).await
     }
 
-    /// Answers a recall. `open`: a program has the file open without a registration.
+    /// Acknowledges a recall. `open` is true if an application has the file open and the open is not registered with
+    /// the cluster.
     pub async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError> {
         let message = MetadataRequest::RecallDone { session: self.session.id, ticket, open };
         self.session.done("answer a recall", RequestId::random(), &message, self.session.channel.deadline()).await
     }
 
-    /// Waits at most `wait` until nothing is in the way of a lock; to be repeated with the same `ticket`
-    /// while the wait goes on.
+    /// Waits for at most `wait` until no other lock conflicts with `lock`. To continue waiting, call this again with
+    /// the same `ticket`.
     pub async fn await_lock(
         &self,
         request: RequestId,
@@ -304,13 +310,13 @@ impl MetadataClient {
         }
     }
 
-    /// Gives a wait up.
+    /// Cancels the wait for a lock.
     pub async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError> {
         let message = MetadataRequest::LeaveLockQueue { session: self.session.id, ticket };
         self.session.done("give a wait up", request, &message, self.session.channel.deadline()).await
     }
 
-    /// Ends the session within `bound`; its open files are released. Nothing works afterwards.
+    /// Closes the session and releases its open files, waiting for at most `bound`. The client is unusable afterward.
     pub async fn close(&self, bound: Duration) -> Result<(), ClientError> {
         self.session.closed.store(true, Ordering::Release);
         self._tasks.stop();

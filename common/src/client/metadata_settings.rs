@@ -8,20 +8,20 @@ use crate::limits;
 /// How a client talks to the metadata group.
 #[derive(Clone, Debug)]
 pub struct MetadataClientSettings {
-    /// Addresses of the metadata servers, any order; at least one.
+    /// The addresses of the metadata servers, in any order. There must be at least one.
     pub servers: KnownServers,
-    /// Host and mount point, for people.
+    /// The host and mount point, as displayed to administrators.
     pub client: String,
-    /// One attempt at one server.
+    /// The timeout of one attempt at one server.
     pub attempt_timeout: Duration,
-    /// A whole call.
+    /// The timeout of a whole call, including retries.
     pub call_timeout: Duration,
-    /// Renewal of the session.
+    /// The interval at which the session is renewed.
     pub keep_alive: Duration,
 }
 
 impl MetadataClientSettings {
-    /// The limits of [`crate::limits`].
+    /// Creates settings with the timeouts from [`crate::limits`].
     pub fn new(servers: impl Into<KnownServers>, client: String) -> Self {
         Self {
             servers: servers.into(),

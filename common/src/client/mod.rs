@@ -1,5 +1,6 @@
-//! The client's side of the services: [`metadata_client`] finds the leader and changes things exactly
-//! once, [`chunk_client`] writes to a quorum and reads around failures. Used by mounts; no FUSE here.
+//! The client side of the cluster's services. [`metadata_client`] finds the leader and applies each mutation exactly
+//! once. [`chunk_client`] writes blocks to a quorum and fails over between replicas when reading. `cairn-mount` uses
+//! this module, but the module contains no FUSE code.
 
 mod access_follower;
 pub mod block_read;

@@ -1,5 +1,5 @@
-//! One queue of puts a chunk server: blocks that wait go together in one request, so many small
-//! blocks share one round trip and one fdatasync. What nobody waits for any more is dropped unsent.
+//! Keeps one queue of puts per chunk server. Queued blocks are batched into one request, so that many small blocks
+//! share one round trip and one fdatasync. A block whose caller has stopped waiting is dropped without being sent.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -23,32 +23,32 @@ use crate::telemetry::metric_names::MOUNT_PUT_BYTES;
 use crate::transport::patience::Patience;
 use crate::transport::{Transport, TransportError, request};
 
-/// Requests under way to one server at once.
+/// The maximum number of concurrent requests to one server.
 const REQUESTS_PER_SERVER: usize = 6;
-/// Blocks of one request together, in bytes (a larger single block goes alone).
+/// The maximum total size of the blocks in one request, in bytes. A larger block is sent in a request of its own.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// What every replica has at least.
+/// The lowest generation that a replica can have.
 const FIRST_GENERATION: Generation = Generation(1);
 
 /// A block for one disk.
 #[derive(Debug)]
 pub struct PutJob {
-    /// Traces the call.
+    /// The request ID, for tracing.
     pub request: RequestId,
-    /// Table that it was placed by.
+    /// The epoch of the partition table that was used to choose the disk.
     pub table: TableEpoch,
     /// The block.
     pub block: BlockId,
     /// The disk.
     pub disk: DiskId,
-    /// Its bytes.
+    /// The content of the block.
     pub bytes: Bytes,
-    /// They may use the disk's write reserve.
+    /// Whether the block may use the disk's write reserve.
     pub reserve: bool,
-    /// A replica that is there is to be at least as new.
+    /// The generation that an existing replica is raised to, if it is older.
     pub at_least: Generation,
-    /// Where the outcome goes, with the replica's generation; dropped when nobody waits any more.
+    /// The channel for the outcome and the replica's generation. The caller closes it when it stops waiting.
     pub outcome: oneshot::Sender<Result<(PutOutcome, Generation), TransportError>>,
 }
 
@@ -71,7 +71,7 @@ pub struct PutQueues {
     health: Arc<ServerHealth>,
     attempt_timeout: Duration,
     queues: Mutex<HashMap<SocketAddr, Queue>>,
-    /// The newest generation that any answer told.
+    /// The newest generation that any response has reported.
     newest: AtomicU64,
     link: LinkRate,
 }
@@ -83,7 +83,7 @@ struct Queue {
 }
 
 impl PutQueues {
-    /// No queues yet.
+    /// Creates an empty set of queues.
     pub fn new(transport: Arc<dyn Transport>, health: Arc<ServerHealth>, attempt_timeout: Duration) -> Arc<Self> {
         Arc::new(Self {
             transport,
@@ -95,7 +95,7 @@ impl PutQueues {
         })
     }
 
-    /// Queues a block for a server; it goes at once if the server is not busy.
+    /// Queues a block for a server. The block is sent immediately unless the server is at its limit of requests.
     pub fn push(self: &Arc<Self>, address: SocketAddr, job: PutJob) {
         let mut queues = self.queues.lock();
         let queue = queues.entry(address).or_default();
@@ -104,17 +104,18 @@ impl PutQueues {
         if queue.under_way < REQUESTS_PER_SERVER {
             queue.under_way += 1;
             let queues = self.clone();
-            // It counts as under way until it has found the queue empty.
+            // The task counts toward `under_way` until it finds the queue empty.
             tokio::spawn(persistent::run("puts of blocks", move || queues.clone().drain(address)));
         }
     }
 
-    /// Whether the link to a server is so thin that a block is worth sending once only.
+    /// Returns whether the bandwidth to a server is so low that a block should be sent only once.
     pub fn is_thin(&self, address: SocketAddr) -> bool {
         self.link.is_thin(self.transport.round_trip(address))
     }
 
-    /// Has a server take a block from the disk `from`, which has it on stable storage. The job's bytes are not sent.
+    /// Asks a server to fetch a block from the disk `from`, which has it on stable storage. The job's bytes are not
+    /// sent.
     pub fn pass_on(self: &Arc<Self>, address: SocketAddr, from: DiskId, job: PutJob) {
         let queues = self.clone();
         tokio::spawn(async move {
@@ -131,7 +132,7 @@ impl PutQueues {
 
     /// Sends batches until the queue is empty.
     async fn drain(self: Arc<Self>, address: SocketAddr) {
-        // Whoever pushes at the same time gets into the batch.
+        // Yielding lets blocks that other tasks are pushing right now join the batch.
         tokio::task::yield_now().await;
         loop {
             let batch = {
@@ -149,7 +150,7 @@ impl PutQueues {
     }
 
     async fn send(&self, address: SocketAddr, batch: Vec<PutJob>) {
-        // One request has one id and one epoch: of the first block.
+        // A request has only one ID and one table epoch, so it uses those of the first block.
         let (id, table) = (batch[0].request, batch[0].table);
         let blocks: Vec<PutBlock> = batch.iter().map(PutJob::description).collect();
         let bytes: usize = batch.iter().map(|job| job.bytes.len()).sum();
@@ -200,8 +201,9 @@ impl PutQueues {
         }
     }
 
-    /// The same to a chunk server that knows no generations. It deletes nothing, so what it has is as new as
-    /// anything that was known before the put. That is not so if it was updated meanwhile.
+    /// Sends a put to an older chunk server that does not support generations. Such a server never deletes blocks, so
+    /// its replicas count as having the newest generation that was known before the put. This does not hold if the
+    /// server was upgraded during the put, so the put fails in that case.
     async fn send_old(
         &self,
         address: SocketAddr,

@@ -1,5 +1,6 @@
-//! Certificates renew themselves: from the middle of its certificate's life on, a program asks the metadata servers for the
-//! next one, for the same key. The program uses it as soon as it is in its file ([`Identity::watch`]).
+//! Renews certificates automatically. Once half of a certificate's lifetime has passed, the process requests a new
+//! certificate for the same key from the metadata servers. The process starts using the new certificate as soon as it
+//! has been written to its file ([`Identity::watch`]).
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,17 +17,19 @@ use crate::protocol::Service;
 use crate::protocol::joining::{JoiningReply, JoiningRequest};
 use crate::transport::{Transport, request};
 
-/// The renewed certificate of a server, in its data folder: it may write nowhere else.
+/// The file name of a server's renewed certificate. The file is in the data directory, because a server may not write
+/// anywhere else.
 pub const RENEWED: &str = "certificate.pem";
-/// The pause after the first attempt. It doubles each time, because only the leader can renew, and there may be none yet.
+/// The delay after the first attempt, which doubles after each further attempt. Retries are needed because only the
+/// leader can renew a certificate, and there may be no leader yet.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
-/// The longest pause between two attempts, and between two looks at the clock, which may jump.
+/// The maximum delay between two attempts. The wall clock is also checked at least this often, because it can jump.
 const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
-/// Longest wait for one server.
+/// The timeout of a request to one server.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Renews the certificate of this program into `file`, where [`Identity::load_renewed`] finds it. Ends with
-/// the runtime.
+/// Starts a task that renews the certificate of this process and writes it to `file`, where [`Identity::load_renewed`]
+/// finds it. The task runs until the runtime shuts down.
 pub fn keep_renewed(
     identity: &Identity,
     transport: Arc<dyn Transport>,
@@ -87,7 +90,7 @@ mod tests {
     use crate::protocol::{Role, ServiceError};
     use crate::transport::{Answer, Call, TransportError};
 
-    /// Notes when it is asked.
+    /// A transport that records the time of each request and responds that there is no leader.
     #[derive(Default)]
     struct NoLeader(Mutex<Vec<Instant>>);
 

@@ -1,35 +1,37 @@
-//! The cache entries that the sender of a change has suspended: those of all inodes that it touches.
+//! The interface to the cache of the client that sends a mutation. The sender suspends its cache entries for all inodes
+//! that the mutation affects.
 
 use async_trait::async_trait;
 
 use crate::ids::InodeId;
 use crate::protocol::metadata::{Covered, TakenFor};
 
-/// The cache of one change's sender. It uses no suspended entry until the answer has come.
+/// The cache of the sender of one mutation. The sender does not use a suspended entry until the response has arrived.
 #[async_trait]
 pub trait SenderMemory: Send + Sync + 'static {
-    /// The suspended entries.
+    /// Returns the suspended entries.
     fn suspended(&self) -> Vec<Covered>;
 
-    /// Suspends more: the leader has found out that the change touches these, too.
+    /// Suspends the entries of further inodes, after the leader has reported that the mutation affects them too.
     async fn suspend(&self, inodes: Vec<InodeId>);
 
-    /// What the sender's kernel expected the names of the change to stand for.
+    /// Returns the inodes that the sender's kernel expects the mutation's directory entries to refer to.
     fn expected_dentries(&self) -> Vec<TakenFor>;
 
-    /// For which user the change is made, if that is known.
+    /// Returns the user on whose behalf the mutation is made, if known.
     fn user(&self) -> Option<u32> {
         None
     }
 
-    /// Whether the change stores what the sender has buffered under an exclusive lease, which it keeps until the response.
-    /// A recall of that lease waits for such a change, and the change waits for no other client.
+    /// Returns whether the mutation writes back what the sender has buffered under an exclusive lease, which the sender
+    /// keeps until the response arrives. A recall of that lease waits for such a mutation, and the mutation itself
+    /// never waits for another client.
     fn is_write_back(&self) -> bool {
         false
     }
 }
 
-/// Of a sender without a cache.
+/// The implementation for a sender that has no cache.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoCache;
 

@@ -1,5 +1,5 @@
-//! What this client remembers of chunk servers: who failed a moment ago, who lags behind, who is busy. A dead server costs
-//! one request in a second its time, not each; one that goes on lagging is left alone for longer each time.
+//! Tracks which chunk servers failed recently, which are lagging, and which are busy. As a result, a dead server delays
+//! only one request per second instead of every request. A server that keeps lagging is avoided for longer each time.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 /// How long a failure is remembered.
 const FAILURE_MEMORY: Duration = Duration::from_secs(1);
-/// How long it is remembered that a server lags: at first, and at most. What it misses meanwhile must be repaired.
+/// The initial and the maximum time for which a lagging server is avoided. Writes that the server misses during this
+/// time must be repaired later.
 const LAG_MEMORY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
 /// Failures and load, by address.
@@ -26,7 +27,7 @@ struct Record {
     reads: u32,
 }
 
-/// A server that was much slower than others.
+/// The period for which a server is avoided because it was much slower than the others.
 #[derive(Clone, Copy, Debug)]
 struct Lag {
     until: Instant,
@@ -34,7 +35,7 @@ struct Lag {
 }
 
 impl Record {
-    /// 0: no complaint, 1: it lags, 2: failed a moment ago.
+    /// Returns 0 if the server is healthy, 1 if it is lagging, and 2 if it failed recently.
     fn trouble(&self, now: Instant) -> u8 {
         let has_failed = self.failed_at.is_some_and(|at| now < at + FAILURE_MEMORY);
         if has_failed { 2 } else { u8::from(self.lag.is_some_and(|lag| now < lag.until)) }
@@ -42,7 +43,7 @@ impl Record {
 
     fn lags(&mut self, now: Instant) {
         let memory = match self.lag {
-            // Noticed by several requests at once.
+            // Several concurrent requests noticed the same lag.
             Some(lag) if now < lag.until => return,
             Some(lag) if now < lag.until + lag.memory => LAG_MEMORY.1.min(lag.memory * 2),
             _ => LAG_MEMORY.0,
@@ -52,41 +53,41 @@ impl Record {
 }
 
 impl ServerHealth {
-    /// The server failed.
+    /// Records that a request to the server failed.
     pub fn failed(&self, address: SocketAddr) {
         self.servers.lock().entry(address).or_default().failed_at = Some(Instant::now());
     }
 
-    /// The server let a request wait for so long that others did its work.
+    /// Records that the server was so slow that other servers completed the request instead.
     pub fn lags(&self, address: SocketAddr) {
         self.servers.lock().entry(address).or_default().lags(Instant::now());
     }
 
-    /// The server answered.
+    /// Records that the server responded, which clears its last failure.
     pub fn answered(&self, address: SocketAddr) {
         if let Some(record) = self.servers.lock().get_mut(&address) {
             record.failed_at = None;
         }
     }
 
-    /// Whether it is not worth waiting for: it failed within the last second, or lags.
+    /// Returns whether the server failed within the last second or is lagging. Callers do not wait for such a server.
     pub fn is_suspect(&self, address: SocketAddr) -> bool {
         self.servers.lock().get(&address).is_some_and(|record| record.trouble(Instant::now()) > 0)
     }
 
-    /// Order in which to ask for a read: servers without trouble first, then the least busy.
+    /// Returns a sort key for choosing a replica to read. Healthy servers sort first, and among them the least busy.
     pub fn rank(&self, address: SocketAddr) -> (u8, u32) {
         self.servers.lock().get(&address).map_or((0, 0), |record| (record.trouble(Instant::now()), record.reads))
     }
 
-    /// Counts a read as under way until the guard is dropped.
+    /// Counts a read as in flight until the guard is dropped.
     pub fn reading(&self, address: SocketAddr) -> Reading<'_> {
         self.servers.lock().entry(address).or_default().reads += 1;
         Reading { health: self, address }
     }
 }
 
-/// A read under way.
+/// A guard that represents a read in flight.
 #[derive(Debug)]
 pub struct Reading<'a> {
     health: &'a ServerHealth,

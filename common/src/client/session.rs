@@ -1,5 +1,5 @@
-//! An open session: its calls to the leader, its changes until their answer is definite, its partition
-//! table. Shared by the client and the tasks that run beside it.
+//! The state of an open session, which the metadata client shares with its background tasks. The session sends calls to
+//! the leader, retries mutations until their outcome is known, and caches the partition table.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,27 +21,27 @@ use crate::protocol::metadata::{
     ChangeEffects, MetadataReply, MetadataRequest, Mutation, MutationResult, SessionEvent, Stamp,
 };
 
-/// What the cluster asks of a mount.
+/// An event from the cluster that the client must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientEvent {
-    /// A request of the leader, which repeats it until it is answered.
+    /// A request from the leader. The leader repeats it until the client responds.
     FromLeader(SessionEvent),
-    /// A leader that knows none of this session's shared leases grants leases of this generation. No
-    /// shared lease is valid any more; the mount drops what they covered, [adopts](LeaseClock::adopt)
-    /// the generation, reclaims leases for its open files and [checks in](super::MetadataClient::check_in).
+    /// The leader knows none of this session's shared leases, and now grants leases of the given generation. All shared
+    /// leases are invalid. The client must drop what it cached under them, [adopt](LeaseClock::adopt) the generation,
+    /// reclaim the leases on its open files, and [check in](super::MetadataClient::check_in).
     NewGeneration(LeaseGeneration),
 }
 
-/// Answer of a change.
+/// The response to a mutation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changed {
-    /// Its result.
+    /// The result of the mutation.
     pub result: Result<MutationResult, FsError>,
-    /// What it did, for caches.
+    /// The effects of the mutation, which the client uses to update its caches.
     pub effects: ChangeEffects,
 }
 
-/// What calls and background tasks share.
+/// The state that calls and background tasks share.
 pub(super) struct Session {
     pub(super) channel: Channel,
     pub(super) id: SessionId,
@@ -49,20 +49,20 @@ pub(super) struct Session {
     pub(super) tables: TableCache,
     pub(super) leases: Arc<LeaseClock>,
     pub(super) grant: Arc<WriteGrant>,
-    /// Returns of leases so far.
+    /// The number of requests to return leases that the session has sent.
     pub(super) returns: AtomicU64,
     /// Ends the wait before the next keep-alive.
     pub(super) renew_now: Notify,
     pub(super) table_fetch: tokio::sync::Mutex<()>,
     pub(super) slots: SlotPool,
-    /// Questions and changes since the leader was told how many.
+    /// The number of queries and mutations since this count was last reported to the leader.
     pub(super) asked: AtomicU64,
     pub(super) fenced: watch::Sender<bool>,
     pub(super) closed: AtomicBool,
 }
 
 impl Session {
-    /// One call of the session.
+    /// Sends one request to the leader, and marks the session as fenced if the cluster has ended it.
     pub(super) async fn call(
         &self,
         what: &'static str,
@@ -96,7 +96,7 @@ impl Session {
         }
     }
 
-    /// Sends one change until it has a definite answer.
+    /// Sends a mutation, and retries until there is a definite response.
     pub(super) async fn settle(
         &self,
         request: RequestId,
@@ -117,14 +117,14 @@ impl Session {
             };
             match self.call("change", request, &message, self.channel.deadline()).await {
                 Ok(MetadataReply::Mutated { result, effects }) => return Ok(Changed { result, effects }),
-                // With the same stamp: an attempt before may have been made, and only its answer lost.
+                // The retry keeps the stamp, because an earlier attempt may have been applied and its response lost.
                 Ok(MetadataReply::NotCovered { inodes }) => memory.suspend(inodes).await,
                 Ok(other) => return Err(unexpected("change", &other)),
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {
                     tracing::warn!(%request, slot = %slot.id, tried, "a change has no answer yet, it is sent again");
                 }
                 Err(ClientError::TooOld { .. }) if user.is_some() => user = None,
-                // With the same stamp, too: it is the same change.
+                // This retry also keeps the stamp, because it is still the same mutation.
                 Err(ClientError::TooOld { .. }) if matches!(mutation, Mutation::CommitStored { .. }) => {
                     mutation = mutation.for_old_servers();
                 }
@@ -133,7 +133,7 @@ impl Session {
         }
     }
 
-    /// Fetches the partition table unless one newer than `known` is here already.
+    /// Fetches the partition table, unless the cached table is already newer than `known`.
     pub(super) async fn fetch_table(&self, known: TableEpoch) -> Result<Arc<PartitionTable>, ClientError> {
         let _one_at_a_time = self.table_fetch.lock().await;
         let have = self.tables.current();

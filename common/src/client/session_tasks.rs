@@ -1,6 +1,6 @@
-//! What runs beside the calls of a session: renewal of the session, its leases and its part of the write
-//! reserve (its answers also bring new leaders, servers and tables), and waiting for events. Both go on
-//! through failures and end with the session.
+//! The background tasks of a session. One task renews the session, its leases and its space reservation, and learns
+//! about new leaders, servers and partition tables from the responses. Another task polls for events. Both retry after
+//! failures and stop when the session ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,9 +19,10 @@ use crate::persistent;
 use crate::protocol::metadata::{MetadataReply, MetadataRequest};
 use crate::telemetry::metric_names::MOUNT_SESSION;
 
-/// Longest wait of one poll for events: below the attempt timeout, so that a dead leader is noticed.
+/// The maximum time for which the leader holds a poll for events. It is shorter than the attempt timeout, so that the
+/// client can tell an idle leader from a dead one.
 const POLL_WAIT: Duration = Duration::from_millis(1000);
-/// Pause after a renewal that failed, which has tried for as long as a lease.
+/// The delay after a failed renewal. It is short because the renewal has already been retried for a whole lease period.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(10);
 /// Pause after a failed poll.
 const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -56,7 +57,7 @@ impl Drop for SessionTasks {
     }
 }
 
-/// Renews at once, then at an interval, and whenever the mount has checked in.
+/// Renews the session immediately, then periodically, and also whenever the client checks in.
 async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) {
     let interval = session.channel.settings.keep_alive;
     let mut announced = LeaseGeneration(0);
@@ -67,7 +68,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
         let reserve = session.grant.report(sent);
         let message =
             MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases: carried, reserve };
-        // Longer than a lease it is not worth waiting for: the next one counts from a later moment.
+        // A response that takes longer than one lease period is useless, because the lease is timed from `sent`.
         let deadline = Instant::now() + limits::SHARED_LEASE;
         let renewal = tokio::select! {
             answer = session.call("renew the session", RequestId::random(), &message, deadline) => answer,
@@ -112,13 +113,13 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
             () = tokio::time::sleep(pause) => {}
             () = session.renew_now.notified() => {}
             () = session.grant.wished() => {}
-            // Perhaps a new leader, which lets changes wait until we have checked in.
+            // There may be a new leader, which delays mutations until this client has checked in.
             _ = route.changed() => {}
         }
     }
 }
 
-/// Fetches the new table while renewal goes on.
+/// Fetches the new partition table in a separate task, so that renewals are not delayed.
 fn fetch_table_aside(session: &Arc<Session>) {
     let session = session.clone();
     tokio::spawn(async move {

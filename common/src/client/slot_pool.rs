@@ -22,7 +22,7 @@ pub enum SlotClass {
 }
 
 impl SlotClass {
-    /// The class of a mutation.
+    /// Returns the class of a mutation.
     pub fn of(mutation: &Mutation, sender: &dyn SenderMemory) -> Self {
         let never_waits = match mutation {
             // The server recalls nothing for these.
@@ -31,7 +31,7 @@ impl SlotClass {
             | Mutation::Unlock { .. }
             | Mutation::Accessed { .. }
             | Mutation::ReserveInodes { .. } => true,
-            // The sender holds what a batch changes until the batch is stored.
+            // The sender keeps its leases on everything that a batch changes until the batch is stored.
             Mutation::Batch { .. } => true,
             _ => sender.is_write_back(),
         };
@@ -39,12 +39,12 @@ impl SlotClass {
     }
 }
 
-/// A slot that carries a change.
+/// A slot that carries a mutation.
 #[derive(Debug)]
 pub struct Slot {
-    /// Its number.
+    /// The ID of the slot.
     pub id: SlotId,
-    /// Sequence number of the change that it carries now.
+    /// The sequence number of the mutation that the slot currently carries.
     pub sequence: u64,
     class: SlotClass,
 }
@@ -60,7 +60,7 @@ pub struct SlotPool {
 }
 
 impl SlotPool {
-    /// All slots of a new session: the first change of each has sequence 1.
+    /// Creates the slots of a new session. The first mutation in each slot has sequence number 1.
     pub fn new(slots: u16) -> Self {
         let free = (0..slots).rev().map(|id| (SlotId(id), 1)).collect();
         let unreserved = (slots - slots.div_ceil(4)).max(1);
@@ -71,7 +71,7 @@ impl SlotPool {
         }
     }
 
-    /// Waits for a free slot. The caller bounds the wait.
+    /// Waits for a free slot. The caller is responsible for any timeout.
     pub async fn take(&self, class: SlotClass) -> Slot {
         // Neither semaphore is ever closed.
         let unreserved = match class {
@@ -90,12 +90,12 @@ impl SlotPool {
         }
     }
 
-    /// Returns a slot whose change has its response.
+    /// Releases a slot whose mutation has received its response.
     pub fn settled(&self, slot: Slot) {
         self.unused(Slot { sequence: slot.sequence + 1, ..slot });
     }
 
-    /// Returns a slot whose change was refused before it could take effect: the number is used again.
+    /// Releases a slot whose mutation was rejected before it could take effect. The sequence number is reused.
     pub fn unused(&self, slot: Slot) {
         self.free.lock().push((slot.id, slot.sequence));
         self.available.add_permits(1);

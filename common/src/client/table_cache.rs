@@ -1,4 +1,4 @@
-//! The newest partition table that this client has seen, and the wish for a newer one.
+//! Caches the newest partition table that this client has seen.
 
 use std::sync::Arc;
 
@@ -6,19 +6,19 @@ use parking_lot::RwLock;
 
 use crate::partition_table::PartitionTable;
 
-/// Holds one table; replaced whole, never by an older one.
+/// Holds one partition table. The table is replaced as a whole, and never by an older one.
 #[derive(Debug, Default)]
 pub struct TableCache {
     table: RwLock<Arc<PartitionTable>>,
 }
 
 impl TableCache {
-    /// The newest table seen; without rows before the first one has arrived.
+    /// Returns the cached table. It has no rows until the first table has been installed.
     pub fn current(&self) -> Arc<PartitionTable> {
         self.table.read().clone()
     }
 
-    /// Takes in a table unless it is older.
+    /// Caches `table` unless it is older than the cached table, and returns the table that is now cached.
     pub fn install(&self, table: PartitionTable) -> Arc<PartitionTable> {
         let mut current = self.table.write();
         if table.epoch >= current.epoch {

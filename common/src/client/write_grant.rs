@@ -1,6 +1,7 @@
-//! What a mount may acknowledge before it is committed: its part of the chunk servers' write reserve.
-//! Every such byte is charged to it before it is taken in, and for as long as a put of it may still come.
-//! The keep-alive reports and renews it.
+//! A client's space reservation (`WriteGrant`): its share of the chunk servers' write reserve, which limits how much
+//! data the client may acknowledge before committing it. Each such byte is charged to the reservation before it is
+//! buffered, and stays charged for as long as it may still be sent in a put. Keep-alives report and renew the
+//! reservation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,54 +12,55 @@ use tokio::sync::Notify;
 use crate::limits::{CHUNK_HEARTBEAT_INTERVAL, CHUNK_SERVER_TIMEOUT};
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
 
-/// A mount that does not write holds so many bytes at most, to begin with.
+/// The reservation that an idle client requests so that it can start writing, in bytes.
 const IDLE_BYTES: u64 = 4 << 20;
-/// Who needed more asks for more for so long.
+/// How long a client keeps requesting its full limit after it last needed more space.
 const WRITER_WINDOW: Duration = Duration::from_secs(10);
-/// A write that needs more than is granted waits so long for the answer of a keep-alive that asks for it.
+/// How long a write that exceeds the reservation waits for the response to the keep-alive that requests more.
 const ASKING: Duration = Duration::from_millis(100);
-/// A mount that has met full disks takes an answer that there is room only if it asked so much later: what the
-/// leader answers then is made of reports that were made after the disks were met full.
+/// After a client has encountered full disks, it believes a response that reports free space only if it sent the
+/// request at least this much later. By then, the leader's response is based on heartbeats that were sent after the
+/// disks became full.
 const FULL_AT_LEAST: Duration = CHUNK_SERVER_TIMEOUT.saturating_add(CHUNK_HEARTBEAT_INTERVAL);
 
-/// A mount's grant, and what is charged to it.
+/// A client's space reservation, and the bytes that are charged to it.
 #[derive(Debug)]
 pub struct WriteGrant {
     state: Mutex<State>,
-    /// Bytes were released, or the grant has changed.
+    /// Notified when bytes are released or the reservation changes.
     changed: Notify,
-    /// Somebody needs room: time to commit.
+    /// Notified when the reservation runs low, so that the client commits its data.
     pressed: Notify,
-    /// More should be asked for now.
+    /// Notified when the client should request a larger reservation immediately.
     wished: Notify,
 }
 
 #[derive(Debug)]
 struct State {
-    /// The mount's own bound, in bytes.
+    /// The client's own upper limit, in bytes.
     limit: u64,
     used: u64,
     granted: u64,
-    /// When full disks were met, on the clock of the keep-alives.
+    /// When the client last encountered full disks, on the clock that keep-alives use.
     full_since: Option<Duration>,
-    /// More was needed than there is since the last report.
+    /// Whether the client has needed a larger reservation since the last report.
     wishes: bool,
     writing_until: Duration,
     number: u64,
-    /// The newest report asked for all that could be used.
+    /// Whether the latest report requested the client's full limit.
     asks_all: bool,
-    /// And was answered.
+    /// Whether the latest response belongs to a report that requested the full limit.
     all_answered: bool,
 }
 
-/// What became of asking for room.
+/// The outcome of an attempt to charge bytes.
 enum Attempt {
     Charged,
-    /// When others have released some.
+    /// The bytes will fit once other writes have released some space.
     Later,
-    /// When the leader grants more, perhaps.
+    /// The bytes may fit if the leader increases the reservation.
     Asked,
-    /// Not before the grant changes by itself.
+    /// The bytes do not fit, and requesting more would not help at present.
     Refused,
 }
 
@@ -90,57 +92,57 @@ impl Default for WriteGrant {
 }
 
 impl WriteGrant {
-    /// The mount's own bound, in bytes: no more than this is used or asked for.
+    /// Sets the client's own upper limit, in bytes. The client never uses or requests more than this.
     pub fn set_limit(&self, bytes: u64) {
         self.state.lock().limit = bytes;
     }
 
-    /// Bytes in use.
+    /// Returns the number of bytes that are charged.
     pub fn used(&self) -> u64 {
         self.state.lock().used
     }
 
-    /// Bytes granted, whether they can be used or not.
+    /// Returns the size of the reservation in bytes, even if the client cannot use all of it.
     pub fn granted(&self) -> u64 {
         self.state.lock().granted
     }
 
-    /// Whether full disks were met: nothing is charged.
+    /// Returns whether the client has encountered full disks. In that state, nothing can be charged.
     pub fn is_full(&self) -> bool {
         self.state.lock().full_since.is_some()
     }
 
-    /// Whether more than half is used: time to commit what is stored.
+    /// Returns whether more than half of the reservation is used, in which case the client should commit stored data.
     pub fn is_pressed(&self) -> bool {
         self.state.lock().is_pressed()
     }
 
-    /// Waits until somebody needs room.
+    /// Waits until a write finds that the reservation is running low.
     pub async fn pressure(&self) {
         self.pressed.notified().await;
     }
 
-    /// Full disks were met at `now`, on the clock of the keep-alives. Nothing more is charged when this
-    /// returns. Answers whether that is new.
+    /// Records that the client encountered full disks at `now`, on the clock that keep-alives use. Nothing more can be
+    /// charged after this returns. Returns true if the disks were not already marked as full.
     pub fn mark_full(&self, now: Duration) -> bool {
         let is_new = {
             let mut state = self.state.lock();
             state.granted = 0;
             state.full_since.replace(now).is_none()
         };
-        // Who waits for room must not buffer.
+        // Wake the writes that wait for space, because they must not be buffered now.
         self.changed.notify_waiters();
         self.wished.notify_one();
         is_new
     }
 
-    /// Charges `bytes` now, if there is room.
+    /// Charges `bytes` if they fit into the reservation now.
     pub fn try_charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
         matches!(self.attempt(bytes), Attempt::Charged).then(|| Charge::of(self.clone(), bytes))
     }
 
-    /// Charges `bytes`; waits while that takes no more than others' commits, or one keep-alive. None: they
-    /// cannot be buffered now. The caller bounds the wait.
+    /// Charges `bytes`, and waits if the commits of other writes or one keep-alive can provide the space. Returns
+    /// `None` if the bytes cannot be buffered now. The caller is responsible for any timeout.
     pub async fn charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
         let asking = tokio::time::sleep(ASKING);
         tokio::pin!(asking);
@@ -186,7 +188,7 @@ impl WriteGrant {
         }
     }
 
-    /// Gives charged bytes back.
+    /// Releases charged bytes.
     fn release(&self, bytes: u64) {
         {
             let mut state = self.state.lock();
@@ -196,13 +198,13 @@ impl WriteGrant {
         self.changed.notify_waiters();
     }
 
-    /// Waits until more should be asked for.
+    /// Waits until the client should request a larger reservation.
     pub(super) async fn wished(&self) {
         self.wished.notified().await;
     }
 
-    /// What a keep-alive that is sent at `now` says. One at a time: the one before was answered, or its
-    /// answer will never be looked at.
+    /// Builds the report for a keep-alive that is sent at `now`. Only one report may be outstanding: the caller must
+    /// have processed the response to the previous report, or must never process it.
     pub fn report(&self, now: Duration) -> ReserveReport {
         let mut state = self.state.lock();
         state.number += 1;
@@ -220,7 +222,8 @@ impl WriteGrant {
         ReserveReport { number: state.number, held: state.granted.max(state.used), wanted, full }
     }
 
-    /// The answer to the newest report, which was sent at `sent`; None: nothing changes.
+    /// Processes the response to the latest report, which was sent at `sent`. If `share` is `None`, the reservation
+    /// stays unchanged.
     pub fn answered(&self, sent: Duration, share: Option<ReserveShare>) {
         {
             let mut state = self.state.lock();
@@ -239,26 +242,26 @@ impl WriteGrant {
     }
 }
 
-/// Bytes that are charged to a [`WriteGrant`]; given back when this is dropped.
+/// Bytes that are charged to a [`WriteGrant`]. They are released when this value is dropped.
 #[derive(Debug, Default)]
 pub struct Charge {
-    /// None while there are no bytes.
+    /// The reservation. It can be `None` only while the charge is empty.
     grant: Option<Arc<WriteGrant>>,
     bytes: u64,
 }
 
 impl Charge {
-    /// Bytes that `grant` counts already.
+    /// Wraps bytes that were already charged to `grant`.
     fn of(grant: Arc<WriteGrant>, bytes: u64) -> Self {
         Self { grant: Some(grant), bytes }
     }
 
-    /// How many.
+    /// Returns the number of charged bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Takes another one's bytes, which are of the same grant.
+    /// Merges another charge into this one. Both must belong to the same reservation.
     pub fn absorb(&mut self, mut other: Self) {
         self.bytes += std::mem::take(&mut other.bytes);
         if self.grant.is_none() {
@@ -266,14 +269,14 @@ impl Charge {
         }
     }
 
-    /// Cuts `bytes` off, or all if there are fewer.
+    /// Splits off `bytes` into a new charge, or the whole charge if it is smaller.
     pub fn split(&mut self, bytes: u64) -> Self {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
         Self { grant: self.grant.clone(), bytes }
     }
 
-    /// Gives back what is more than `bytes`.
+    /// Releases the part of the charge that exceeds `bytes`.
     pub fn cut_to(&mut self, bytes: u64) {
         let _given_back = self.split(self.bytes.saturating_sub(bytes));
     }

@@ -1,5 +1,5 @@
-//! When certificates end and which servers are revoked, for people and for JSON. Field names of the JSON are part of the interface: fields are
-//! added, never renamed.
+//! Reports certificate expiry and revoked servers, as text and as JSON. The JSON field names are a stable interface:
+//! fields may be added but never renamed.
 
 use serde::Serialize;
 
@@ -10,13 +10,13 @@ use crate::protocol::certificates::CertificateStatus;
 /// A certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct CertificateView {
-    /// "metadata", "chunk", "mount", "admin", or "authority": the one that signs the others.
+    /// One of "metadata", "chunk", "mount", "admin", or "authority" for the CA that signs the other certificates.
     pub role: &'static str,
-    /// Its holder; of an authority: the member that it signed for.
+    /// The name of the certificate's holder. For a CA, this is the name of a member whose certificate it signed.
     pub name: String,
-    /// Its last second, since 1970.
+    /// The last second of validity, as Unix time.
     pub until_s: i64,
-    /// What is wrong and what to do, from half a year before its end; null: nothing.
+    /// The problem and the action to take, or null if there is none. Warnings start half a year before expiry.
     pub warning: Option<String>,
 }
 
@@ -32,10 +32,10 @@ impl CertificateView {
     }
 }
 
-/// What is notable about the access list.
+/// The parts of the access list that need an administrator's attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct AccessView {
-    /// Unknown certificates of the joining authority are still admitted at their first use.
+    /// Whether unknown certificates from the joining CA are still admitted on first use.
     pub admits_first_use: bool,
     /// The names of revoked metadata servers that are still members.
     pub revoked_metadata_servers: Vec<String>,

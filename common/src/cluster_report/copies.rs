@@ -1,25 +1,26 @@
-//! How many copies blocks have, for people and for JSON. Field names of the JSON are part of the interface:
-//! fields are added, never renamed.
+//! Reports how many replicas blocks have, as text and as JSON. The JSON field names are a stable interface: fields may
+//! be added but never renamed.
 
 use std::fmt::{self, Write as _};
 
 use crate::protocol::redundancy::Redundancy;
 use serde::Serialize;
 
-/// Copies of the blocks that files refer to.
+/// The replica counts of the blocks that files reference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct CopiesView {
-    /// Copies of the block that has the fewest.
+    /// The lowest replica count of any block.
     pub fewest: u8,
-    /// Blocks that have too few: first those without any copy, then those with one, …
+    /// The number of under-replicated blocks, indexed by how many replicas they have, starting at zero.
     pub blocks_by_copies: Vec<u64>,
-    /// False while blocks are being counted, or servers have not reported: there may be more.
+    /// False while blocks are still being counted or some servers have not reported. More blocks may then be
+    /// under-replicated than are listed.
     pub counted: bool,
-    /// Files that refer to blocks without any copy, by inode number; not all, if there are many.
+    /// The inode numbers of files that reference a block with no replica. The list is truncated if there are many.
     pub damaged_files: Vec<u64>,
-    /// Other numbers of copies than the cluster's that folders ask for.
+    /// The replication factors that are set on directories and differ from the cluster's default.
     pub folder_replicas: Vec<u8>,
-    /// Some files do not have the number that their folder asks for yet.
+    /// Whether some files do not have their directory's replication factor yet.
     pub converting: bool,
     #[serde(skip)]
     pub replicas: u8,
@@ -42,7 +43,7 @@ impl CopiesView {
         }
     }
 
-    /// How many copies blocks should have, for people.
+    /// Describes the replication factors in use, for display.
     pub(super) fn wanted(&self) -> String {
         let others: Vec<String> = self.folder_replicas.iter().map(u8::to_string).collect();
         match others.is_empty() {

@@ -1,4 +1,5 @@
-//! What the leader says beside the first status. Each answer is of its own: an older leader does not know every question.
+//! The details that the leader provides in addition to the basic status. Each is fetched with a separate request,
+//! because an older leader does not support all of them.
 
 use crate::protocol::access_list::AccessStatus;
 use crate::protocol::admin::{AdminReply, AdminRequest};
@@ -11,31 +12,33 @@ use crate::protocol::repair::RepairOutlook;
 use crate::protocol::slow_disks::SlowDisk;
 use crate::protocol::weights::WeightStatus;
 
-/// What came later than the first status. None if the leader is too old to say it, or does not answer in time.
+/// The details beyond the basic status. A field is `None` if the leader is too old to provide it or does not respond in
+/// time.
 #[derive(Debug, Default)]
 pub struct Details {
-    /// How many copies blocks have.
+    /// The replica counts of blocks.
     pub redundancy: Option<Redundancy>,
-    /// When certificates end.
+    /// The expiry dates of certificates.
     pub certificates: Option<Vec<CertificateStatus>>,
-    /// The space that blocks take.
+    /// The disk space that blocks use.
     pub space: Option<SpaceReport>,
-    /// Disks that hold writes up.
+    /// The disks that slow down writes.
     pub slow_disks: Option<Vec<SlowDisk>>,
     /// Whether files can be written.
     pub availability: Option<Availability>,
-    /// Which programs servers and mounts run.
+    /// The software versions of servers and clients.
     pub members: Option<Vec<Member>>,
-    /// Chunk servers and disks that count for less than they have.
+    /// The chunk servers and disks whose weight is reduced.
     pub weights: Option<Vec<WeightStatus>>,
     /// Revoked servers, and whether keys need a record.
     pub access: Option<AccessStatus>,
-    /// What the repair of missing copies waits for.
+    /// What the repair of missing replicas is waiting for.
     pub repair: Option<RepairOutlook>,
 }
 
 impl Details {
-    /// Has all of it asked at once, by who knows the leader; None: there was no answer.
+    /// Fetches all details concurrently. `ask` sends one request to the leader, and returns `None` if there was no
+    /// response.
     pub async fn ask<F: Future<Output = Option<AdminReply>>>(ask: impl Fn(AdminRequest) -> F) -> Self {
         let all = AdminRequest::Availability { without: Vec::new() };
         let (redundancy, certificates, space, slow_disks, availability, members, weights, access, repair) = tokio::join!(

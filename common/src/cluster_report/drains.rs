@@ -1,27 +1,27 @@
-//! Chunk servers that are drained, for people and for JSON. Field names of the JSON are part of the interface: fields are
-//! added, never renamed.
+//! Reports the progress of draining chunk servers and disks, as text and as JSON. The JSON field names are a stable
+//! interface: fields may be added but never renamed.
 
 use std::fmt;
 
 use crate::protocol::weights::WeightStatus;
 use serde::Serialize;
 
-/// Data that moves to other servers.
+/// The progress of a drain, which moves all data off a server or disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DrainView {
-    /// "draining", or "drained": it may be removed.
+    /// Either "draining", or "drained" once the server or disk may be removed.
     pub state: &'static str,
-    /// How much has moved.
+    /// The percentage of the data that has moved.
     pub moved_percent: u64,
-    /// Why nothing moves now, and what to do.
+    /// If the drain is blocked, the reason and the action to take.
     pub waits_for: Option<String>,
 }
 
 impl DrainView {
-    /// None if it keeps its data.
+    /// Returns `None` if the server or disk is not being drained.
     pub fn of(status: &WeightStatus) -> Option<Self> {
         let (left, before) = (u64::from(status.partitions), u64::from(status.partitions_before));
-        // What is not all is never called 100.
+        // An incomplete drain is never shown as 100%.
         let moved = (before.saturating_sub(left) * 100).checked_div(before).unwrap_or(0).min(99);
         let (state, moved_percent) = if left == 0 { ("drained", 100) } else { ("draining", moved) };
         (status.percent == 0).then(|| Self { state, moved_percent, waits_for: status.waits_for.clone() })

@@ -1,6 +1,6 @@
-//! What administrators are told of a cluster: by `cairnctl status`, and by the status page of metadata servers. It is
-//! made of what the leader answers ([`details`]), as one structure for people and for JSON ([`report`]), with what is
-//! wrong and what to do about it ([`health`]).
+//! The cluster status that `cairnctl status` and the status page of the metadata servers show. The leader's responses
+//! ([`details`]) are combined into one structure that can be printed as text or JSON ([`report`]), along with the
+//! detected problems and the actions to take ([`health`]).
 
 mod certificates;
 mod copies;

@@ -1,5 +1,5 @@
-//! Which programs servers and mounts run, for people and for JSON. Field names of the JSON are part of the interface:
-//! fields are added, never renamed.
+//! Reports the software versions of servers and clients, as text and as JSON. The JSON field names are a stable
+//! interface: fields may be added but never renamed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,21 +10,22 @@ use serde::Serialize;
 
 use crate::cluster_report::text::some_of;
 
-/// Servers that are down and clients of release 0.1.0 report no program. Other clients need a second after an election.
+/// The text for an unknown version. Servers that are down and clients of release 0.1.0 report no version. Other clients
+/// take about a second to report theirs after an election.
 const UNKNOWN: &str = "not reported";
 
-/// A program.
+/// The software version of a server or client.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct ProgramView {
     /// Its release.
     pub release: String,
-    /// The newest wire version that it speaks.
+    /// The newest wire protocol version that it supports.
     pub wire: String,
-    /// The newest feature level that it can; null unless it is a metadata server's.
+    /// The highest feature level that it supports, or null if it is not a metadata server.
     pub feature_level: Option<u32>,
 }
 
-/// All programs, each with who runs it.
+/// All software versions in use, each with the names of the members that run it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Programs(BTreeMap<Option<ProgramView>, Vec<String>>);
 
@@ -47,7 +48,8 @@ impl Programs {
         Self(programs)
     }
 
-    /// Releases and wire versions that differ, each with who runs it; empty if all are the same.
+    /// Describes each combination of release and wire version, with the members that run it. Returns an empty list if
+    /// all members run the same one.
     pub fn different(&self) -> Vec<String> {
         let mut kinds: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
         for (program, names) in self.0.iter().rev() {

@@ -1,5 +1,5 @@
-//! When missing copies are made again, for people and for JSON. Field names of the JSON are part of the interface: fields
-//! are added, never renamed.
+//! Reports when missing replicas will be repaired, as text and as JSON. The JSON field names are a stable interface:
+//! fields may be added but never renamed.
 
 use std::fmt;
 
@@ -8,13 +8,13 @@ use serde::Serialize;
 use crate::cluster_report::text::{counted, duration};
 use crate::protocol::repair::RepairOutlook;
 
-/// How far repair is.
+/// The state of repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RepairState {
     /// There is nothing to copy.
     Idle,
-    /// Copies are being made.
+    /// Blocks are being copied.
     Running,
     /// The leader still waits for a chunk server to return.
     Scheduled,
@@ -22,20 +22,21 @@ pub enum RepairState {
     Blocked,
 }
 
-/// The repair of missing copies.
+/// The repair of missing replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RepairView {
-    /// How far it is.
+    /// The state of the repair.
     pub state: RepairState,
-    /// The blocks that lack a copy and have one to copy from.
+    /// The number of under-replicated blocks that still have a replica to copy from.
     pub blocks: u64,
-    /// When the first absent server is replaced; null if none is waited for, or if too few others are up.
+    /// The seconds until the first absent server is replaced. It is null if the leader is not waiting for any server,
+    /// or if too few other servers are up.
     pub begins_in_s: Option<u64>,
     /// The chunk servers that are down and still own partitions.
     pub absent: Vec<AbsentView>,
     /// How many more chunk servers must be up before the absent ones can be replaced.
     pub missing_servers: u32,
-    /// How many more disks must work for the largest number of replicas in use.
+    /// How many more working disks the highest replication factor in use needs.
     pub missing_disks: u32,
 }
 
@@ -44,7 +45,7 @@ pub struct RepairView {
 pub struct AbsentView {
     /// Its name.
     pub name: String,
-    /// When other servers take over its partitions; null if too few are up.
+    /// The seconds until other servers take over its partitions, or null if too few servers are up.
     pub replaced_in_s: Option<u64>,
 }
 

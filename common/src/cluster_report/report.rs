@@ -1,6 +1,6 @@
-//! The state of a cluster as `cairnctl` shows it: one structure for people and for JSON, filled from
-//! what the leader knows and, for a local cluster, from its processes. Field names are part of the
-//! interface (`docs/configuration.md`): fields are added, never renamed.
+//! The state of a cluster as `cairnctl` shows it, as text or as JSON. The data comes from the leader and, for a local
+//! cluster, from its processes. The JSON field names are a stable interface (`docs/configuration.md`): fields may be
+//! added but never renamed.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ use crate::cluster_report::slow_disks::SlowDiskView;
 use crate::cluster_report::space::SpaceView;
 use crate::cluster_report::text::bytes;
 
-/// What is known of a cluster. What nobody could say is null in JSON and "?" in text.
+/// The state of a cluster. An unknown value is shown as null in JSON and as "?" in text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// The cluster's UUID.
@@ -39,27 +39,27 @@ pub struct Report {
     pub feature_level: Option<u32>,
     /// Epoch of the partition table.
     pub table_epoch: Option<u64>,
-    /// Partitions on their way to other owners.
+    /// The number of partitions that are moving to other owners.
     pub moving_partitions: Option<u64>,
-    /// Replicas of the default pool.
+    /// The replication factor of the default pool.
     pub replicas: Option<u8>,
-    /// Blocks with a missing or damaged replica.
+    /// The number of blocks with a missing or damaged replica.
     pub under_replicated: Option<u64>,
-    /// How many copies blocks have; null if the leader is too old to say it.
+    /// The replica counts of blocks, or null if the leader is too old to report them.
     pub copies: Option<CopiesView>,
-    /// When missing copies are made again; null if the leader is too old to say it.
+    /// The state of repair, or null if the leader is too old to report it.
     pub repair: Option<RepairView>,
-    /// Whether files can be written; null if the leader is too old to say it.
+    /// Whether files can be written, or null if the leader is too old to report it.
     pub availability: Option<AvailabilityView>,
-    /// When certificates end; null if the leader is too old to say it.
+    /// The expiry dates of certificates, or null if the leader is too old to report them.
     pub certificates: Option<Vec<CertificateView>>,
-    /// Revoked servers, and whether keys need a record; null if the leader is too old to say it.
+    /// The revoked servers and whether keys need a record, or null if the leader is too old to report this.
     pub access: Option<AccessView>,
-    /// What mounts may acknowledge before it is committed.
+    /// The space that is reserved for writes which clients acknowledge before committing them.
     pub write_reserve: Option<ReserveView>,
-    /// What blocks take on the disks; null if the leader is too old to say it.
+    /// The disk space that blocks use, or null if the leader is too old to report it.
     pub space: Option<SpaceView>,
-    /// Disks that are much slower than the others; null if the leader is too old to say it.
+    /// The disks that are much slower than the others, or null if the leader is too old to report them.
     pub slow_disks: Option<Vec<SlowDiskView>>,
     /// All servers.
     pub nodes: Vec<NodeReport>,
@@ -68,13 +68,13 @@ pub struct Report {
     pub mounts: Option<Vec<MountReport>>,
     /// Sessions that the leader knows.
     pub sessions: Vec<SessionReport>,
-    /// Who runs which program.
+    /// The software versions of servers and clients.
     #[serde(skip)]
     pub programs: Programs,
     /// The option that selects this cluster in a suggested command, such as `--data DIR`. It may be empty.
     #[serde(skip)]
     pub target: String,
-    /// Why the leader's part is missing.
+    /// The reason why the leader's information is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
@@ -82,24 +82,24 @@ pub struct Report {
 /// Whether files can be written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct AvailabilityView {
-    /// Slices of the data; 0: no disk has joined yet.
+    /// The number of partitions. Zero means that the cluster has no partition table yet.
     pub partitions: u64,
-    /// Those to which writes wait, because too few of their disks are there.
+    /// The number of partitions whose writes are blocked because too few of their disks are available.
     pub unwritable_partitions: u64,
-    /// Numbers of the chunk servers that have data.
+    /// The IDs of the chunk servers that own partitions.
     pub owners: Vec<u32>,
 }
 
 /// The write reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct ReserveView {
-    /// What all mounts together may hold; null while the leader has not heard from all disks.
+    /// The total that all clients together may reserve, or null until all disks have reported to the leader.
     pub budget_bytes: Option<u64>,
-    /// What they hold, or may believe to hold.
+    /// The total that clients have reserved, including space that a client may still believe it has.
     pub granted_bytes: u64,
-    /// So many disks are full that mounts buffer nothing, and writes may fail with ENOSPC.
+    /// Whether so much of the storage is full that clients no longer buffer writes, and writes may fail with ENOSPC.
     pub full: bool,
-    /// Mounts that have met full disks.
+    /// The number of clients that have encountered full disks.
     pub full_mounts: u32,
 }
 
@@ -112,29 +112,29 @@ pub struct NodeReport {
     pub role: &'static str,
     /// "up", "down", "degraded", "learner" or "starting".
     pub state: &'static str,
-    /// Its number in the cluster.
+    /// The server's ID in the cluster.
     pub node: Option<u64>,
-    /// Where it listens.
+    /// The address that the server listens on.
     pub address: SocketAddr,
-    /// Its process, in a local cluster.
+    /// The process ID, if the server is part of a local cluster.
     pub pid: Option<u32>,
-    /// Raft entries that a metadata server is behind.
+    /// The number of Raft log entries by which a metadata server lags.
     pub lag_entries: Option<u64>,
     /// How far its clock is ahead of the leader's.
     pub clock_skew_ms: Option<i64>,
-    /// Which program it runs; null if it does not say.
+    /// The server's software version, or null if it has not reported one.
     pub program: Option<ProgramView>,
-    /// Free bytes of a metadata server's data folder.
+    /// The free space in a metadata server's data directory, in bytes.
     pub data_free_bytes: Option<u64>,
-    /// Size of the file system of that folder.
+    /// The size of the file system that contains the data directory, in bytes.
     pub data_capacity_bytes: Option<u64>,
     /// A chunk server's failure domain.
     pub failure_domain: Option<String>,
     /// Time since a chunk server's last report.
     pub silent_ms: Option<u64>,
-    /// The part of a chunk server's capacity that counts when data is shared out, in percent.
+    /// The percentage of a chunk server's capacity that is used to calculate its share of the data.
     pub weight_percent: Option<u32>,
-    /// Set while a chunk server's data moves to others, and afterwards.
+    /// The progress of the drain, if the chunk server is draining or drained.
     pub drain: Option<DrainView>,
     /// A chunk server's disks.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -144,21 +144,21 @@ pub struct NodeReport {
 /// A disk of a chunk server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DiskView {
-    /// Its number in the cluster.
+    /// The disk's ID in the cluster.
     pub disk: u32,
     /// Its capacity.
     pub capacity_bytes: u64,
-    /// What is free of it.
+    /// The free space, in bytes.
     pub free_bytes: u64,
-    /// It works, but has no room for another block of the largest size.
+    /// Whether the disk works but has too little free space for a block of the maximum size.
     pub full: bool,
-    /// Blocks on it.
+    /// The number of blocks on the disk.
     pub blocks: u64,
-    /// Blocks found damaged and not repaired yet.
+    /// The number of damaged blocks that are not repaired yet.
     pub damaged_blocks: u64,
-    /// What failed, if something did.
+    /// A description of the failure, if the disk has failed.
     pub failure: Option<String>,
-    /// Set while its data moves to others, and afterwards.
+    /// The progress of the drain, if the disk is draining or drained.
     pub drain: Option<DrainView>,
 }
 
@@ -169,29 +169,29 @@ pub struct MountReport {
     pub name: String,
     /// Its mount point.
     pub path: PathBuf,
-    /// "up", "starting", "dead" (killed, its mount point is left over) or "down".
+    /// One of "up", "starting", "dead" (the process was killed and left its mount behind) or "down".
     pub state: &'static str,
-    /// Its process.
+    /// The process ID of the client.
     pub pid: Option<u32>,
 }
 
 /// A session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SessionReport {
-    /// Its number.
+    /// The session ID.
     pub session: u64,
     /// Host and mount point.
     pub client: String,
-    /// Time since its last sign of life.
+    /// The time since the leader last heard from the client.
     pub silent_ms: Option<u64>,
-    /// Files that it has open.
+    /// The number of files that the session has open.
     pub open_files: u64,
-    /// Which program the mount runs; null if it does not say.
+    /// The client's software version, or null if it has not reported one.
     pub program: Option<ProgramView>,
 }
 
 impl Report {
-    /// What the leader says.
+    /// Builds a report from the leader's responses.
     pub fn of(status: &ClusterStatus, details: &Details) -> Self {
         let mut nodes: Vec<_> = status.metadata.iter().map(NodeReport::metadata).collect();
         nodes.extend(status.chunk.iter().map(NodeReport::chunk));
@@ -248,7 +248,7 @@ impl Report {
         }
     }
 
-    /// A cluster that nobody leads, from what its metadata servers say of themselves.
+    /// Builds a report for a cluster without a leader, from the local status of each metadata server.
     pub fn without_leader(
         servers: impl IntoIterator<Item = (SocketAddr, Option<LocalStatus>)>,
         problem: String,
@@ -269,7 +269,7 @@ impl Report {
         format!("`cairnctl {arguments}{space}{}`", self.target)
     }
 
-    /// Only the servers, as text: `node list`.
+    /// Formats only the servers, for `cairnctl node list`.
     pub fn node_list(&self) -> String {
         let mut out = String::new();
         // Writing into a String does not fail.
@@ -397,7 +397,7 @@ impl AvailabilityView {
 }
 
 impl NodeReport {
-    /// A server of which only the address is known.
+    /// Creates the entry for a server whose state is unknown. The server is shown as down.
     pub fn unknown(name: String, role: &'static str, node: Option<u64>, address: SocketAddr) -> Self {
         Self {
             name,
@@ -419,17 +419,17 @@ impl NodeReport {
         }
     }
 
-    /// Returns whether the leader does not hear from it.
+    /// Returns whether the leader has no contact with the server.
     pub(super) fn is_down(&self) -> bool {
         matches!(self.state, "down" | "lost" | "starting")
     }
 
-    /// Returns its full disks. What a server reported before it went down is ignored.
+    /// Returns the server's full disks. If the server is down, its last report is ignored.
     pub(super) fn full_disks(&self) -> impl Iterator<Item = &DiskView> {
         self.disks.iter().filter(|disk| disk.full && !self.is_down())
     }
 
-    /// Takes in what was said of its weight, or of a disk's.
+    /// Applies the reported weight of the server or of one of its disks.
     fn weigh(&mut self, weight: &WeightStatus) {
         match &weight.of {
             Weighed::Server(_) => (self.weight_percent, self.drain) = (Some(weight.percent), DrainView::of(weight)),

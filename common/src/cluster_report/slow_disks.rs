@@ -1,21 +1,21 @@
-//! Disks that are much slower than their like, for people and for JSON. Field names of the JSON are part of the
-//! interface: fields are added, never renamed.
+//! Reports disks that are much slower than comparable disks, as text and as JSON. The JSON field names are a stable
+//! interface: fields may be added but never renamed.
 
 use std::fmt;
 
 use crate::protocol::slow_disks::SlowDisk;
 use serde::Serialize;
 
-/// A disk that holds writes up.
+/// A disk that slows down writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SlowDiskView {
-    /// Its server.
+    /// The name of the disk's server.
     pub server: String,
-    /// Its number in the cluster.
+    /// The disk's ID in the cluster.
     pub disk: u32,
-    /// How long a sync takes there.
+    /// The duration of a sync on this disk, in microseconds.
     pub sync_micros: u32,
-    /// How long it takes on the others.
+    /// The usual duration of a sync on the other disks, in microseconds.
     pub usual_micros: u32,
 }
 

@@ -1,5 +1,5 @@
-//! What blocks take on the disks, for people and for JSON. Field names of the JSON are part of the interface: fields
-//! are added, never renamed.
+//! Reports the disk space that blocks use, as text and as JSON. The JSON field names are a stable interface: fields may
+//! be added but never renamed.
 
 use std::fmt;
 
@@ -8,18 +8,18 @@ use serde::Serialize;
 
 use crate::cluster_report::text::bytes;
 
-/// Space of blocks, on all disks together.
+/// The space that blocks use, summed over all disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct SpaceView {
-    /// The cluster deletes what no file needs.
+    /// Whether the cluster deletes blocks that no file references.
     pub collecting: bool,
-    /// Blocks that disks hold.
+    /// The size of the stored blocks.
     live_bytes: u64,
-    /// Deleted ones that still take space.
+    /// The size of the deleted blocks whose space has not been reclaimed yet.
     dead_bytes: u64,
-    /// What is given back a second.
+    /// The number of bytes that are reclaimed per second.
     returned_bytes_per_second: u64,
-    /// When the dead ones are given back at this rate; null if nothing is.
+    /// The time needed to reclaim `dead_bytes` at the current rate, or null if nothing is being reclaimed.
     seconds_left: Option<u64>,
 }
 

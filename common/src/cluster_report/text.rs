@@ -1,13 +1,13 @@
-//! Words and figures of the report.
+//! Formatting functions for the report.
 
 use serde::Serialize;
 
 use crate::printable::PrintableJson;
 
-/// Servers, disks or mounts that a sentence names.
+/// The maximum number of servers, disks or clients that one sentence lists by name.
 const NAMED: usize = 5;
 
-/// A size for people, in powers of 1024.
+/// Formats a size with a binary unit, such as "1.5 KiB".
 pub fn bytes(count: u64) -> String {
     let mut value = count as f64;
     for unit in ["B", "KiB", "MiB", "GiB", "TiB"] {
@@ -19,17 +19,17 @@ pub fn bytes(count: u64) -> String {
     format!("{value:.1} PiB")
 }
 
-/// A number with its noun, such as "1 block" or "2 blocks".
+/// Formats a count with its noun, such as "1 block" or "2 blocks".
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// A waiting time for people. From two minutes on, it is rounded to minutes.
+/// Formats a waiting time. Times of two minutes or more are rounded to minutes.
 pub(super) fn duration(seconds: u64) -> String {
     if seconds < 120 { counted(seconds, "second") } else { counted(seconds.saturating_add(30) / 60, "minute") }
 }
 
-/// Names for a sentence: a few of them, and how many more there are.
+/// Lists the first few names, followed by the number of names that were omitted.
 pub fn some_of(names: &[String]) -> String {
     let shown = names.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(NAMED) {
@@ -38,7 +38,8 @@ pub fn some_of(names: &[String]) -> String {
     }
 }
 
-/// Pretty JSON. Every key is a string and every value a plain one, so encoding does not fail.
+/// Formats a value as indented JSON. Encoding does not fail, because all keys are strings and all values are plain
+/// data.
 pub fn json_text(value: &impl Serialize) -> String {
     let json = serde_json::to_string_pretty(value).unwrap_or_else(|error| format!("{{\"problem\": \"{error}\"}}"));
     PrintableJson(&json).to_string()

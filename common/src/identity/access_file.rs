@@ -1,5 +1,5 @@
-//! The copy of the access list that each server keeps in its data directory. A server that restarts thereby still refuses
-//! what it refused before, and `cairn-meta restore` can use the copy to bring a backup's records up to date.
+//! The copy of the access list that each server keeps in its data directory. With it, a restarted server still rejects
+//! the certificates that it rejected before, and `cairn-meta restore` can bring the records in a backup up to date.
 
 use std::path::Path;
 
@@ -41,7 +41,7 @@ impl AccessList {
         durable_file::write_with(file, &json, Access::Owner).map_err(|error| unusable(file, error.to_string()))
     }
 
-    /// Reads a list of this cluster.
+    /// Reads a list from a file, and checks that it is intact and belongs to `cluster`.
     pub fn read(cluster: ClusterId, file: &Path) -> Result<Self, IdentityError> {
         let json = durable_file::read(file).map_err(|error| unusable(file, error.to_string()))?;
         let stored: Stored = serde_json::from_slice(&json).map_err(|error| unusable(file, error.to_string()))?;

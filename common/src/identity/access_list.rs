@@ -1,5 +1,6 @@
-//! The one place that decides whether a certificate is admitted. Every program applies these rules to both incoming and
-//! outgoing connections. The rules are pure and read no clock; `docs/security.md` explains them.
+//! Decides whether a certificate is admitted. No other module makes this decision. Every Cairn process applies these
+//! rules to both incoming and outgoing connections. The rules are pure functions that read no clock, and
+//! `docs/security.md` explains them.
 
 use std::collections::{HashMap, HashSet};
 
@@ -16,7 +17,7 @@ pub enum NotAdmitted {
     /// It was revoked.
     #[error("it was revoked")]
     Revoked,
-    /// The joining authority has signed it, but the cluster has no record of it. A newer list may have one.
+    /// The joining CA signed the certificate, but the cluster has no record of it. A newer list may have one.
     #[error(
         "the cluster has no record of it. Join the machine again with a new token, or have an administrator run \
          `cairnctl certificate admit` with the certificate's file"
@@ -24,7 +25,7 @@ pub enum NotAdmitted {
     Unrecorded,
 }
 
-/// The cluster's records of keys, revocations, grants and chunk servers. The default list admits everybody.
+/// The cluster's records of keys, revocations, grants and chunk servers. The default list admits every certificate.
 #[derive(Debug, Default)]
 pub struct AccessList {
     version: AccessVersion,
@@ -90,7 +91,7 @@ impl AccessList {
     /// Decides whether a peer with this certificate is admitted.
     pub fn admit(&self, shown: &ShownCertificate) -> Result<(), NotAdmitted> {
         let records = self.records(shown.key.role, &shown.key.name);
-        // The record of a key takes precedence, so that no clock affects a key that the cluster knows.
+        // The record of a key takes precedence, so that the decision about a known key never depends on a clock.
         match records.and_then(|records| records.keys.get(&shown.key.key)) {
             Some(true) => return Err(NotAdmitted::Revoked),
             Some(false) => return Ok(()),
@@ -99,13 +100,13 @@ impl AccessList {
         if records.and_then(|records| records.revoked_until_s).is_some_and(|until_s| shown.valid_from_s <= until_s) {
             return Err(NotAdmitted::Revoked);
         }
-        // Only an administrator has the key of the cluster's own authority, which issues certificates offline.
+        // The certificate was issued offline with the cluster's root CA, whose key only an administrator has.
         if !shown.is_delegated {
             return Ok(());
         }
         let is_plausible = match self.policy {
             RecordPolicy::RevocationsOnly => true,
-            // Joining has always recorded a grant for a mount, and has never reused a revoked name.
+            // In every release, joining records a grant for a client and never reuses a revoked name.
             RecordPolicy::NotRecorded | RecordPolicy::FirstUse => {
                 records.is_none() && (shown.key.role != Role::Mount || self.grants.contains_key(&shown.key.name))
             }
@@ -119,7 +120,7 @@ impl AccessList {
         self.records(key.role, &key.name).is_some_and(|records| records.keys.contains_key(&key.key))
     }
 
-    /// Returns what the mounts with this name may access. None means nothing.
+    /// Returns the grant of the clients with this name. `None` means that they have no access.
     pub fn grant_of(&self, name: &str) -> Option<Grant> {
         self.grants.get(name).copied().unwrap_or(Some(Grant::ALL))
     }
@@ -129,7 +130,8 @@ impl AccessList {
         self.policy == RecordPolicy::RevocationsOnly || self.chunk_servers.contains(name)
     }
 
-    /// Returns the part that a mount needs: the records of servers. It reveals nothing about other mounts.
+    /// Returns the part of the list that a client needs, which is the records of servers. It reveals nothing about
+    /// other clients.
     pub fn of_servers(&self) -> Self {
         let is_server = |role| matches!(role, Role::Metadata | Role::Chunk);
         let entries = self.entries.iter().filter(|entry| match entry {
@@ -147,7 +149,7 @@ impl AccessList {
         AccessPage { version: self.version, is_current, policy: self.policy, entries, more: rest.len() > limit }
     }
 
-    /// Identifies the content.
+    /// Returns the version, which identifies the content of the list.
     pub fn version(&self) -> AccessVersion {
         self.version
     }

@@ -1,6 +1,7 @@
-//! The certificate authority of one cluster. Whoever has its key can make any identity: the key is
-//! written with mode 0600 and stays with the administrator; no server loads it. Metadata servers may have one that it
-//! has signed, for machines that join with a token. Files are durable when a function has returned.
+//! The certificate authority (CA) of a cluster. The key of the root CA can issue any identity, so it is written with
+//! mode 0600, stays with the administrator, and is never loaded by a server. Metadata servers may have an intermediate
+//! CA, the *joining CA*, which issues certificates to machines that join with a token. Files are durable when the
+//! function that writes them returns.
 
 use std::path::Path;
 
@@ -28,17 +29,17 @@ const YEAR_S: i64 = 365 * DAY_S;
 /// When a certificate is valid, in seconds relative to the moment of issue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// First second; a day before now, because clocks differ.
+    /// The start of the validity. The predefined values start one day in the past, to allow for clock skew.
     pub from_s: i64,
-    /// Last second.
+    /// The last second of the validity.
     pub until_s: i64,
 }
 
 impl Validity {
-    /// 10 years for members: rotation is an operator's decision, not a time bomb.
+    /// The validity of member certificates: 10 years, so that operators can choose when to rotate them.
     pub const MEMBER: Self = Self { from_s: -DAY_S, until_s: 10 * YEAR_S };
-    /// 30 years for authorities. The date binds only the joining authority: the cluster's own is trusted for as long as it
-    /// is in the members' files.
+    /// The validity of CA certificates: 30 years. Only the expiry of the joining CA is enforced. The root CA is trusted
+    /// for as long as it is listed in the members' CA files.
     pub const AUTHORITY: Self = Self { from_s: -DAY_S, until_s: 30 * YEAR_S };
 
     fn apply(self, params: &mut CertificateParams) {
@@ -48,50 +49,52 @@ impl Validity {
     }
 }
 
-/// The authority with its key.
+/// A CA together with its private key.
 pub struct Authority {
     cluster: ClusterId,
     certificate_pem: String,
     key_pem: String,
     issuer: Issuer<'static, KeyPair>,
-    /// What members show behind their certificates, because nobody trusts this authority by itself; empty for the first.
+    /// The intermediate certificate that is appended to issued certificates, because members do not trust the joining
+    /// CA directly. Empty for the root CA.
     chain_pem: String,
-    /// When the joining authority expires, in seconds since 1970. `None` for the cluster's own authority.
+    /// The expiry of the joining CA, in seconds since 1970. `None` for the root CA.
     expires_s: Option<i64>,
 }
 
-/// A certificate and its key, not yet written anywhere.
+/// A certificate and its private key that have not been written to files yet.
 pub struct IssuedCertificate {
     /// The certificate.
     pub certificate_pem: String,
-    /// Its key: secret.
+    /// The private key, which must be kept secret.
     pub key_pem: String,
 }
 
 impl Authority {
-    /// A new authority for a cluster, in memory.
+    /// Generates a new root CA for a cluster, in memory.
     pub fn generate(cluster: ClusterId) -> Result<Self, IdentityError> {
         Self::generate_for(cluster, Validity::AUTHORITY)
     }
 
-    /// Does the same with other dates.
+    /// Like `generate`, but with the given validity.
     pub fn generate_for(cluster: ClusterId, validity: Validity) -> Result<Self, IdentityError> {
         Self::create(cluster, authority_params(cluster, &cluster_name(cluster), 1, validity)?, None)
     }
 
-    /// Creates the next authority of the cluster. This one signs its certificate, so a token that names this authority also
-    /// recognizes servers with certificates of the next one. Members ignore that signature: they trust what is in their file.
+    /// Creates the next root CA of the cluster. The current CA signs the new CA's certificate, so that a token which
+    /// pins the current CA also verifies servers with certificates from the new one. Members ignore that signature and
+    /// trust only the CAs in their own CA file.
     pub fn successor(&self) -> Result<Self, IdentityError> {
         let params = authority_params(self.cluster, &cluster_name(self.cluster), 1, Validity::AUTHORITY)?;
         Self::create(self.cluster, params, Some(self))
     }
 
-    /// An authority that this one vouches for, to issue certificates where this one's key must not be.
+    /// Creates a joining CA, signed by this CA. It issues certificates on machines that must not have this CA's key.
     pub fn delegate(&self) -> Result<Self, IdentityError> {
         self.delegate_for(Validity::AUTHORITY)
     }
 
-    /// Does the same with other dates.
+    /// Like `delegate`, but with the given validity.
     pub fn delegate_for(&self, validity: Validity) -> Result<Self, IdentityError> {
         let params = authority_params(self.cluster, &joining_name(self.cluster), 0, validity)?;
         let expires_s = Some(params.not_after.unix_timestamp());
@@ -110,14 +113,14 @@ impl Authority {
         Ok(Self { cluster, certificate_pem, key_pem, issuer, chain_pem: String::new(), expires_s: None })
     }
 
-    /// Writes certificate and key durably, the key with mode 0600.
+    /// Writes the certificate and the key durably. The key file gets mode 0600.
     pub fn write(&self, certificate: &Path, key: &Path) -> Result<(), IdentityError> {
         durable_file::write_with(key, self.key_pem.as_bytes(), Access::Owner)?;
         durable_file::write(certificate, self.certificate_pem.as_bytes())?;
         Ok(())
     }
 
-    /// Loads what [`Self::write`] wrote.
+    /// Loads a CA from the files that [`Self::write`] wrote.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
         let certificate_pem = durable_file::read_to_string(certificate)?;
         let key_pem = durable_file::read_to_string(key)?;
@@ -127,7 +130,7 @@ impl Authority {
             reason,
         };
         let pair = KeyPair::from_pem(&key_pem).map_err(|e| content(key, "authority key", e.to_string()))?;
-        // The members trust several authorities while one follows another; the key is of one of them.
+        // The file lists several CAs during a rotation. Find the one that the key belongs to.
         let public = pair.subject_public_key_info();
         let der = certificates(certificate, "authority certificate")?.into_iter().find(|der| has_key(der, &public));
         let der = der.ok_or_else(|| {
@@ -144,12 +147,13 @@ impl Authority {
         Ok(Self { cluster, certificate_pem, key_pem, issuer, chain_pem, expires_s })
     }
 
-    /// The cluster that it is the authority of.
+    /// Returns the cluster that this CA belongs to.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// The authority's certificate, which every member needs, with the others of the file that it was loaded from.
+    /// Returns the CA's certificate, which every member needs. If the CA was loaded from a file, the result includes
+    /// all other certificates in that file.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
@@ -159,27 +163,29 @@ impl Authority {
         self.issue_for(role, name, Validity::MEMBER)
     }
 
-    /// Issues a certificate. Errors: a name that is none ([`check_name`]).
+    /// Issues a certificate for a new key. Fails if the name is invalid ([`check_name`]).
     pub fn issue_for(&self, role: Role, name: &str, validity: Validity) -> Result<IssuedCertificate, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate_pem = self.certify(role, name, validity, &key)?;
         Ok(IssuedCertificate { certificate_pem, key_pem: key.serialize_pem() })
     }
 
-    /// Issues a certificate for a key that its holder has made ([`super::MemberKey`]); PEM.
+    /// Issues a certificate in PEM format for a key that the member has generated itself ([`super::MemberKey`]).
     pub fn issue_to(&self, role: Role, name: &str, public_key: &[u8]) -> Result<String, IdentityError> {
         self.certify(role, name, Validity::MEMBER, &SubjectPublicKeyInfo::from_der(public_key)?)
     }
 
-    /// Issues the successor of a certificate. It keeps the start of validity, so that a revocation by date covers both.
+    /// Issues a renewed certificate. It keeps the original start of validity, so that a revocation by date covers both
+    /// the old and the new certificate.
     pub fn renew(&self, shown: &ShownCertificate, public_key: &[u8]) -> Result<String, IdentityError> {
         let from_s = shown.valid_from_s.saturating_sub(OffsetDateTime::now_utc().unix_timestamp());
-        // The second may change before the certificate is made, which must not move the start forward.
+        // Subtract one second, so that the start cannot move forward if the clock ticks before the certificate is
+        // signed.
         let validity = Validity { from_s: from_s.saturating_sub(1), ..Validity::MEMBER };
         self.certify(shown.key.role, &shown.key.name, validity, &SubjectPublicKeyInfo::from_der(public_key)?)
     }
 
-    /// The key of this authority: secret.
+    /// Returns the private key of this CA, which must be kept secret.
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }
@@ -199,7 +205,8 @@ impl Authority {
             if expires_s < OffsetDateTime::now_utc().unix_timestamp() {
                 return Err(IdentityError::Joining { reason: format!("it expired on {}", Day(expires_s)) });
             }
-            // TLS refuses the certificate from then on. With this date in it, the usual warnings come in time.
+            // TLS rejects the certificate once the joining CA has expired. Limiting the certificate to that date makes
+            // the usual expiry warnings appear in time.
             params.not_after -= time::Duration::seconds((params.not_after.unix_timestamp() - expires_s).max(0));
         }
         params.distinguished_name = distinguished_name(name);
@@ -223,8 +230,8 @@ impl Authority {
         Ok(params.signed_by(key, &self.issuer)?.pem() + &self.chain_pem)
     }
 
-    /// Issues a certificate and writes the three files of an identity into `folder` (made if
-    /// missing): `ca.pem`, `<name>.pem`, `<name>.key`.
+    /// Issues a certificate and writes the three files of an identity into the directory `folder`: `ca.pem`,
+    /// `<name>.pem` and `<name>.key`. The directory is created if it does not exist.
     pub fn issue_into(&self, folder: &Path, role: Role, name: &str) -> Result<IdentityFiles, IdentityError> {
         let issued = self.issue(role, name)?;
         let files = IdentityFiles {
@@ -240,7 +247,7 @@ impl Authority {
 }
 
 impl IssuedCertificate {
-    /// Writes certificate and key durably, the key with mode 0600.
+    /// Writes the certificate and the key durably. The key file gets mode 0600.
     pub fn write(&self, certificate: &Path, key: &Path) -> Result<(), IdentityError> {
         durable_file::write_with(key, self.key_pem.as_bytes(), Access::Owner)?;
         durable_file::write(certificate, self.certificate_pem.as_bytes())?;
@@ -252,12 +259,13 @@ fn cluster_name(cluster: ClusterId) -> String {
     format!("Cairn cluster {cluster}")
 }
 
-/// The common name of a cluster's joining authority.
+/// Returns the common name of a cluster's joining CA.
 pub(super) fn joining_name(cluster: ClusterId) -> String {
     format!("Cairn cluster {cluster}, joining")
 }
 
-/// What every authority has; `below`: how many others may follow it in a chain.
+/// Returns the certificate parameters that all CAs share. `below` is the maximum number of intermediate CAs below this
+/// one.
 fn authority_params(
     cluster: ClusterId,
     name: &str,
@@ -298,7 +306,7 @@ mod tests {
     use super::*;
     use crate::identity::handshake::is_signed_by;
 
-    /// The issuer's name is what tells the certificates of the joining authority from the others.
+    /// Certificates from the joining CA are distinguished from the others only by the issuer's name.
     #[test]
     fn the_joining_authority_cannot_sign_under_the_name_of_the_cluster_authority() {
         let root = Authority::generate(ClusterId::random()).unwrap();

@@ -1,7 +1,7 @@
-//! What a certificate says about its holder: a DNS name `<role>.<cluster>.cairn.internal`, which
-//! TLS checks against the server that a client wants, and a URI `cairn://<cluster>/<role>/<name>`,
-//! which the server reads. The authority's own certificate carries `cairn://<cluster>`. It checks no
-//! signature: TLS has done that before anybody asks here.
+//! The names that identify the holder of a certificate. Each member certificate has two. TLS checks the DNS name
+//! `<role>.<cluster>.cairn.internal` against the server that a client wants to reach, and servers read the URI
+//! `cairn://<cluster>/<role>/<name>` to identify their peers. A CA's certificate carries the URI `cairn://<cluster>`.
+//! This module verifies no signatures, because TLS has already done so.
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
@@ -13,10 +13,11 @@ use crate::protocol::Role;
 use crate::transport::PeerIdentity;
 
 const SCHEME: &str = "cairn://";
-/// Part of the name of an authority whose members must keep their keys to themselves: every one since the second release.
+/// A marker in the name of a CA whose members must not have world-readable keys. Every CA that was created by the
+/// second release or later has it.
 pub(super) const PRIVATE_KEYS: &str = "private keys";
 
-/// The TLS server name of every server with this role in this cluster.
+/// Returns the TLS server name that all servers with this role in this cluster share.
 pub fn server_name(role: Role, cluster: ClusterId) -> String {
     format!("{}.{cluster}.cairn.internal", role.as_str())
 }
@@ -29,7 +30,8 @@ pub(super) fn authority_uri(cluster: ClusterId) -> String {
     format!("{SCHEME}{cluster}")
 }
 
-/// The member that a certificate names. Errors: not one `cairn://` URI, or not of this form.
+/// Returns the member that a certificate identifies. Fails unless the certificate has exactly one `cairn://` URI and
+/// that URI has the form for a member.
 pub fn peer_of_certificate(certificate: &CertificateDer<'_>) -> Result<PeerIdentity, IdentityError> {
     let uri = cairn_uri(certificate)?;
     parse_member(&uri).ok_or_else(|| IdentityError::Name { reason: format!("it says {uri:?}") })
@@ -42,7 +44,7 @@ pub(super) fn cluster_of_authority(certificate: &CertificateDer<'_>) -> Result<C
     })
 }
 
-/// Whether members of this authority may not start with a key that everybody can read.
+/// Returns whether members of this CA must refuse to start with a world-readable key.
 pub(super) fn demands_private_keys(authority: &CertificateDer<'_>) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(authority) else { return false };
     parsed.subject().iter_organizational_unit().any(|unit| unit.as_str().is_ok_and(|unit| unit == PRIVATE_KEYS))

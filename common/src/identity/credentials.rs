@@ -1,5 +1,5 @@
-//! What a process shows and trusts: the certificates and the key in its files, checked to belong together. It reads files
-//! and keeps the key in memory only.
+//! Loads the certificate, private key and trusted CAs of a process from their files, and checks that they belong
+//! together. This module only reads files, and never writes the key anywhere.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -21,16 +21,16 @@ use crate::transport::PeerIdentity;
 #[derive(Debug)]
 pub(super) struct Credentials {
     pub(super) peer: PeerIdentity,
-    /// The authorities of the cluster.
+    /// The trusted CAs of the cluster.
     pub(super) trusted: Vec<CertificateDer<'static>>,
-    /// The own certificate, and behind it those of authorities between it and a trusted one.
+    /// The certificate of this process, followed by any intermediate CAs that lead to a trusted CA.
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: PrivateKeyDer<'static>,
     pub(super) ends: CertificateEnds,
     pub(super) handshake: Handshake,
 }
 
-/// The newest credentials: whoever shakes hands asks for them each time.
+/// The current credentials. Every TLS handshake reads them again, so a replacement takes effect immediately.
 #[derive(Debug)]
 pub(super) struct Current(RwLock<Arc<Credentials>>);
 
@@ -49,8 +49,8 @@ impl Current {
 }
 
 impl Credentials {
-    /// Loads and checks the three files of a configuration. The authority's file may hold several: every one of this
-    /// cluster is trusted, so that a new one can be known everywhere before it signs anything.
+    /// Loads and checks the three identity files of a configuration. The CA file may contain several CAs. All that
+    /// belong to this cluster are trusted, so that a new CA can be distributed to all members before it signs anything.
     fn of_files(files: &IdentityFiles) -> Result<Self, IdentityError> {
         let chain = certificates(&files.certificate, "certificate")?;
         let certificate = &chain[0];
@@ -82,8 +82,8 @@ impl Credentials {
         Ok(Self { peer, trusted, chain, key, ends, handshake })
     }
 
-    /// The same with the certificate that the program has got since then (`client::keep_renewed`), if there is one and it
-    /// ends later.
+    /// Loads the identity files, but prefers the renewed certificate (`client::keep_renewed`) if it exists and expires
+    /// later.
     pub(super) fn load(files: &IdentityFiles, renewed: Option<&Path>) -> Result<Self, IdentityError> {
         let given = Self::of_files(files)?;
         let Some(renewed) = renewed.filter(|renewed| renewed.exists()) else { return Ok(given) };
@@ -98,13 +98,14 @@ impl Credentials {
         }
     }
 
-    /// Whether the same certificates are in both.
+    /// Returns whether both credentials contain the same certificates.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         (&self.chain, &self.trusted) == (&other.chain, &other.trusted)
     }
 }
 
-/// A key that everybody can read is refused. Clusters of the first release have such keys: there it is only said.
+/// Rejects a world-readable key. Clusters that were created by the first release have such keys, so they only get a
+/// warning.
 fn check_access(key: &Path, authorities: &[CertificateDer<'static>]) -> Result<(), IdentityError> {
     let is_exposed = std::fs::metadata(key).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0);
     if !is_exposed {
@@ -118,8 +119,8 @@ fn check_access(key: &Path, authorities: &[CertificateDer<'static>]) -> Result<(
     Ok(())
 }
 
-/// The authorities in a file that are of the certificate's cluster. A file may hold others (a company's, the one of
-/// another cluster): they are not trusted, and a program that has ignored them starts.
+/// Returns the CAs in a file that belong to the peer's cluster. The file may also contain other CAs, such as a
+/// company's or another cluster's. Those are not trusted, but they cause only a warning and do not prevent startup.
 fn authorities(
     path: &Path,
     peer: &PeerIdentity,
@@ -147,11 +148,12 @@ fn authorities(
     Ok(trusted)
 }
 
-/// When the authority is valid that signed this certificate: the one that ends last, if several have its key.
+/// Returns the validity period of the CA that signed this certificate. If several CA certificates have the signing key,
+/// the one that expires last is used.
 fn authority_period(authorities: &[CertificateDer<'static>], chain: &[CertificateDer<'_>]) -> Option<Period> {
     let own = Period::of(chain.first()?)?;
     let signed = |authority: &&CertificateDer<'static>| {
-        // Asked for a moment when both were valid: only the signature is of interest.
+        // Only the signature matters here, so verify at a time when both certificates were valid.
         let from_s = Period::of(authority).map_or(own.from_s, |period| period.from_s.max(own.from_s));
         let moment = UnixTime::since_unix_epoch(Duration::from_secs(from_s.max(0) as u64 + 1));
         handshake::is_signed_by(chain, authority, moment)
@@ -159,7 +161,7 @@ fn authority_period(authorities: &[CertificateDer<'static>], chain: &[Certificat
     authorities.iter().filter(signed).filter_map(Period::of).max_by_key(|period| period.until_s)
 }
 
-/// The certificates of a file, at least one, up to the first that cannot be read.
+/// Returns the certificates in a file, stopping at the first one that cannot be parsed. Fails if there is none.
 pub(super) fn certificates(path: &Path, expected: &'static str) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let pem = durable_file::read(path)?;
     let (mut found, mut reason) = (Vec::new(), "it has no certificate".to_owned());

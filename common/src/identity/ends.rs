@@ -1,6 +1,7 @@
-//! Says in time that a certificate ends: once a day in the log, with the date and what to do, and as a metric. A
-//! program goes on with a certificate that is over, or not valid yet, because its own clock may be what is wrong: the
-//! others decide. There is no warning about the cluster's authority, because its dates are not enforced.
+//! Warns before a certificate expires. The warning is logged once a day with the date and the action to take, and a
+//! metric shows the remaining time. A process keeps running with a certificate that is expired or not yet valid,
+//! because its own clock may be wrong, and leaves the decision to its peers. There is no warning about the root CA,
+//! because its dates are not enforced.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,47 +14,47 @@ use crate::telemetry::metric_names::CERTIFICATE_LEFT_SECONDS;
 use crate::transport::PeerIdentity;
 
 const DAY_S: i64 = 24 * 3600;
-/// Warnings begin so long before the end, or in the last third of a certificate that is short.
+/// Warnings start this long before expiry, but not before the last third of the certificate's lifetime.
 const WARNING_S: i64 = 180 * DAY_S;
-/// The metric is set so often, and the wall clock, which may jump, looked at.
+/// The interval at which the metric is updated and the wall clock, which may jump, is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The log repeats itself so often.
+/// The interval at which the warning is logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// What is wrong with a certificate, for the log or for people.
+/// A problem with the dates of a certificate, for the log or the status report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateWarning {
-    /// Others refuse the certificate already, if their clocks agree.
+    /// Whether peers already reject the certificate, assuming that their clocks agree with the local one.
     pub refused: bool,
-    /// What, since when or until when, and what to do.
+    /// The message, which states the problem, the date and the action to take.
     pub text: String,
 }
 
-/// The dates of a program's certificate, and of the authority that signed it.
+/// The validity periods of a process's certificate and of the CA that signed it.
 #[derive(Clone, Debug)]
 pub struct CertificateEnds {
     pub(super) peer: PeerIdentity,
     pub(super) file: PathBuf,
     pub(super) own: Option<Period>,
-    /// None: no authority that the program trusts has signed its certificate.
+    /// The validity of the signing CA, or `None` if no trusted CA signed the certificate.
     pub(super) authority: Option<Period>,
 }
 
 impl CertificateEnds {
-    /// Returns the warning about the program's own certificate, if there is one at this time.
+    /// Returns the warning about the process's own certificate, if there is one at `now_s`.
     pub fn warning(&self, now_s: i64) -> Option<CertificateWarning> {
         let own = self.file.display();
         let renewal = renewal(self.peer.role, &self.peer.name, &format!("{own} and its key, and restart"));
         warning(self.own?, now_s, &format!("the certificate {own}"), &renewal)
     }
 
-    /// Returns the dates of the trusted authority that signed the program's certificate, or `None` if there is none.
+    /// Returns the validity of the trusted CA that signed the certificate, or `None` if there is no such CA.
     pub fn authority(&self) -> Option<Period> {
         self.authority
     }
 }
 
-/// Watches the newest of them until the runtime is gone.
+/// Monitors the certificate that `newest` returns until the runtime shuts down.
 pub(super) async fn watch(newest: impl Fn() -> CertificateEnds, clock: Arc<dyn Clock>) {
     let mut logged: Option<Duration> = None;
     loop {
@@ -73,7 +74,7 @@ pub(super) async fn watch(newest: impl Fn() -> CertificateEnds, clock: Arc<dyn C
     }
 }
 
-/// How a member gets a new certificate; `place` ends the sentence.
+/// Returns instructions for replacing a member's certificate. `place` completes the last sentence.
 pub(super) fn renewal(role: Role, name: &str, place: &str) -> String {
     let role = role.as_str();
     format!(
@@ -82,7 +83,7 @@ pub(super) fn renewal(role: Role, name: &str, place: &str) -> String {
     )
 }
 
-/// What is to be said about a certificate at this time; None: it is valid for long.
+/// Returns the warning about a certificate at `now_s`, or `None` if it is valid and not about to expire.
 pub(super) fn warning(period: Period, now_s: i64, what: &str, advice: &str) -> Option<CertificateWarning> {
     let (from, until, today) = (Day(period.from_s), Day(period.until_s), Day(now_s));
     let left_s = period.left_s(now_s);
@@ -129,7 +130,7 @@ mod tests {
             early.refused && early.text.contains("set the clock") && early.text.contains("1969-12-31"),
             "{early:?}"
         );
-        // Whoever has certificates of a month is not warned all the time.
+        // A certificate that is valid for only a month must not cause warnings during its whole lifetime.
         let month = Period { from_s: 0, until_s: 30 * DAY_S };
         assert!(warning(month, 10 * DAY_S, "it", "").is_none());
         assert!(warning(month, 21 * DAY_S, "it", "").is_some());
@@ -138,7 +139,7 @@ mod tests {
         }
     }
 
-    /// Time that passes as fast as tasks can sleep.
+    /// A clock that follows tokio's paused time, which advances whenever all tasks sleep.
     struct Sleeping(tokio::time::Instant);
 
     impl Clock for Sleeping {

@@ -13,10 +13,11 @@ use crate::protocol::access_list::NamedKey;
 
 /// How long a decision waits for a newer list. A machine that has just joined can arrive before its record does.
 const NEWER_LIST_WAIT: Duration = Duration::from_secs(2);
-/// The most unrecorded keys that are remembered. Others are remembered when they connect again.
+/// The maximum number of unrecorded keys that are remembered. A key beyond the limit can be remembered when its holder
+/// connects again.
 const MAX_UNRECORDED: usize = 20_000;
 
-/// Why a connection is not used.
+/// The reason why a connection is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Closed {
     /// The list refuses the certificate.
@@ -27,7 +28,7 @@ pub enum Closed {
     NoList,
 }
 
-/// Admits or refuses peers. Until a list is installed, it admits everybody whom TLS has verified.
+/// Admits or rejects peers. Until a list is installed, it admits every peer that TLS has verified.
 #[derive(Debug, Default)]
 pub struct Gate {
     state: watch::Sender<State>,
@@ -46,19 +47,20 @@ impl Gate {
         self.state.borrow().list.clone()
     }
 
-    /// Puts a list into force, also for connections that are open.
+    /// Installs a list, which also applies to connections that are already open.
     pub fn install(&self, list: Arc<AccessList>) {
         self.unrecorded.lock().retain(|key, _| !list.has_record(key));
         self.state.send_modify(|state| state.list = list);
     }
 
-    /// While this is set, only metadata servers are admitted, because the list may lack revocations.
+    /// Sets whether the process is still waiting for the leader's list. While it is, only metadata servers are
+    /// admitted, because the local list may lack revocations.
     pub fn set_awaits_leader(&self, awaits_leader: bool) {
         self.state
             .send_if_modified(|state| std::mem::replace(&mut state.awaits_leader, awaits_leader) != awaits_leader);
     }
 
-    /// Decides about a new connection. It waits briefly if a newer list might admit the peer.
+    /// Decides whether to admit a new connection. Waits briefly if a newer list might admit the peer.
     pub async fn admit(&self, shown: &ShownCertificate) -> Result<(), Closed> {
         let decide = |state: &State| match state.list.admit(shown) {
             Err(NotAdmitted::Revoked) => Err(Closed::Refused(NotAdmitted::Revoked)),
@@ -82,8 +84,8 @@ impl Gate {
 
     /// Completes when a peer that was admitted must be disconnected.
     ///
-    /// A metadata server is disconnected only if it was revoked. It is the source of newer lists, and one that is catching
-    /// up passes through lists that lack its leader.
+    /// A metadata server is disconnected only if it was revoked, not if its record is missing. Metadata servers are the
+    /// source of newer lists, and a server that is catching up applies old lists that may not contain its leader.
     pub async fn revoked(&self, shown: &ShownCertificate) {
         let is_final = |why| why == NotAdmitted::Revoked || shown.key.role != Role::Metadata;
         self.until(|list| list.admit(shown).is_err_and(is_final)).await;

@@ -1,4 +1,4 @@
-//! How certificates of the cluster are checked, and what of its own a process shows in a handshake.
+//! The certificate verifiers and certificate chains that a process uses in TLS handshakes.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 
 use super::IdentityError;
 
-/// Methods that all verifiers share: signatures are those of TLS 1.3.
+/// Implements the signature methods that all verifiers share. Only TLS 1.3 signatures are accepted.
 macro_rules! signatures_of_tls13 {
     () => {
         fn verify_tls12_signature(
@@ -56,14 +56,14 @@ pub(super) fn server_verifier(authorities: Arc<RootCertStore>) -> Result<Arc<Web
     verifier.map_err(|error| IdentityError::Tls(rustls::Error::General(error.to_string())))
 }
 
-/// Trusts these authorities and no others.
+/// Returns a root store that trusts only the given CAs.
 pub(super) fn trusting(authorities: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, IdentityError> {
     let mut store = RootCertStore::empty();
     authorities.iter().try_for_each(|authority| store.add(authority.clone()))?;
     Ok(Arc::new(store))
 }
 
-/// Whether a member's certificate, with the others that it shows, leads to this authority, judged at this moment.
+/// Returns whether a member's certificate chain leads to the given CA and is valid at `moment`.
 pub(super) fn is_signed_by(
     chain: &[CertificateDer<'_>],
     authority: &CertificateDer<'static>,
@@ -76,13 +76,13 @@ pub(super) fn is_signed_by(
     verifier.verify_client_cert(member, others, moment).is_ok()
 }
 
-/// What handshakes need of a process's certificates.
+/// The verifiers and certificate chains that a process needs for handshakes.
 #[derive(Debug)]
 pub(super) struct Handshake {
     pub(super) servers: Arc<WebPkiServerVerifier>,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
     pub(super) own: Arc<CertifiedKey>,
-    /// With the authorities behind it, by which a guest knows the cluster.
+    /// The process's chain followed by its trusted CAs, which a guest needs to recognize the cluster.
     pub(super) own_for_guests: Arc<CertifiedKey>,
 }
 

@@ -1,5 +1,6 @@
-//! The line that lets a machine join a cluster: whom to ask, how to know that it is them, and a secret that the metadata
-//! servers remember. They have only its hash.
+//! The token that lets a machine join a cluster. It is one line of text that contains the addresses of the metadata
+//! servers, a hash with which to authenticate them, and a secret. The metadata servers store only the hash of the
+//! secret.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -13,19 +14,20 @@ use serde::{Deserialize, Serialize};
 use crate::codec;
 use crate::ids::{ClusterId, TokenId};
 
-/// What the text begins with; another form gets another number.
+/// The prefix of every token. A different token format would get a different number.
 const PREFIX: &str = "cairn1-";
-/// Bytes behind the content that find typing errors.
+/// The length of the checksum that follows the content and detects typing errors, in bytes.
 const CHECK_BYTES: usize = 4;
-/// The longest text in which a token is searched, in bytes.
+/// The maximum length of a text that is searched for a token, in bytes.
 const MAX_TEXT_BYTES: usize = 4096;
 
-/// Half of the BLAKE3 hash of an authority's certificate: who has no certificate yet knows the cluster by it.
+/// The first half of the BLAKE3 hash of a CA's certificate. A machine that has no certificate yet uses it to
+/// authenticate the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorityPin([u8; 16]);
 
 impl AuthorityPin {
-    /// Of a certificate.
+    /// Computes the pin of a CA's certificate.
     pub fn of(authority: &CertificateDer<'_>) -> Self {
         Self(half(authority))
     }
@@ -41,12 +43,12 @@ impl AuthorityPin {
 pub struct TokenSecret([u8; 16]);
 
 impl TokenSecret {
-    /// A new one.
+    /// Generates a random secret.
     pub fn random() -> Self {
         Self(rand::random())
     }
 
-    /// What the cluster knows the token by. The secret does not follow from it.
+    /// Returns the ID under which the cluster stores the token. The secret cannot be derived from the ID.
     pub fn id(&self) -> TokenId {
         TokenId(u128::from_be_bytes(half(&self.0)))
     }
@@ -63,14 +65,14 @@ fn half(bytes: &[u8]) -> [u8; 16] {
     std::array::from_fn(|place| hash.as_bytes()[place])
 }
 
-/// A token, as administrators pass it on. `Display` shows the secret, and `Debug` does not.
+/// A join token. `Display` prints the form that administrators pass on, including the secret. `Debug` hides the secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinToken {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Its authority.
+    /// The pin of the cluster's CA.
     pub authority: AuthorityPin,
-    /// What opens it.
+    /// The secret that authorizes joining.
     pub secret: TokenSecret,
     /// Addresses of metadata servers.
     pub metadata: Vec<SocketAddr>,
@@ -127,8 +129,8 @@ impl JoinToken {
     }
 }
 
-/// Finds the token in a text as people paste it: with quotes, line breaks, invisible characters or words around it. All
-/// characters that no token contains are skipped, and the checksum shows where the token ends.
+/// Finds the token in pasted text, which may contain quotes, line breaks, invisible characters or surrounding words.
+/// Characters that cannot occur in a token are skipped, and the checksum determines where the token ends.
 impl FromStr for JoinToken {
     type Err = TokenError;
 

@@ -1,5 +1,5 @@
-//! All certificates that a server knows, for an administrator: its own, the authority's that signed it, and those of
-//! the peers that have connected to it or were called by it.
+//! Reports to an administrator all certificates that a server knows: its own, that of the CA which signed it, and those
+//! of the peers on its incoming and outgoing connections.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,9 +10,10 @@ use super::{Gate, PeerCertificates, ShownCertificate};
 use crate::protocol::Role;
 use crate::protocol::certificates::CertificateStatus;
 
-/// A mount or an administrator is forgotten when its certificate has been over for so long: it may be gone for good.
+/// A client or administrator is no longer reported once its certificate has been expired for this long, because it may
+/// be gone permanently.
 const FORGOTTEN_S: i64 = 30 * 24 * 3600;
-/// Most mounts and administrators in a report: those whose certificates end first.
+/// The maximum number of clients and administrators in a report. Those whose certificates expire first are listed.
 const MAX_USERS: usize = 100;
 
 /// The certificates that a server knows.
@@ -34,8 +35,8 @@ impl KnownCertificates {
         ShownCertificate::of(&self.current.get().chain[0]).ok()
     }
 
-    /// The authority, this server and the named ones; and of all mounts and administrators those whose certificates
-    /// end soon.
+    /// Reports the certificates of the CA, of this server and of the servers in `servers`. Clients and administrators
+    /// are included only if there is a warning about their certificate.
     pub fn report(&self, servers: &BTreeSet<(Role, String)>, now_s: i64) -> Vec<CertificateStatus> {
         let (ends, mut known) = (self.current.get().ends.clone(), self.peers.periods());
         let own = (ends.peer.role, ends.peer.name.clone());
@@ -45,7 +46,7 @@ impl KnownCertificates {
             role: None,
             name: own.1.clone(),
             until_s: period.until_s,
-            // Its dates are not enforced.
+            // The dates of the root CA are not enforced.
             warning: None,
         }));
         for (peer, period) in known {

@@ -1,4 +1,4 @@
-//! The key of a program that asks for its certificate. Only the public half leaves the machine.
+//! The key pair of a member that requests a certificate. Only the public key leaves the machine.
 
 use std::path::Path;
 
@@ -7,16 +7,16 @@ use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
 use super::IdentityError;
 use crate::durable_file::{self, Access};
 
-/// A new key.
+/// A newly generated key pair.
 pub struct MemberKey(KeyPair);
 
 impl MemberKey {
-    /// Makes one.
+    /// Generates a key pair.
     pub fn generate() -> Result<Self, IdentityError> {
         Ok(Self(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?))
     }
 
-    /// What the authority has to know ([`super::ClusterAuthority::issue_to`]).
+    /// Returns the public key, which the CA needs to issue a certificate ([`super::ClusterAuthority::issue_to`]).
     pub fn public(&self) -> Vec<u8> {
         self.0.subject_public_key_info()
     }
@@ -26,7 +26,7 @@ impl MemberKey {
         self.0.serialize_pem()
     }
 
-    /// Writes it durably, with mode 0600.
+    /// Writes the private key durably, with mode 0600.
     pub fn write(&self, path: &Path) -> Result<(), IdentityError> {
         Ok(durable_file::write_with(path, self.pem().as_bytes(), Access::Owner)?)
     }

@@ -1,6 +1,7 @@
-//! Who a process is: the cluster's certificate authority, the certificates that it issues, and the
-//! TLS configurations made of them. TLS 1.3 with certificates on both sides, always (P8). It opens
-//! no connection and knows no service; `protocol::Service::admits` says what a role may do.
+//! The identity of a process: the cluster's certificate authority (CA), the certificates that it issues, and the TLS
+//! configurations built from them. Members always connect with TLS 1.3 and authenticate each other with certificates.
+//! This module opens no connections and knows nothing about services. `protocol::Service::admits` defines what each
+//! role may do.
 
 mod access_file;
 mod access_list;
@@ -43,20 +44,20 @@ use std::path::PathBuf;
 use crate::durable_file::DurableFileError;
 use crate::printable::ShellPath;
 
-/// Identity files that cannot be made or used. Every text says what to do.
+/// An error in creating or loading identity files. Where possible, the message says how to correct the problem.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file cannot be read or written.
     #[error("{0}; identities are made by `cairnctl cluster init` and named in [identity] of the configuration")]
     File(#[from] DurableFileError),
-    /// A file is no PEM of the expected kind.
+    /// A file does not contain PEM data of the expected kind.
     #[error("{path} holds no valid {expected}: {reason}; issue it again with cairnctl")]
     Content {
         /// The file.
         path: PathBuf,
-        /// What it should hold.
+        /// The kind of content that was expected.
         expected: &'static str,
-        /// Why it does not.
+        /// The reason why the content is invalid.
         reason: String,
     },
     /// A certificate does not name a member of a Cairn cluster.
@@ -65,24 +66,24 @@ pub enum IdentityError {
         /// What is wrong.
         reason: String,
     },
-    /// The files do not fit together.
+    /// The certificate does not match its key or its CA.
     #[error("{certificate} does not fit: {reason}; issue it again with cairnctl")]
     Mismatch {
         /// The certificate's file.
         certificate: PathBuf,
-        /// What does not fit.
+        /// A description of the mismatch.
         reason: String,
     },
-    /// The joining authority cannot issue a certificate that the cluster accepts.
+    /// The joining CA cannot issue a certificate that the cluster accepts.
     #[error(
         "the joining authority is unusable: {reason}; create a new one with `cairnctl cluster joining`, copy it to the \
          metadata servers and restart them one by one"
     )]
     Joining {
-        /// Why it cannot.
+        /// The reason why the CA is unusable.
         reason: String,
     },
-    /// Whoever reads the key can do what its owner can.
+    /// The private key is world-readable, so any local user could impersonate its owner.
     #[error("everybody on this machine can read the key {path}; run: chmod 600 {}", ShellPath(path))]
     Exposed {
         /// The key's file.
@@ -96,10 +97,10 @@ pub enum IdentityError {
         /// What is wrong.
         reason: String,
     },
-    /// The TLS library refused the material.
+    /// The TLS library rejected a certificate or key.
     #[error("cannot set up TLS: {0}")]
     Tls(#[from] rustls::Error),
-    /// A certificate could not be made.
+    /// A certificate could not be generated.
     #[error("cannot make a certificate: {0}")]
     Generate(#[from] rcgen::Error),
 }

@@ -1,5 +1,5 @@
-//! When the certificates of this process's peers expire, so that an administrator is warned in time. The transport notes
-//! the certificates that it has admitted.
+//! Tracks when the certificates of this process's peers expire, so that an administrator can be warned in time. The
+//! transport records each certificate that it admits.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,10 +10,11 @@ use super::certificate_name::peer_of_certificate;
 use super::period::Period;
 use crate::protocol::Role;
 
-/// Most peers that are remembered: the ones that connected last.
+/// The maximum number of peers that are remembered. The peer that connected least recently is evicted first.
 const PEERS: usize = 20_000;
 
-/// The ends of peers' certificates. One for each [`super::Identity`], shared by its server and its transport.
+/// The validity periods of peers' certificates. Each [`super::Identity`] has one instance, which its server and its
+/// transport share.
 #[derive(Debug, Default)]
 pub struct PeerCertificates {
     known: Mutex<Known>,
@@ -28,12 +29,12 @@ struct Known {
 #[derive(Debug)]
 struct Noted {
     period: Period,
-    /// Counts up with every connection.
+    /// The sequence number of the peer's latest connection.
     order: u64,
 }
 
 impl PeerCertificates {
-    /// Notes a certificate that TLS has verified.
+    /// Records a certificate that TLS has verified.
     pub(crate) fn note(&self, certificate: &CertificateDer<'_>) {
         let (Ok(peer), Some(period)) = (peer_of_certificate(certificate), Period::of(certificate)) else { return };
         let mut known = self.known.lock();
@@ -47,12 +48,13 @@ impl PeerCertificates {
         }
     }
 
-    /// Last second, since 1970, of the certificate that this peer showed when it connected last; None if it did not.
+    /// Returns the expiry, in seconds since 1970, of the certificate that this peer presented most recently. Returns
+    /// `None` if the peer is unknown.
     pub fn until_s(&self, role: Role, name: &str) -> Option<i64> {
         self.known.lock().peers.get(&(role, name.to_owned())).map(|noted| noted.period.until_s)
     }
 
-    /// What every peer showed when it connected last.
+    /// Returns the validity period of the certificate that each peer presented most recently.
     pub(super) fn periods(&self) -> BTreeMap<(Role, String), Period> {
         self.known.lock().peers.iter().map(|(peer, noted)| (peer.clone(), noted.period)).collect()
     }

@@ -1,4 +1,5 @@
-//! When a certificate is valid. TLS refuses it outside of this time, unless it is a trusted authority's.
+//! The validity period of a certificate. TLS rejects a certificate outside this period, unless it belongs to a trusted
+//! root CA.
 
 use std::fmt;
 
@@ -6,7 +7,7 @@ use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// First and last second of a certificate, since 1970.
+/// The first and last second of a certificate's validity, in seconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Period {
     /// First second.
@@ -16,20 +17,20 @@ pub struct Period {
 }
 
 impl Period {
-    /// What a certificate says; None for what is none.
+    /// Reads the validity period of a certificate. Returns `None` if the certificate cannot be parsed.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let validity = parsed.validity();
         Some(Self { from_s: validity.not_before.timestamp(), until_s: validity.not_after.timestamp() })
     }
 
-    /// Seconds until the end; negative after it.
+    /// Returns the number of seconds until expiry, which is negative once the certificate has expired.
     pub fn left_s(&self, now_s: i64) -> i64 {
         self.until_s.saturating_sub(now_s)
     }
 }
 
-/// A day as people write it: 2036-12-15, in UTC.
+/// Formats a Unix time as a UTC date, such as 2036-12-15.
 pub(super) struct Day(pub(super) i64);
 
 impl fmt::Display for Day {

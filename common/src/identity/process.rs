@@ -1,5 +1,5 @@
-//! A process's own identity. It follows its files while the process runs: a renewed certificate, and another authority,
-//! need no restart.
+//! The identity of the running process. The identity files are reloaded when they change, so a renewed certificate or a
+//! new CA takes effect without a restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::clock::Clock;
 use crate::config::IdentityFiles;
 use crate::transport::PeerIdentity;
 
-/// Between two looks whether the files have changed.
+/// The interval at which the files are polled for changes.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
-/// The identity of this process. Clones are the same one.
+/// The identity of this process. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Identity {
     peer: PeerIdentity,
@@ -29,11 +29,11 @@ pub struct Identity {
     gate: Arc<Gate>,
     files: IdentityFiles,
     renewed: Option<PathBuf>,
-    /// The state of the files when they were last read. Locked while they are read.
+    /// The state of the files when they were last read. The lock is held while the files are being read.
     stamps: Arc<Mutex<Vec<Stamp>>>,
 }
 
-/// When a file was written, and how long it is; None: it is not there.
+/// The modification time and length of a file, or `None` if the file does not exist.
 type Stamp = Option<(SystemTime, u64)>;
 
 impl Identity {
@@ -42,8 +42,7 @@ impl Identity {
         Self::load_with(files, None)
     }
 
-    /// The same with the certificate that the program has got since then (`client::keep_renewed`), if there is one and it
-    /// ends later.
+    /// Like `load`, but prefers the renewed certificate (`client::keep_renewed`) if it exists and expires later.
     pub fn load_renewed(files: &IdentityFiles, renewed: &Path) -> Result<Self, IdentityError> {
         Self::load_with(files, Some(renewed))
     }
@@ -62,8 +61,8 @@ impl Identity {
         })
     }
 
-    /// Follows the files, and says in time when a certificate ends. To be called once by each program, inside of its
-    /// runtime.
+    /// Starts the tasks that reload changed files and warn before the certificate expires. Each process must call this
+    /// once, inside its tokio runtime.
     pub fn watch(&self, clock: Arc<dyn Clock>) {
         let current = self.current.clone();
         tokio::spawn(ends::watch(move || current.get().ends.clone(), clock));
@@ -78,7 +77,8 @@ impl Identity {
         }
     }
 
-    /// Reads the files again if they have changed. Unusable files change nothing, because they may be half copied.
+    /// Reloads the files if they have changed. If they are unusable, the current credentials stay in use, because the
+    /// files may be only partly copied.
     pub fn refresh(&self) {
         let mut seen = self.stamps.lock();
         let stamps = stamps(&self.files, self.renewed.as_deref());
@@ -100,17 +100,17 @@ impl Identity {
         }
     }
 
-    /// What is needed to renew the certificate.
+    /// Returns the information that is needed to renew the certificate.
     pub fn renewable(&self) -> Option<Renewable> {
         Renewable::of(&self.current.get().chain[0])
     }
 
-    /// Cluster, role and name of this process.
+    /// Returns the cluster, role and name of this process.
     pub fn peer(&self) -> &PeerIdentity {
         &self.peer
     }
 
-    /// When the certificates end of those that this identity's server and transport talk to.
+    /// Returns the validity periods of the certificates of this identity's peers.
     pub fn peers(&self) -> &Arc<PeerCertificates> {
         &self.peers
     }
@@ -120,22 +120,22 @@ impl Identity {
         &self.gate
     }
 
-    /// When its certificate ends, and the authority's that signed it.
+    /// Returns the validity periods of this process's certificate and of the CA that signed it.
     pub fn ends(&self) -> CertificateEnds {
         self.current.get().ends.clone()
     }
 
-    /// All certificates that this process knows.
+    /// Returns all certificates that this process knows.
     pub fn known(&self) -> KnownCertificates {
         KnownCertificates { current: self.current.clone(), peers: self.peers.clone(), gate: self.gate.clone() }
     }
 
-    /// The certificates of the authorities.
+    /// Returns the certificates of the trusted CAs.
     pub fn trusted(&self) -> Vec<CertificateDer<'static>> {
         self.current.get().trusted.clone()
     }
 
-    /// Returns the trusted authorities as the text of a `ca.pem`.
+    /// Returns the trusted CAs in the format of a `ca.pem` file.
     pub fn trusted_pem(&self) -> String {
         let mut base64 = data_encoding::BASE64.specification();
         (base64.wrap.width, base64.wrap.separator) = (64, "\n".to_owned());
@@ -146,15 +146,15 @@ impl Identity {
         self.current.get().trusted.iter().map(pem).collect()
     }
 
-    /// Returns the first trusted authority with which a machine that joins can verify this server. While one authority
-    /// replaces another, that is the old one for as long as possible, because it also verifies the other servers.
+    /// Returns the pin of the first trusted CA with which a joining machine can verify this server. During a CA
+    /// rotation, this remains the old CA for as long as possible, because the old CA also verifies the other servers.
     pub fn pin(&self) -> Option<AuthorityPin> {
         let current = self.current.get();
         let shown = &current.handshake.own_for_guests.cert;
         current.trusted.iter().find(|authority| is_signed_by(shown, authority, UnixTime::now())).map(AuthorityPin::of)
     }
 
-    /// Returns whether a trusted authority has signed this certificate, which is given with its chain, and it is valid now.
+    /// Returns whether a certificate, given with its chain, was signed by a trusted CA and is currently valid.
     pub fn trusts(&self, certificate_pem: &str) -> bool {
         let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate_pem.as_bytes()).map_while(Result::ok).collect();
         self.current.get().trusted.iter().any(|authority| is_signed_by(&chain, authority, UnixTime::now()))
@@ -164,7 +164,8 @@ impl Identity {
         &self.current
     }
 
-    /// A secret that only this identity knows, the same in every life of the process, for one use.
+    /// Derives a secret from the private key, for the single purpose that `context` names. The secret stays the same
+    /// across restarts, and only a holder of the key can compute it.
     pub(crate) fn derived_secret(&self, context: &'static str) -> [u8; 32] {
         blake3::derive_key(context, self.current.get().key.secret_der())
     }

@@ -1,4 +1,4 @@
-//! What a program knows of its certificate when it wants the next one.
+//! The information that a process needs to renew its certificate.
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -24,19 +24,21 @@ impl Renewable {
         Some(Self { peer: peer_of_certificate(certificate).ok()?, period: Period::of(certificate)?, public_key })
     }
 
-    /// The key that it is for.
+    /// Returns the public key of the certificate.
     pub fn public_key(&self) -> &[u8] {
         &self.public_key
     }
 
-    /// From this second on, since 1970, it is time for the next one.
+    /// Returns the time at which renewal is due, in seconds since 1970.
     pub fn due_s(&self) -> i64 {
         let Period { from_s, until_s } = self.period;
-        // A renewed certificate keeps its first start, so its whole life can be much longer than one term.
+        // A renewed certificate keeps its original start date, so its lifetime can be much longer than the standard
+        // validity.
         until_s.saturating_sub(until_s.saturating_sub(from_s).min(Validity::MEMBER.until_s) / 2)
     }
 
-    /// Whether this certificate, PEM, is the same one for longer.
+    /// Returns whether the PEM certificate `next` is a renewal of this one: it has the same identity and key, and
+    /// expires later.
     pub fn is_followed_by(&self, next: &str) -> bool {
         let next = CertificateDer::from_pem_slice(next.as_bytes()).ok().and_then(|next| Self::of(&next));
         next.is_some_and(|next| {

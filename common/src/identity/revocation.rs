@@ -1,5 +1,5 @@
-//! The revocation of a name. Keys that the cluster has recorded are revoked individually; this covers the certificates that
-//! it has never seen.
+//! Revokes certificates by name. Keys that the cluster has recorded are revoked individually, and a revocation by name
+//! covers the certificates that the cluster has never seen.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,12 +13,12 @@ pub struct Revocation {
     pub role: Role,
     /// The name in the certificates.
     pub name: String,
-    /// The latest start of validity of such a certificate, in seconds since 1970.
+    /// Certificates whose validity starts at or before this time are revoked. The unit is seconds since 1970.
     pub valid_from_s: i64,
 }
 
 impl Revocation {
-    /// Covers everything that was issued until `now_s`.
+    /// Creates a revocation that covers all certificates issued up to `now_s`.
     pub fn now(role: Role, name: String, now_s: i64) -> Self {
         Self { role, name, valid_from_s: now_s + Validity::MEMBER.from_s }
     }

@@ -1,4 +1,5 @@
-//! The facts of a peer's certificate that decide whether the peer is admitted. TLS has verified the signatures before.
+//! The fields of a peer's certificate that determine whether the peer is admitted. TLS has already verified the
+//! signatures.
 
 use std::path::Path;
 
@@ -21,7 +22,7 @@ pub struct ShownCertificate {
     pub key: NamedKey,
     /// The start of its validity, in seconds since 1970.
     pub valid_from_s: i64,
-    /// The joining authority has signed it, whose key is on the metadata servers.
+    /// Whether the certificate was signed by the joining CA, whose key is on the metadata servers.
     pub is_delegated: bool,
 }
 
@@ -31,8 +32,8 @@ impl ShownCertificate {
         let peer = peer_of_certificate(certificate)?;
         let (_, parsed) = X509Certificate::from_der(certificate)
             .map_err(|error| IdentityError::Name { reason: error.to_string() })?;
-        // A certificate cannot lie about its issuer: the name must equal the subject of the authority whose key signed
-        // it, and the joining authority may not create further authorities.
+        // The issuer's name cannot be forged. It must equal the subject of the CA whose key signed the certificate, and
+        // the joining CA is not allowed to create further CAs.
         let joining = joining_name(peer.cluster);
         let is_delegated =
             parsed.issuer().iter_common_name().any(|name| name.as_str().is_ok_and(|name| name == joining));

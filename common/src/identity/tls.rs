@@ -1,5 +1,6 @@
-//! TLS configurations: version 1.3 only, aws-lc-rs named explicitly (never the process default),
-//! certificates on both sides, ALPN of the wire versions. No 0-RTT: a replayed change must not be.
+//! Builds TLS configurations. They allow only TLS 1.3, use certificates on both sides, and negotiate the wire version
+//! with ALPN. The crypto provider is always aws-lc-rs, never the process default. 0-RTT is disabled, because early data
+//! would allow a mutation to be replayed.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use super::handshake::{provider, server_verifier, signatures_of_tls13, trusting}
 use super::{AuthorityPin, Identity, IdentityError};
 use crate::protocol::WireVersion;
 
-/// Shakes hands with the certificates of the moment.
+/// Supplies the current certificates and verifiers to each handshake.
 #[derive(Debug)]
 struct Newest {
     current: Arc<Current>,
@@ -30,8 +31,9 @@ impl Newest {
     }
 }
 
-/// A server: shows its certificate, demands one of the cluster. One that admits guests lets in who shows none; such a peer
-/// has the role of a guest, and learns the authorities by which it knows the cluster.
+/// Returns the configuration of a server, which presents its certificate and requires a certificate of the cluster from
+/// its peers. If `admits_guests` is true, a peer without a certificate is accepted in the guest role, and the server
+/// also sends its CA certificates so that a guest can authenticate the cluster.
 pub fn server_config(identity: &Identity, admits_guests: bool) -> Result<ServerConfig, IdentityError> {
     let newest = Newest::of(identity, admits_guests);
     let mut config = ServerConfig::builder_with_provider(provider())
@@ -45,7 +47,7 @@ pub fn server_config(identity: &Identity, admits_guests: bool) -> Result<ServerC
     Ok(config)
 }
 
-/// A client: trusts the cluster's authorities only, shows its certificate.
+/// Returns the configuration of a client, which presents its certificate and trusts only the cluster's CAs.
 pub fn client_config(identity: &Identity) -> Result<ClientConfig, IdentityError> {
     let newest = Newest::of(identity, false);
     let mut config = ClientConfig::builder_with_provider(provider())
@@ -80,7 +82,7 @@ impl ClientCertVerifier for Newest {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // A member has one certificate, and shows that.
+        // A member has only one certificate, so it needs no hints to choose one.
         &[]
     }
 
@@ -111,7 +113,7 @@ impl ServerCertVerifier for Newest {
     signatures_of_tls13!();
 }
 
-/// Who has no certificate yet: trusts the cluster whose authority it was told of.
+/// Returns the configuration of a guest, which has no certificate yet and trusts only the pinned CA.
 pub fn guest_config(authority: AuthorityPin) -> Result<ClientConfig, IdentityError> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
@@ -122,7 +124,7 @@ pub fn guest_config(authority: AuthorityPin) -> Result<ClientConfig, IdentityErr
     Ok(config)
 }
 
-/// Verifies servers as usual, against an authority that they show themselves and whose hash is known.
+/// Verifies a server against a CA certificate that the server itself presents and whose hash matches the pin.
 #[derive(Debug)]
 struct PinnedAuthority(AuthorityPin);
 
@@ -145,7 +147,8 @@ impl ServerCertVerifier for PinnedAuthority {
     signatures_of_tls13!();
 }
 
-/// A client that shows no certificate, as a stranger would: every server refuses it. For tests.
+/// Returns the configuration of a client without a certificate, for tests. Every server that does not admit guests
+/// rejects it.
 pub fn client_config_without_certificate(authority: &CertificateDer<'static>) -> Result<ClientConfig, IdentityError> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?

@@ -1,5 +1,5 @@
-//! A list, and how it and a mode follow each other. The rules are Linux's (fs/posix_acl.c); the functions
-//! name theirs.
+//! An access control list (ACL) and its relation to the file mode. The rules are those of Linux (fs/posix_acl.c), and
+//! the comments name the corresponding kernel functions.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -12,16 +12,17 @@ const VERSION: u32 = 2;
 const HEADER_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 8;
 
-/// A valid list: the owner, the owning group and others once each, nobody twice, a mask where somebody is
-/// named, in the order of [`AclTag`]; users among themselves, and groups, in any.
+/// A valid ACL. It has exactly one entry each for the owner, the owning group and others, and it has a mask if it names
+/// any user or group. No user or group appears twice. The entries are in the order of [`AclTag`], but named users may
+/// be in any order among themselves, and so may named groups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PosixAcl {
     entries: Vec<AclEntry>,
 }
 
 impl PosixAcl {
-    /// Checks entries as posix_acl_valid does, and that nobody is named twice, which Linux leaves to
-    /// acl_valid(3).
+    /// Validates the entries as posix_acl_valid does. Also rejects duplicate users and groups, a check that Linux
+    /// leaves to acl_valid(3).
     pub fn new(entries: Vec<AclEntry>) -> Result<Self, AclError> {
         for entry in &entries {
             if entry.permissions > 7 {
@@ -51,8 +52,8 @@ impl PosixAcl {
         Ok(Self { entries })
     }
 
-    /// The list that an extended attribute's value is; None if it has no entries, which Linux takes for
-    /// the wish to have no list. posix_acl_from_xattr.
+    /// Parses the value of an extended attribute, as posix_acl_from_xattr does. Returns `None` if the value has no
+    /// entries, which Linux treats as a request to remove the ACL.
     pub fn from_xattr(value: &[u8]) -> Result<Option<Self>, AclError> {
         if value.len() > POSIX_ACL_MAX_BYTES {
             return Err(AclError::TooLarge(value.len()));
@@ -80,8 +81,8 @@ impl PosixAcl {
         if entries.is_empty() { Ok(None) } else { Self::new(entries).map(Some) }
     }
 
-    /// The value of its extended attribute: `{version u32}`, and for each entry
-    /// `{tag u16}{permissions u16}{id u32}`, little-endian. posix_acl_to_xattr.
+    /// Encodes the ACL as the value of an extended attribute, as posix_acl_to_xattr does. The format is `{version
+    /// u32}`, followed by `{tag u16}{permissions u16}{id u32}` for each entry, all little-endian.
     pub fn to_xattr(&self) -> Bytes {
         let mut value = BytesMut::with_capacity(HEADER_BYTES + ENTRY_BYTES * self.entries.len());
         value.put_u32_le(VERSION);
@@ -94,19 +95,19 @@ impl PosixAcl {
         value.freeze()
     }
 
-    /// Its entries, in order.
+    /// Returns the entries, in order.
     pub fn entries(&self) -> &[AclEntry] {
         &self.entries
     }
 
-    /// Whether it says nothing that the permission bits of a mode do not say.
+    /// Returns whether the ACL is fully equivalent to the permission bits of a mode.
     pub fn is_minimal(&self) -> bool {
-        // Somebody named comes with a mask.
+        // An ACL with named users or groups always has a mask, so checking for the mask is enough.
         !self.entries.iter().any(|entry| entry.tag == AclTag::Mask)
     }
 
-    /// The permission bits (0777) that go with it: the group's are those of the mask if there is one.
-    /// posix_acl_equiv_mode.
+    /// Returns the permission bits (0777) that correspond to the ACL, as posix_acl_equiv_mode does. If the ACL has a
+    /// mask, the group bits come from the mask.
     pub fn permission_bits(&self) -> u32 {
         let group = self.group_class();
         let bits = self.entries.iter().map(|entry| match entry.tag {
@@ -118,23 +119,25 @@ impl PosixAcl {
         bits.fold(0, |all, bits| all | bits)
     }
 
-    /// What chmod makes of it: the entries that the permission bits show become them. posix_acl_chmod.
+    /// Returns the ACL after a chmod, as posix_acl_chmod does. The entries that correspond to the permission bits take
+    /// their values from `mode`.
     pub fn with_permission_bits(&self, mode: u32) -> Self {
         self.each_shown(|_, bits| bits, mode)
     }
 
-    /// The access list of what is made with a mode in a directory of which this is the default list: the
-    /// mode takes permissions away, and the umask does not count. posix_acl_create.
+    /// Returns the access ACL of an inode that is created with `mode` in a directory that has this default ACL, as
+    /// posix_acl_create does. The mode can only remove permissions, and the umask is ignored.
     pub fn inherited(&self, mode: u32) -> Self {
         self.each_shown(|permissions, bits| permissions & bits, mode)
     }
 
-    /// The entry that the group's bits of a mode show.
+    /// Returns the tag of the entry that corresponds to the group bits of the mode.
     fn group_class(&self) -> AclTag {
         if self.is_minimal() { AclTag::GroupObj } else { AclTag::Mask }
     }
 
-    /// Changes the three entries that a mode shows: `change` is given the entry's permissions and the mode's.
+    /// Updates the three entries that correspond to the permission bits. `change` receives the entry's permissions and
+    /// the matching bits of `mode`.
     fn each_shown(&self, change: impl Fn(u8, u8) -> u8, mode: u32) -> Self {
         let group = self.group_class();
         let entries = self.entries.iter().map(|entry| {

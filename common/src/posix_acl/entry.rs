@@ -1,27 +1,27 @@
-//! One line of a list.
+//! One entry of an access control list (ACL).
 
-/// Whom an entry is about. In the order in which a list has them.
+/// The user or group that an entry applies to. The variants are in the order in which they appear in an ACL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AclTag {
     /// ACL_USER_OBJ: the owner.
     UserObj,
-    /// ACL_USER: a user, by number.
+    /// ACL_USER: the user with this ID.
     User(u32),
     /// ACL_GROUP_OBJ: the owning group.
     GroupObj,
-    /// ACL_GROUP: a group, by number.
+    /// ACL_GROUP: the group with this ID.
     Group(u32),
-    /// ACL_MASK: the most that named users, the owning group and named groups get.
+    /// ACL_MASK: the maximum permissions of named users, the owning group and named groups.
     Mask,
-    /// ACL_OTHER: everybody else.
+    /// ACL_OTHER: all other users.
     Other,
 }
 
-/// Number that stands for nobody: in the entries that name nobody.
+/// The ID in entries that do not name a user or group.
 const UNDEFINED_ID: u32 = u32::MAX;
 
 impl AclTag {
-    /// Its number in Linux's `<linux/posix_acl.h>`, and whom it names.
+    /// Returns the tag's value in Linux's `<linux/posix_acl.h>`, and the user or group ID.
     pub(super) fn to_wire(self) -> (u16, u32) {
         match self {
             Self::UserObj => (0x01, UNDEFINED_ID),
@@ -33,7 +33,8 @@ impl AclTag {
         }
     }
 
-    /// The reverse; None for what Linux does not know. Numbers of entries that name nobody are ignored.
+    /// Decodes a tag and an ID. Returns `None` for a combination that Linux rejects. The ID is ignored for tags that do
+    /// not name a user or group.
     pub(super) fn of_wire(tag: u16, id: u32) -> Option<Self> {
         match tag {
             0x01 => Some(Self::UserObj),
@@ -46,17 +47,17 @@ impl AclTag {
         }
     }
 
-    /// Whether it names a user or a group.
+    /// Returns whether the tag names a user or a group.
     pub(super) fn is_named(self) -> bool {
         matches!(self, Self::User(_) | Self::Group(_))
     }
 }
 
-/// Whom an entry is about, and what they may do.
+/// The permissions of one user, group or class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AclEntry {
-    /// Whom.
+    /// The user, group or class that the entry applies to.
     pub tag: AclTag,
-    /// Read 4, write 2, execute (search) 1.
+    /// The permission bits: 4 for read, 2 for write, and 1 for execute or search.
     pub permissions: u8,
 }

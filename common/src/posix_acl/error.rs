@@ -1,38 +1,39 @@
-//! Why bytes are no access control list.
+//! The errors of parsing and validating an access control list (ACL).
 
 use crate::limits::POSIX_ACL_MAX_BYTES;
 use crate::protocol::FsError;
 
-/// What is wrong with a list.
+/// The reason why an ACL is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AclError {
-    /// More than [`POSIX_ACL_MAX_BYTES`].
+    /// The value is larger than [`POSIX_ACL_MAX_BYTES`].
     #[error("{0} bytes, and at most {POSIX_ACL_MAX_BYTES} are kept")]
     TooLarge(usize),
-    /// Not a header and whole entries.
+    /// The value does not consist of a header and a whole number of entries.
     #[error("{0} bytes are no header of 4 and entries of 8")]
     Length(usize),
-    /// Not version 2.
+    /// The format version is not 2.
     #[error("version {0}, and only 2 is known")]
     Version(u32),
-    /// A tag that Linux does not know, or one that has to name somebody and does not.
+    /// A tag is unknown to Linux, or it requires a user or group ID and has none.
     #[error("an entry has tag {tag:#x} and id {id}")]
     Tag {
         /// The tag's number.
         tag: u16,
-        /// The id beside it.
+        /// The user or group ID of the entry.
         id: u32,
     },
-    /// Other bits than read, write and execute.
+    /// An entry has permission bits other than read, write and execute.
     #[error("an entry has permissions {0:#o}")]
     Permissions(u16),
-    /// Entries do not come in the order of their tags, or one that there may be once is there twice.
+    /// The entries are not in the order of their tags, or a tag that must be unique appears twice.
     #[error("entry {0} is out of order")]
     Order(usize),
     /// A user or group is named twice.
     #[error("somebody is named twice")]
     Duplicate,
-    /// The owner, the owning group or others are missing; or the mask, with somebody named.
+    /// The entry for the owner, the owning group or others is missing, or the ACL names a user or group but has no
+    /// mask.
     #[error("an entry that a list must have is missing")]
     Missing,
 }

@@ -1,21 +1,21 @@
-//! Which of an inode's two lists.
+//! The two kinds of access control list (ACL) that an inode can have.
 
 use serde::{Deserialize, Serialize};
 
-/// Which list.
+/// The kind of an ACL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AclKind {
-    /// Who may use the inode.
+    /// The ACL that controls access to the inode.
     Access,
-    /// Of a directory: what is made in it begins with this one.
+    /// The ACL of a directory that new inodes in it inherit.
     Default,
 }
 
 impl AclKind {
-    /// Both.
+    /// Both kinds.
     pub const ALL: [Self; 2] = [Self::Access, Self::Default];
 
-    /// Name of the extended attribute that shows it.
+    /// Returns the name of the extended attribute that exposes this kind of ACL.
     pub const fn xattr_name(self) -> &'static str {
         match self {
             Self::Access => "system.posix_acl_access",
@@ -23,7 +23,7 @@ impl AclKind {
         }
     }
 
-    /// The list that an extended attribute shows, if it shows one.
+    /// Returns the kind of ACL that an extended attribute exposes, if any.
     pub fn of_xattr(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.xattr_name().as_bytes() == name)
     }

@@ -1,6 +1,7 @@
-//! Access control lists of POSIX 1003.1e draft 17 as Linux keeps them (acl(5)): the lists themselves, the
-//! bytes of their extended attributes, and how they and the permission bits of a mode follow each other.
-//! Pure. Who may do what under a list is decided by the kernel of each mount.
+//! Access control lists (ACLs) of POSIX 1003.1e draft 17, as Linux implements them (acl(5)). This module defines the
+//! lists, their encoding as extended attributes, and their relation to the permission bits of the file mode. It
+//! contains only pure functions and checks no permissions. The kernel of each client machine enforces ACLs for its
+//! users.
 
 mod acl;
 mod entry;

@@ -1,5 +1,6 @@
-//! A log of who did what, in files of its own: bounded, and never in the way of what it tells of. Lines beyond
-//! their author's quota go to `FILE.overflow`, which is rotated separately.
+//! The audit log, which records operations together with the client and user that performed them. It is written to
+//! separate files of bounded size, and never delays the operations that it records. Lines that exceed their author's
+//! quota go to `FILE.overflow`, which is rotated separately.
 
 use std::fmt::{self, Display, Formatter};
 use std::fs::{File, OpenOptions};
@@ -18,28 +19,28 @@ use super::audit_quota::Quotas;
 use super::metric_names::AUDIT_LOST;
 use crate::durable_file;
 
-/// A file is put aside at this size, and so many old ones are kept: `FILE.1` is the newest.
+/// The size at which a file is rotated. `OLD_FILES` rotated files are kept, of which `FILE.1` is the newest.
 const FILE_BYTES: u64 = 64 << 20;
 const OLD_FILES: u32 = 8;
-/// The bytes that may wait for the disk. Further lines are counted and lost.
+/// The maximum number of bytes that may be queued for writing. Further lines are dropped and counted in a metric.
 const QUEUE_BYTES: usize = 64 << 20;
-/// Lines beyond a quota are queued only up to this size, which leaves room for the lines of others.
+/// Lines that exceed a quota are queued only up to this size, which leaves space for the lines of other authors.
 const OVERFLOW_QUEUE_BYTES: usize = QUEUE_BYTES / 2;
 
-/// Something that was done.
+/// An audited operation.
 #[derive(Clone, Debug)]
 pub struct Deed {
-    /// In one word: "removed".
+    /// The operation as one word, such as "removed".
     pub did: &'static str,
-    /// To what: a path.
+    /// The path that the operation was applied to.
     pub what: Vec<u8>,
-    /// For a rename the new path, for rights the new ones.
+    /// The new path of a rename, or the new permissions of a permission change.
     pub to: Option<Vec<u8>>,
     /// The name in the certificate.
     pub certificate: String,
-    /// Where the mount is.
+    /// The client's network address.
     pub from: Option<SocketAddr>,
-    /// The user, as the mount's machine says.
+    /// The user ID, as reported by the client.
     pub user: Option<u32>,
     /// False if the server cannot tell whether the change was made.
     pub is_confirmed: bool,
@@ -73,13 +74,13 @@ impl Display for Deed {
     }
 }
 
-/// A line that waits for the disk.
+/// A line that is queued for writing.
 struct Line {
     text: String,
     is_overflow: bool,
 }
 
-/// Writes on a thread of its own, which ends with it.
+/// An open audit log. A dedicated thread writes the lines, and exits after this value is dropped.
 #[derive(Debug)]
 pub struct AuditLog {
     /// The queue is bounded by `queued_bytes`.
@@ -89,7 +90,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Goes on with a file, or begins it: only its owner may read it.
+    /// Opens a log file for appending. A new file is created with mode 0600.
     pub fn open(path: &Path) -> io::Result<Self> {
         let mut writer = Writer { main: Files::open(path.to_owned(), FILE_BYTES)?, overflow: None, fails: false };
         let (log, lines) = Self::without_writer();
@@ -108,7 +109,7 @@ impl AuditLog {
         (Self { queue, queued_bytes: Arc::default(), quotas: Mutex::default() }, lines)
     }
 
-    /// Notes a deed; does not wait for the disk.
+    /// Queues a line for an operation, without waiting for the disk.
     pub fn note(&self, deed: &Deed) {
         self.note_at(OffsetDateTime::now_utc(), deed);
     }
@@ -129,7 +130,7 @@ impl AuditLog {
 /// The state of the writing thread.
 struct Writer {
     main: Files,
-    /// Created with its first line.
+    /// The overflow file, which is opened when the first line for it arrives.
     overflow: Option<Files>,
     fails: bool,
 }
@@ -155,7 +156,7 @@ impl Writer {
     }
 }
 
-/// The file and the old ones beside it.
+/// A log file and its rotated predecessors.
 struct Files {
     path: PathBuf,
     file: File,
@@ -173,7 +174,7 @@ impl Files {
     fn write(&mut self, line: &str) -> io::Result<()> {
         if self.bytes + line.len() as u64 > self.most_bytes {
             for number in (1..OLD_FILES).rev() {
-                // The newer ones may not be there yet.
+                // Errors are ignored because some of the rotated files may not exist yet.
                 let _ = durable_file::rename(&self.with_suffix(number), &self.with_suffix(number + 1));
             }
             durable_file::rename(&self.path, &self.with_suffix(1)).map_err(io::Error::other)?;

@@ -1,5 +1,5 @@
-//! Daily quotas for the main audit log, which keep one user or one client from rotating the history of the others away.
-//! They are counted in memory and start again with the server.
+//! Daily quotas for the main audit log. They prevent one user or client from writing so much that the history of the
+//! others is rotated out. Usage is counted in memory and is reset when the server restarts.
 
 use std::collections::BTreeMap;
 

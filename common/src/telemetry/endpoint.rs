@@ -1,5 +1,5 @@
-//! The HTTP endpoint of a program: health checks, pages for people if the program has some, and metrics for Prometheus
-//! at every other path. No request changes anything.
+//! The HTTP endpoint of a daemon. It serves health checks, status pages if the daemon has any, and Prometheus metrics
+//! at every other path. All requests are read-only.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -22,7 +22,7 @@ use crate::printable::Printable;
 /// The response to a request for a page under a host name that is not this machine's.
 const UNKNOWN_HOST: &str = "The status page is not served under this host name. Use the server's IP address, or add the \
                             name to `status_page_hosts` in its configuration.\n";
-/// What scripts of a page may do: talk to this endpoint.
+/// The content security policy of the pages. Their scripts may connect only to this endpoint.
 const PAGE_RIGHTS: &str = "default-src 'none'; connect-src 'self'; img-src data:; script-src 'unsafe-inline'; \
                            style-src 'unsafe-inline'; frame-ancestors 'none'";
 
@@ -32,28 +32,28 @@ pub enum TelemetryError {
     /// The address cannot be bound.
     #[error("cannot serve metrics on {address}: {source}; change `metrics` in the configuration, or leave it out")]
     Bind {
-        /// Where.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// Why not.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// `telemetry::init` was not called, or another recorder was there before.
+    /// `telemetry::init` was not called, or another metrics recorder was already installed.
     #[error("metrics are not recorded in this process: telemetry::init must come first")]
     NotInstalled,
 }
 
 /// A page.
 pub struct Page {
-    /// Its type, for the header.
+    /// The value of the `Content-Type` header.
     pub content_type: &'static str,
-    /// Its text.
+    /// The response body.
     pub body: String,
 }
 
-/// What a program shows beside its metrics.
+/// The pages that a daemon serves in addition to its metrics.
 #[async_trait]
 pub trait Pages: Send + Sync + 'static {
-    /// The page at a path. None: there is none, and the metrics are the answer.
+    /// Returns the page at `path`, or `None` if there is no such page, in which case the metrics are served.
     async fn page(&self, path: &str) -> Option<Page>;
 }
 
@@ -61,11 +61,11 @@ pub trait Pages: Send + Sync + 'static {
 #[derive(Default)]
 struct Routes {
     health: Health,
-    /// Set once, when the program has begun to serve.
+    /// The pages and the allowed host names. They are set once, when the daemon has started serving.
     pages: OnceLock<(Arc<dyn Pages>, Option<HostNames>)>,
 }
 
-/// The running endpoint; ends when dropped.
+/// A running endpoint, which stops when this value is dropped.
 pub struct MetricsServer {
     local_address: SocketAddr,
     routes: Arc<Routes>,
@@ -86,14 +86,15 @@ impl MetricsServer {
         self.routes.health.clone()
     }
 
-    /// The bound address, with the real port.
+    /// Returns the bound address, including the port that was actually assigned.
     pub fn local_address(&self) -> SocketAddr {
         self.local_address
     }
 
-    /// From here on it shows these pages, too: under the names of this machine and `hosts`, or under any name if that is None.
+    /// Starts serving the given pages. They are served under this machine's host names and those in `hosts`, or under
+    /// any name if `hosts` is `None`.
     pub fn show(&self, pages: Arc<dyn Pages>, hosts: Option<&[String]>) {
-        // A program has one set of them.
+        // A daemon has only one set of pages, so a second call is ignored.
         let _ = self.routes.pages.set((pages, hosts.map(HostNames::of_this_machine)));
     }
 }
@@ -151,7 +152,7 @@ fn checked(result: Result<(), String>) -> (StatusCode, Page) {
     }
 }
 
-/// Metrics are served wherever there is no page, and also at the root unless a browser asks.
+/// Serves the page at the request's path, or the metrics if there is none. At `/`, only browsers get the page.
 async fn page_or_metrics(routes: &Routes, request: &Parts) -> (StatusCode, Page) {
     let values = |name: header::HeaderName| {
         let values = request.headers.get_all(name).into_iter();
@@ -163,7 +164,7 @@ async fn page_or_metrics(routes: &Routes, request: &Parts) -> (StatusCode, Page)
         && let Some((pages, names)) = routes.pages.get()
         && let Some(page) = pages.page(path).await
     {
-        // Browsers always send the header.
+        // A request without a `Host` header is accepted, because browsers always send one.
         let mut hosts = values(header::HOST).chain(request.uri.host().map(str::to_owned));
         return match names.as_ref().is_none_or(|names| hosts.all(|host| names.accept(&host))) {
             true => (StatusCode::OK, page),

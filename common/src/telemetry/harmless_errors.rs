@@ -1,7 +1,7 @@
 //! Drops a message that the FUSE library logs as an error although nothing has failed.
 //!
-//! The kernel rejects a reply with ENOENT when it does not wait for that reply: after an unmount, or when the reply is
-//! to the notice that an application was interrupted. Every other failure to send a reply stays in the log.
+//! The kernel rejects a reply with ENOENT if it is not waiting for that reply. This happens after an unmount, and for
+//! the reply to an interrupt request. Every other failure to send a reply is still logged.
 
 use std::fmt::Debug;
 

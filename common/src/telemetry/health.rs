@@ -1,4 +1,4 @@
-//! Whether a program is alive, and whether it can do its job. The HTTP endpoint reports this at `/healthz` and `/readyz`.
+//! Liveness and readiness checks, which the HTTP endpoint reports at `/healthz` and `/readyz`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::http_server::REQUEST_TIMEOUT;
 use crate::service_notify::Probe;
 
-/// A check that takes longer has failed.
+/// A check fails if it takes longer than this.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const _: () = assert!(CHECK_TIMEOUT.as_secs() < REQUEST_TIMEOUT.as_secs(), "the response must still be sent");
 /// The result of the probes is reused for this long, so that requests cannot keep the probed threads busy.
@@ -20,7 +20,7 @@ const RESULT_LIFETIME: Duration = Duration::from_secs(1);
 type Verdict = Result<(), String>;
 type Check = Arc<dyn Fn() -> BoxFuture<'static, Verdict> + Send + Sync>;
 
-/// The health of this program. Clones share it. At first the program is alive and not ready.
+/// The health state of this process, which clones share. Initially the process is alive but not ready.
 #[derive(Clone, Default)]
 pub struct Health(Arc<Checks>);
 
@@ -28,12 +28,12 @@ pub struct Health(Arc<Checks>);
 struct Checks {
     readiness: Mutex<Option<Check>>,
     probes: Mutex<Vec<Probe>>,
-    /// Locked while the probes run.
+    /// The time and result of the last round of probes. The lock is held while the probes run.
     probed: tokio::sync::Mutex<Option<(Instant, Verdict)>>,
 }
 
 impl Health {
-    /// From now on, this check decides whether the program is ready. Its error is the reason for the administrator.
+    /// Sets the readiness check. The error that the check returns is shown to the administrator as the reason.
     pub fn ready_if<F>(&self, check: impl Fn() -> F + Send + Sync + 'static)
     where
         F: Future<Output = Result<(), String>> + Send + 'static,
@@ -41,17 +41,17 @@ impl Health {
         *self.0.readiness.lock() = Some(Arc::new(move || Box::pin(check())));
     }
 
-    /// From now on, the program is not ready for this reason.
+    /// Marks the process as not ready, for the given reason.
     pub fn not_ready(&self, reason: &'static str) {
         self.ready_if(move || async move { Err(reason.to_owned()) });
     }
 
-    /// From now on, the program is alive only while these probes respond.
+    /// Sets the liveness probes. The process counts as alive only while all of them respond.
     pub fn alive_if(&self, probes: &[Probe]) {
         *self.0.probes.lock() = probes.to_vec();
     }
 
-    /// Marks the program as stopping, and releases everything that the checks refer to.
+    /// Marks the process as stopping, and releases everything that the checks refer to.
     pub fn stopping(&self) {
         self.not_ready("the program is stopping");
         self.alive_if(&[]);

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 /// Domains that are reserved for private use and cannot be registered.
 const PRIVATE_DOMAINS: [&str; 4] = [".localhost", ".local", ".internal", ".home.arpa"];
 
-/// The qualified names of this machine and the configured ones, in lower case.
+/// The fully qualified names of this machine and the configured names, in lowercase.
 pub(super) struct HostNames(Vec<String>);
 
 impl HostNames {

@@ -18,18 +18,18 @@ use tokio::task::JoinHandle;
 
 /// The longest time from accepting a connection to closing it.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most connections that are kept open. The rest of the program needs its file descriptors.
+/// The maximum number of open connections. The limit keeps file descriptors available for the rest of the process.
 const MAX_CONNECTIONS: usize = 64;
 /// The largest request, in bytes. Bodies are not read.
 const REQUEST_BYTES: usize = 8 << 10;
 
-/// Serves connections until it is dropped.
+/// Serves connections until the returned future is dropped.
 pub(super) async fn serve<H, F>(listener: TcpListener, handler: H)
 where
     H: Fn(Request<Incoming>) -> F + Clone + Send + 'static,
     F: Future<Output = Response<Full<Bytes>>> + Send + 'static,
 {
-    // The oldest comes first.
+    // The open connections, oldest first.
     let mut open: Vec<(IpAddr, JoinHandle<()>)> = Vec::new();
     loop {
         match listener.accept().await {
@@ -39,7 +39,7 @@ where
                 if open.len() > MAX_CONNECTIONS {
                     let (_, task) = open.remove(to_close(&open));
                     task.abort();
-                    // The descriptor is closed when the task has ended.
+                    // Wait for the task to end, because only then is its descriptor closed.
                     let _ = task.await;
                 }
             }
@@ -73,8 +73,8 @@ where
     })
 }
 
-/// Selects the oldest connection of the address that has the most. Refusing new connections instead would let idle ones
-/// lock out a scraper.
+/// Selects the connection to close: the oldest one from the address with the most connections. If new connections were
+/// rejected instead, idle connections could lock out a metrics scraper.
 fn to_close<T>(open: &[(IpAddr, T)]) -> usize {
     let count = |address: IpAddr| open.iter().filter(|(other, _)| *other == address).count();
     (0..open.len()).min_by_key(|index| Reverse(count(open[*index].0))).unwrap_or_default()

@@ -1,8 +1,14 @@
-//! Log lines: one per event, on stderr, with UTC time. `CAIRN_LOG` filters as `RUST_LOG` does
-//! elsewhere (`info`, `debug`, `cairn_common=trace,info`); `CAIRN_LOG_FORMAT=json` makes JSON lines.
+//! Sets up logging. Each event is written to stderr as one line with a UTC timestamp. `CAIRN_LOG` sets the filter, in
+//! the syntax of `RUST_LOG` (`info`, `debug`, `cairn_common=trace,info`), and `CAIRN_LOG_FORMAT=json` selects JSON
+//! lines.
 //!
-//! Levels: error, somebody must act; warn, the system coped but an operator wants to know; info,
-//! changes of state (start, leader, members); debug, single requests; trace, packets and entries.
+//! The levels are used as follows:
+//!
+//! - error: an operator must act.
+//! - warn: the system handled a problem that an operator should know about.
+//! - info: the state changed, for example at startup or when the leader or the membership changes.
+//! - debug: individual requests.
+//! - trace: individual packets and Raft log entries.
 
 use std::io::{self, Write};
 
@@ -17,13 +23,13 @@ use super::harmless_errors::HarmlessErrors;
 use super::{panics, prometheus, stderr};
 use crate::printable::{Printable, PrintableJson};
 
-/// openraft warns twice for every entry that it cannot bring to a dead member: 60,000 lines a minute
-/// that say what the status says.
+/// The default filter suppresses openraft's replication warnings. openraft logs two for every entry that it cannot send
+/// to a dead member, which amounts to 60,000 lines per minute about a failure that the status already shows.
 const DEFAULT_FILTER: &str = "info,openraft::core::heartbeat=error,openraft::replication=error,\
                               openraft::engine::handler::replication_handler=error";
 
-/// Starts logging and counting; every program calls it first. `program` and `name` go into the first
-/// line and into every metric as labels. A second call in the same process changes nothing.
+/// Starts logging and metrics. Every daemon calls this first. `program` and `name` appear in the first log line and as
+/// labels on every metric. A second call in the same process has no effect.
 pub fn init(program: &'static str, name: &str) {
     let wish = std::env::var("CAIRN_LOG").unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
     let (filter, invalid) = match EnvFilter::try_new(&wish) {

@@ -1,6 +1,7 @@
-//! Every metric of the system: name, kind, unit, meaning. A name is used through its constant only,
-//! and is stable once released. Units are base units, in the name: `_seconds`, `_bytes`; counters end
-//! in `_total`. Labels are few and bounded: never a path, an inode or a request id.
+//! Defines the name, kind, unit and description of every metric. Code refers to a metric only through its constant, and
+//! a name never changes once it is released. Metrics use base units, which appear in the name (`_seconds`, `_bytes`),
+//! and counters end in `_total`. Labels must have few possible values, so they never contain a path, an inode number or
+//! a request ID.
 
 use std::time::Duration;
 
@@ -125,19 +126,20 @@ metrics! {
     REPAIR_FAILURES = "cairn_repair_failures_total", Counter, Count, "Copies that failed and will be tried again.";
 }
 
-/// Every metric.
+/// Returns the names of all metrics.
 pub fn all() -> impl Iterator<Item = &'static str> {
     ALL.iter().map(|(name, ..)| *name)
 }
 
-/// Counters without labels that this program may raise one day: an alert on an increase needs to have seen them before.
+/// Initializes the given counters, which have no labels, to zero. An alert on an increase works only if the counter was
+/// exported before its first increment.
 pub fn begin_at_zero(counters: &[&'static str]) {
     for name in counters {
         metrics::counter!(*name).increment(0);
     }
 }
 
-/// Tells the recorder units and help texts.
+/// Registers the units and help texts with the recorder.
 pub(super) fn describe() {
     for (name, kind, unit, help) in ALL {
         match kind {
@@ -148,7 +150,7 @@ pub(super) fn describe() {
     }
 }
 
-/// The label of a service.
+/// Returns the metric label of a service.
 pub fn service_label(service: Service) -> &'static str {
     match service {
         Service::Metadata => "metadata",
@@ -160,7 +162,7 @@ pub fn service_label(service: Service) -> &'static str {
     }
 }
 
-/// Counts a request that this server answered.
+/// Records a request that this server handled.
 pub(crate) fn record_request(service: Service, ok: bool, took: Duration) {
     let outcome = if ok { "ok" } else { "error" };
     metrics::counter!(REQUESTS, "service" => service_label(service), "outcome" => outcome).increment(1);

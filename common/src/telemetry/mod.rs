@@ -1,4 +1,5 @@
-//! Seeing: log lines on stderr, metrics for Prometheus, health checks. Nothing here may fail a request or block one.
+//! Observability: log lines on stderr, Prometheus metrics and health checks. Nothing in this module may block a request
+//! or make it fail.
 
 mod audit_log;
 mod audit_quota;

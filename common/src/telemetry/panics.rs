@@ -1,5 +1,5 @@
-//! A panic is a defect of the program. It ends one request or one round of background work and nothing else, so
-//! it must be seen here: a log line with its place, and a counter.
+//! Logs each panic with its source location, and counts it in a metric. A panic indicates a bug, but it aborts only one
+//! request or one round of background work, so it would otherwise go unnoticed.
 
 use std::backtrace::Backtrace;
 use std::panic::PanicHookInfo;
@@ -7,7 +7,7 @@ use std::panic::PanicHookInfo;
 use super::metric_names::PANICS;
 use super::stderr;
 
-/// From now on panics of this process are logged and counted, also those that are caught.
+/// Installs a hook that logs and counts all panics of this process, including those that are caught.
 pub(super) fn log_and_count(json: bool) {
     std::panic::set_hook(Box::new(move |info| {
         let thread = std::thread::current();
@@ -17,7 +17,8 @@ pub(super) fn log_and_count(json: bool) {
             tracing::error!(thread, place, message, "a defect: what was under way here has ended\n{backtrace}");
         } else {
             tracing::error!(thread, place, message, "a defect: what was under way here has ended");
-            // The log would escape the line breaks. A backtrace contains no text from outside the program.
+            // The backtrace is printed directly because the log would escape its line breaks. This is safe because it
+            // contains no untrusted text.
             stderr::print_error(backtrace);
         }
         metrics::counter!(PANICS).increment(1);

@@ -1,5 +1,5 @@
-//! The recorder of metrics, which Prometheus's text is made of. It is installed by `telemetry::init`, before the first
-//! metric is made.
+//! The metrics recorder, which produces the Prometheus text format. `telemetry::init` installs it before the first
+//! metric is recorded.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -8,13 +8,13 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
 use super::metric_names;
 
-/// Histograms are folded this often, which bounds what they keep.
+/// The interval at which histogram samples are aggregated into buckets, which bounds their memory use.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// From a tenth of a millisecond (a cached answer) to half a minute (the longest wait for a quorum).
+/// The buckets for durations, from 0.1 ms (a cached response) to 30 s (the longest wait for a quorum).
 const SECONDS_BUCKETS: [f64; 17] =
     [1e-4, 2e-4, 5e-4, 1e-3, 2e-3, 5e-3, 1e-2, 2e-2, 5e-2, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0];
-/// Powers of two: sizes of batches.
+/// The buckets for batch sizes, which are powers of two.
 const COUNT_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0];
 
 static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
@@ -38,8 +38,9 @@ pub(super) fn install(program: &'static str, name: &str) {
     }
 }
 
-/// A histogram keeps every measurement until it is folded. So this happens whether anybody asks for the metrics or
-/// not, and on a thread of its own: a runtime that is busy measures the most.
+/// Starts a thread that periodically aggregates histogram samples. A histogram keeps every sample until it is
+/// aggregated, so this must happen even if the metrics are never scraped. It uses a dedicated thread because the
+/// runtime produces the most samples when it is busiest.
 fn fold_regularly(handle: PrometheusHandle) {
     let folding = move || {
         loop {
@@ -52,12 +53,12 @@ fn fold_regularly(handle: PrometheusHandle) {
     }
 }
 
-/// Whether the recorder of this process is ours.
+/// Returns whether this module's recorder is the global recorder of the process.
 pub(super) fn is_installed() -> bool {
     HANDLE.get().is_some()
 }
 
-/// All metrics as Prometheus reads them.
+/// Renders all metrics in the Prometheus text format.
 pub(super) fn render() -> String {
     HANDLE.get().map(PrometheusHandle::render).unwrap_or_default()
 }

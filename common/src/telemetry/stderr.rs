@@ -1,6 +1,6 @@
-//! Standard error as the place of the log. If it is connected to the journal, every line begins with its priority, as
-//! in `<3>`, which the journal removes and stores (sd-daemon(3)). The journal's native protocol would also carry the
-//! priority, but `journalctl` does not show the fields of such an entry unless it is asked to.
+//! Writes log output to standard error. If standard error is connected to the journal, every line starts with a
+//! priority prefix such as `<3>`, which the journal removes and stores as the line's priority (sd-daemon(3)). The
+//! journal's native protocol is not used, because `journalctl` hides the fields of native entries by default.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -11,8 +11,8 @@ use tracing::Level;
 
 use crate::printable::PrintableLines;
 
-/// The environment variable that identifies the stream to the journal. Child processes inherit it even if their output
-/// is redirected, so it counts only if it matches standard error.
+/// The environment variable that identifies the stream that is connected to the journal. Child processes inherit it
+/// even if their output is redirected, so it is honored only if it matches standard error.
 pub const JOURNAL_STREAM: &str = "JOURNAL_STREAM";
 
 static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
@@ -32,7 +32,7 @@ pub fn print_error(text: impl Display) {
     let _ = write_lines(Level::ERROR, &PrintableLines(text).to_string());
 }
 
-/// Does the same for a warning.
+/// Like `print_error`, but for a warning.
 pub fn print_warning(text: impl Display) {
     let _ = write_lines(Level::WARN, &PrintableLines(text).to_string());
 }

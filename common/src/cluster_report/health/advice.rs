@@ -8,7 +8,7 @@ use crate::cluster_report::text::{duration, some_of};
 const RULE: &str = "other chunk servers take over from one that has been down for 10 minutes, if as many are up as there \
                     are replicas";
 
-/// Says what happens to missing copies and when, or what is needed first.
+/// Describes when missing replicas will be repaired, or what the repair needs first.
 pub(super) fn repair(report: &Report) -> String {
     let Some(repair) = &report.repair else { return format!("missing copies are repaired automatically; {RULE}") };
     match repair.state {
@@ -39,7 +39,7 @@ pub(super) fn repair(report: &Report) -> String {
     }
 }
 
-/// Says when other chunk servers take over from those that are down.
+/// Describes when other chunk servers take over from those that are down.
 pub(super) fn takeover(report: &Report) -> String {
     let Some(repair) = &report.repair else { return RULE.to_owned() };
     match repair.begins_in_s {
@@ -52,7 +52,7 @@ pub(super) fn takeover(report: &Report) -> String {
     }
 }
 
-/// Says how to add a chunk server.
+/// Describes how to add a chunk server.
 pub(super) fn join(report: &Report) -> String {
     let token = report.command("token create --for server");
     format!("join more machines: run {token}, then `cairnctl join TOKEN` on each of them")

@@ -1,4 +1,4 @@
-//! What is wrong with the data: copies, writes, room.
+//! Health checks of the data: replicas, write availability and free space.
 
 use super::advice;
 use super::finding::{Finding, Severity};
@@ -6,12 +6,12 @@ use crate::cluster_report::report::Report;
 use crate::cluster_report::text::{bytes, counted, some_of};
 use crate::protocol::weights::FULL_WEIGHT;
 
-/// Files that are named because blocks of theirs have no copy.
+/// The maximum number of files that the report of lost blocks lists.
 const NAMED_FILES: usize = 3;
-/// A disk with less free space is nearly full, in percent.
+/// A disk is nearly full if less than this percentage of it is free.
 const LEAST_FREE_PERCENT: u64 = 10;
 
-/// Blocks that are lost, or nearly.
+/// Reports blocks that have no replica, or only one of several.
 pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
     let Some(copies) = &report.copies else { return };
     let with = |number: usize| copies.blocks_by_copies.get(number).copied().unwrap_or(0);
@@ -30,11 +30,11 @@ pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Blocks that have fewer copies than they should, and no fewer than two.
+/// Reports under-replicated blocks that still have at least two replicas.
 pub(super) fn add_few(report: &Report, findings: &mut Vec<Finding>) {
     let few = match &report.copies {
         Some(copies) => copies.blocks_by_copies.iter().skip(2).sum(),
-        // A leader of the first release counts them, and no more.
+        // A leader of the first release reports only the total number of under-replicated blocks.
         None => report.under_replicated.unwrap_or(0),
     };
     if few > 0 {
@@ -48,7 +48,7 @@ pub(super) fn add_few(report: &Report, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Writes that wait for servers.
+/// Reports that writes are blocked because too few chunk servers are available.
 pub(super) fn add_writes(report: &Report, findings: &mut Vec<Finding>) {
     let Some(availability) = &report.availability else { return };
     if availability.partitions == 0 {
@@ -67,7 +67,7 @@ pub(super) fn add_writes(report: &Report, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Says what a cluster without a partition table needs. The first table needs as many disks as a write quorum.
+/// Describes what a cluster without a partition table needs. The first table needs as many disks as a write quorum.
 fn first_table_advice(report: &Report) -> String {
     let (down, up): (Vec<_>, Vec<_>) =
         report.nodes.iter().filter(|node| node.role == "chunk").partition(|node| node.is_down());
@@ -88,13 +88,13 @@ fn first_table_advice(report: &Report) -> String {
     }
 }
 
-/// Disks without room.
+/// Reports full disks.
 pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
     let full = advice::full_disks(report);
     let is_reserve_full = report.write_reserve.is_some_and(|reserve| reserve.full || reserve.full_mounts > 0);
     let servers = report.nodes.iter().filter(|node| node.full_disks().next().is_some());
     let subjects: Vec<String> = servers.map(|node| node.name.clone()).collect();
-    // A write can do without less than half of the owners of its block.
+    // A write succeeds only if fewer than half of the owners of its block are full.
     let lacks_quorum = report.replicas.is_some_and(|replicas| subjects.len() * 2 >= usize::from(replicas));
     if !full.is_empty() && (is_reserve_full || lacks_quorum) {
         let text = format!("{}: writes are slow and may fail with ENOSPC.", are_full(&full));
@@ -103,7 +103,7 @@ pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
     }
     let Some(reserve) = report.write_reserve.filter(|reserve| reserve.full || reserve.full_mounts > 0) else { return };
     if reserve.full_mounts == 0 && report.availability.as_ref().is_some_and(|known| known.unwritable_partitions > 0) {
-        // Disks that do not report count as full: that they are away is said already.
+        // Disks that send no reports count as full, but their outage has already been reported.
         return;
     }
     let text = format!(
@@ -118,7 +118,8 @@ fn are_full(disks: &[String]) -> String {
     format!("{} {} full", some_of(disks), if disks.len() == 1 { "is" } else { "are" })
 }
 
-/// Says how to get free space. A lower weight helps only if enough other servers have room for all replicas.
+/// Describes how to free up space. Lowering a server's weight helps only if enough other servers have free space for
+/// all replicas.
 fn make_room(report: &Report) -> String {
     let up = report.nodes.iter().filter(|node| node.role == "chunk" && !node.is_down());
     let (full, others): (Vec<_>, Vec<_>) = up.partition(|node| node.full_disks().next().is_some());
@@ -135,7 +136,7 @@ fn make_room(report: &Report) -> String {
     )
 }
 
-/// Disks that are nearly full.
+/// Reports disks that are nearly full.
 pub(super) fn add_room(report: &Report, findings: &mut Vec<Finding>) {
     if report.write_reserve.is_some_and(|reserve| reserve.full) && findings.iter().any(|found| found.id == "disks-full")
     {
@@ -164,7 +165,7 @@ pub(super) fn add_room(report: &Report, findings: &mut Vec<Finding>) {
     findings.push(Finding::new("disks-nearly-full", Severity::Degraded, subjects, text, action));
 }
 
-/// What is good to know.
+/// Adds informational notices.
 pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
     if let Some(moving) = report.moving_partitions.filter(|moving| *moving > 0) {
         let text = format!("{moving} partitions are on their way to other disks.");

@@ -1,5 +1,5 @@
-//! What is wrong with a cluster, for people and for programs. Identifiers and field names of the JSON are part of the
-//! interface (`docs/operations.md`): they are added, never renamed.
+//! The results of a health check, as text and as JSON. The identifiers and JSON field names are a stable interface
+//! (`docs/operations.md`): they may be added but never renamed.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -9,31 +9,31 @@ use serde::Serialize;
 use crate::cluster_report::text::some_of;
 use crate::printable::Printable;
 
-/// Exit code of a check: something is missing, and all works.
+/// The exit code of a health check if the cluster works but is degraded.
 const DEGRADED: u8 = 3;
-/// Exit code of a check: programs are affected, or data is at risk.
+/// The exit code of a health check if applications are affected or data is at risk.
 const AFFECTED: u8 = 4;
 
-/// How urgent something is.
+/// The urgency of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Good to know: nothing is missing.
+    /// The finding is only informational.
     Notice,
-    /// Redundancy, room or a member is missing or ends soon, and all works.
+    /// The cluster works, but redundancy, free space or a member is missing, or a certificate expires soon.
     Degraded,
-    /// Programs wait or fail, or the next failure costs data.
+    /// Applications block or fail, or the next failure would lose data.
     Affected,
 }
 
-/// One thing that is wrong.
+/// One problem that the health check detected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What kind of thing; stable.
+    /// A stable identifier for the kind of problem.
     pub id: &'static str,
     /// How urgent it is.
     pub severity: Severity,
-    /// Names of the servers, mounts or certificates that are concerned; empty if it is the cluster.
+    /// The names of the affected servers, clients or certificates. Empty if the problem concerns the whole cluster.
     pub subjects: Vec<String>,
     /// What is wrong, as a sentence.
     pub text: String,
@@ -41,12 +41,12 @@ pub struct Finding {
     pub action: String,
 }
 
-/// All that is wrong with a cluster.
+/// The overall health of a cluster, with all detected problems.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Health {
     /// "ok", "degraded" or "affected".
     pub state: &'static str,
-    /// The most urgent first.
+    /// The problems, ordered from most to least urgent.
     pub findings: Vec<Finding>,
 }
 
@@ -63,7 +63,7 @@ impl Finding {
 }
 
 impl Health {
-    /// Of findings in the order of their urgency among those of the same severity.
+    /// Sorts the findings by severity and derives the overall state. Findings of equal severity keep their order.
     pub fn of(mut findings: Vec<Finding>) -> Self {
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         let state = match findings.first().map(|worst| worst.severity) {
@@ -74,7 +74,8 @@ impl Health {
         Self { state, findings }
     }
 
-    /// What a check tells scripts. Other codes are of the call itself: 1 if it failed, 2 if it was not understood.
+    /// Returns the exit code of a health check. Two other codes describe the command itself: 1 if it failed, and 2 for
+    /// a usage error.
     pub fn exit_code(&self) -> ExitCode {
         match self.findings.first().map(|worst| worst.severity) {
             None | Some(Severity::Notice) => ExitCode::SUCCESS,
@@ -83,7 +84,7 @@ impl Health {
         }
     }
 
-    /// Whether something of this kind was found.
+    /// Returns whether there is a finding with this identifier.
     pub fn has(&self, id: &str) -> bool {
         self.findings.iter().any(|finding| finding.id == id)
     }
@@ -108,7 +109,7 @@ impl fmt::Display for Health {
     }
 }
 
-/// The beginning of a sentence about servers: "the chunk server chunk2 is".
+/// Returns the start of a sentence about servers, such as "the chunk server chunk2 is".
 pub(super) fn they_are(kind: &str, names: &[String]) -> String {
     match names {
         [name] => format!("the {kind} {name} is"),

@@ -1,4 +1,4 @@
-//! What is wrong with certificates and mounts.
+//! Health checks of certificates and clients.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,21 +10,23 @@ use crate::cluster_report::report::Report;
 use crate::cluster_report::text::{duration, some_of};
 
 const DAY_S: i64 = 24 * 3600;
-/// A certificate that ends within so many days is urgent.
+/// A certificate that expires within this many days makes the cluster degraded.
 const SOON_DAYS: i64 = 60;
-/// Servers warn no earlier. A warning with more time left says that a certificate is not valid yet.
+/// Servers warn at most this many days before expiry. A warning with more time left therefore means that the
+/// certificate is not valid yet.
 const WARNING_DAYS: i64 = 180;
-/// Mounts renew their sessions four times a second; after so long their leases are over.
+/// A client is reported as unresponsive after this many milliseconds. Clients renew their sessions four times per
+/// second, so its shared leases have expired by then.
 const SILENT_MS: u64 = 5000;
 
-/// Certificates that end.
+/// Reports certificates that expire soon or are not valid, and a policy that admits keys without a record.
 pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
     if report.access.as_ref().is_some_and(|access| access.admits_first_use) {
         let text = "certificates that were obtained with a token are still admitted without a record.";
         let action = "when `cairnctl certificate list` shows every machine, run `cairnctl certificate require-records`";
         findings.push(Finding::new("key-records-optional", Severity::Notice, Vec::new(), text, action));
     }
-    // Before 1970 a clock is wrong, and then everything is far away.
+    // A clock before 1970 is wrong. It is treated as zero, which puts every expiry far in the future.
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
     for certificate in report.certificates.iter().flatten() {
         let Some(warning) = &certificate.warning else { continue };
@@ -37,13 +39,13 @@ pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
             ..=SOON_DAYS => ("certificate-ends", Severity::Degraded),
             _ => ("certificate-ends", Severity::Notice),
         };
-        // The warning is "what: what to do".
+        // The warning has the form "problem: action".
         let (text, action) = warning.split_once(": ").unwrap_or((warning, "docs/operations.md, \"Certificates\""));
         findings.push(Finding::new(id, severity, vec![certificate.name.clone()], format!("{text}."), action));
     }
 }
 
-/// Mounts that are silent or dead.
+/// Reports clients that are unresponsive or whose process has died.
 pub(super) fn add_mounts(report: &Report, findings: &mut Vec<Finding>) {
     let is_silent = |silent_ms: Option<u64>| silent_ms.is_some_and(|silent| silent > SILENT_MS);
     let silent = report.sessions.iter().filter(|session| is_silent(session.silent_ms));

@@ -1,5 +1,5 @@
-//! Says how a cluster is: OK, or what is wrong, in plain words and with what to do. It only reads the report that
-//! `status` shows; the alerts in `deploy/monitoring` watch the same things all the time.
+//! Assesses the health of a cluster, and describes each problem together with the action to take. The only input is the
+//! report that `cairnctl status` shows. The alerts in `deploy/monitoring` watch the same conditions continuously.
 
 mod advice;
 mod data;
@@ -14,16 +14,16 @@ use serde::Serialize;
 pub use self::finding::Health;
 use crate::cluster_report::report::Report;
 
-/// A report, and what is wrong.
+/// A report together with its health assessment.
 #[derive(Serialize)]
 pub struct Assessed<'r> {
     #[serde(flatten)]
     report: &'r Report,
-    /// Ends the text: it is what stays on the screen.
+    /// The assessment. It is printed last, so that it stays visible on the screen.
     health: Health,
 }
 
-/// Everything that is wrong. Within a severity, what is listed first is more urgent.
+/// Runs all health checks. Among findings of equal severity, those from earlier checks are more urgent.
 pub fn assess(report: &Report) -> Health {
     let mut findings = Vec::new();
     servers::add_leader(report, &mut findings);
@@ -45,7 +45,7 @@ pub fn assess(report: &Report) -> Health {
 }
 
 impl<'r> Assessed<'r> {
-    /// Of this report.
+    /// Assesses the given report.
     pub fn of(report: &'r Report) -> Self {
         Self { report, health: assess(report) }
     }

@@ -1,20 +1,20 @@
-//! What is wrong with servers, their disks and their clocks.
+//! Health checks of servers, their disks and their clocks.
 
 use super::advice;
 use super::finding::{Finding, Severity, they_are};
 use crate::cluster_report::report::{NodeReport, Report};
 use crate::cluster_report::text::some_of;
 
-/// A metadata server that is so many entries behind does not help the others.
+/// A metadata server that lags by more than this many log entries is reported as catching up.
 const FAR_BEHIND: u64 = 10_000;
-/// Clocks that are further apart are wrong, in milliseconds.
+/// The largest acceptable clock skew, in milliseconds.
 const MOST_SKEW_MS: u64 = 1000;
-/// The disk of a metadata server's data folder is nearly full, in percent ...
+/// The disk of a metadata server's data directory is nearly full if less than this percentage is free.
 const LEAST_FREE_PERCENT: u64 = 10;
-/// ... and so full that the server will stop soon.
+/// If less than this percentage is free, the metadata server is expected to stop soon.
 const LAST_FREE_PERCENT: u64 = 3;
 
-/// A cluster that nobody leads.
+/// Reports that the cluster has no leader.
 pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
     if report.leader.is_some() {
         return;
@@ -32,7 +32,7 @@ pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
     findings.push(Finding::new("no-leader", Severity::Affected, down, text, action));
 }
 
-/// Servers whose certificates were revoked. They count as down, but starting them does not help.
+/// Reports servers whose certificates were revoked. They count as down, but starting them does not help.
 pub(super) fn add_revoked(report: &Report, findings: &mut Vec<Finding>) {
     for (role, kind) in [("metadata", "metadata server"), ("chunk", "chunk server")] {
         let revoked = names(report, role, |node| is_revoked(report, node));
@@ -48,7 +48,7 @@ fn is_revoked(report: &Report, node: &NodeReport) -> bool {
     report.access.as_ref().is_some_and(|access| access.is_revoked(node.role, &node.name))
 }
 
-/// Metadata servers that do not help.
+/// Reports metadata servers that are down or catching up.
 pub(super) fn add_metadata(report: &Report, findings: &mut Vec<Finding>) {
     if report.leader.is_none() {
         return;
@@ -80,7 +80,7 @@ pub(super) fn add_metadata(report: &Report, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Chunk servers that are silent.
+/// Reports chunk servers that are down.
 pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
     let owns = |node: &NodeReport| {
         let owners = report.availability.as_ref().map(|availability| &availability.owners);
@@ -117,7 +117,7 @@ pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Disks that fail, are damaged or slow.
+/// Reports disks that have failed, contain damaged blocks, are still being opened, or are slow.
 pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
     let (mut failed, mut damaged) = (Vec::new(), 0);
     for node in &report.nodes {
@@ -164,7 +164,7 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Clocks that are apart.
+/// Reports metadata servers whose clocks differ too much from the leader's.
 pub(super) fn add_clocks(report: &Report, findings: &mut Vec<Finding>) {
     let is_wrong = |node: &NodeReport| node.clock_skew_ms.is_some_and(|skew| skew.unsigned_abs() > MOST_SKEW_MS);
     let wrong = names(report, "metadata", is_wrong);
@@ -177,7 +177,7 @@ pub(super) fn add_clocks(report: &Report, findings: &mut Vec<Finding>) {
     findings.push(Finding::new("clocks-apart", Severity::Degraded, wrong, text, action));
 }
 
-/// Metadata servers that will stop, because their disk is full.
+/// Reports metadata servers whose disk is nearly full. A metadata server stops when its disk is full.
 pub(super) fn add_data_folders(report: &Report, findings: &mut Vec<Finding>) {
     let share = |node: &NodeReport| {
         let (free, capacity) = (node.data_free_bytes?, node.data_capacity_bytes?);
@@ -198,7 +198,7 @@ pub(super) fn add_data_folders(report: &Report, findings: &mut Vec<Finding>) {
     findings.push(Finding::new("metadata-disk-full", severity, low, text, action));
 }
 
-/// What to do about servers that are down.
+/// Describes what to do about servers that are down.
 fn start(report: &Report, role: &str, down: &[String]) -> String {
     let unit = if role == "metadata" { "cairn-meta" } else { "cairn-chunk" };
     let startable = names(report, role, |node| down.contains(&node.name) && !is_revoked(report, node));

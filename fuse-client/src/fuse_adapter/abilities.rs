@@ -1,7 +1,8 @@
-//! What this kernel's FUSE can do. An older one costs speed, not calls; below [`OLDEST`] nothing is mounted.
+//! Determines the FUSE features that this kernel supports. An older kernel makes the file system slower, but does not
+//! make calls fail. The client refuses to mount on a kernel older than [`OLDEST`].
 //!
-//! `CAIRN_MOUNT_AS_LINUX=5.4` (a version of [`RELEASES`]) has a mount use no more than that kernel offers, so
-//! that tests carry out on one machine what is done on older ones.
+//! Setting `CAIRN_MOUNT_AS_LINUX=5.4`, or another version in [`RELEASES`], limits the client to the features of that
+//! kernel. Tests use this to exercise the code for older kernels on a single machine.
 
 use std::io;
 
@@ -9,23 +10,23 @@ use fuser::{FopenFlags, InitFlags, KernelConfig};
 
 use crate::open_files::{FileHandle, KernelPages};
 
-/// Largest write of the kernel in one request, in bytes.
+/// The maximum size of one write request from the kernel, in bytes.
 const MAX_WRITE_BYTES: u32 = 1 << 20;
-/// Requests that the kernel sends without waiting (read-ahead, asynchronous direct IO).
+/// The maximum number of background requests (read-ahead and asynchronous direct I/O) that the kernel keeps in flight.
 pub(super) const MAX_BACKGROUND: u16 = 128;
-/// Names a release of Linux whose abilities are not exceeded.
+/// The environment variable that limits the client to the features of a given Linux release.
 const PRETEND: &str = "CAIRN_MOUNT_AS_LINUX";
-/// Minor versions of the FUSE protocol (7.x) by releases of Linux.
+/// The minor version of the FUSE protocol (7.x) for each Linux release.
 const RELEASES: [(&str, u32); 7] =
     [("4.19", 27), ("5.4", 31), ("5.10", 32), ("5.15", 34), ("6.1", 37), ("6.6", 39), ("6.12", 41)];
-/// The oldest that is mounted on.
+/// The oldest supported release.
 const OLDEST: (&str, u32) = RELEASES[1];
 
-/// Capabilities without which a mount would give access that nobody allowed, or refuse what is allowed: the
-/// kernel enforces access control lists, and leaves the umask to the directory's default list.
+/// The capabilities that are required for correct permission checks. With them, the kernel enforces ACLs, and does not
+/// apply the umask itself, so that a directory's default ACL can take precedence.
 const NEEDED: InitFlags = InitFlags::FUSE_POSIX_ACL.union(InitFlags::FUSE_DONT_MASK);
-/// Capabilities that every kernel has from the oldest on. Not among them, on purpose: the writeback cache and
-/// every form of caching that no lease ends, and what fuser does not do.
+/// The optional capabilities, which every supported kernel has. The list deliberately omits the writeback cache, any
+/// other caching that a lease cannot limit, and features that fuser does not implement.
 const WANTED: [InitFlags; 9] = [
     InitFlags::FUSE_EXPORT_SUPPORT,
     InitFlags::FUSE_POSIX_LOCKS,
@@ -38,30 +39,30 @@ const WANTED: [InitFlags; 9] = [
     InitFlags::FUSE_ABORT_ERROR,
 ];
 
-/// What newer kernels can do.
+/// The features that only newer kernels have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Abilities {
-    /// It says of every write whether suid and sgid go with it (5.11).
+    /// The kernel reports for every write whether it must clear the setuid and setgid bits (Linux 5.11).
     pub(super) reports_privileges: bool,
-    /// O_TMPFILE (6.1).
+    /// The kernel supports O_TMPFILE (Linux 6.1).
     pub(super) makes_unnamed: bool,
-    /// A notification can have it look a name up again without taking away what lies on it (6.2). Otherwise it may
-    /// cache no name.
+    /// A notification can make the kernel look up a directory entry again without detaching what is mounted on it
+    /// (Linux 6.2). Without this feature, the kernel must not cache directory entries.
     pub(super) expires_names: bool,
-    /// A file whose reads and writes pass its pages by can have shared mappings (6.6). Otherwise what may be
-    /// mapped is read and written through pages.
+    /// A file whose reads and writes bypass the page cache can have shared mappings (Linux 6.6). Without this feature,
+    /// files that may be mapped must use the page cache.
     maps_past_pages: bool,
-    /// It requests the time of birth (6.6).
+    /// The kernel can request a file's birth time (Linux 6.6).
     pub(super) requests_birth: bool,
 }
 
 impl Abilities {
-    /// Settles with the kernel what both can do.
+    /// Negotiates the features that both the kernel and the client support.
     pub(super) fn negotiate(config: &mut KernelConfig) -> io::Result<Self> {
         let pretended = std::env::var(PRETEND).ok();
         let minor = config.kernel_abi().1.min(minor_of(pretended.as_deref())?);
         check(minor)?;
-        // The nearest possible value comes back as the error; it is as good.
+        // The error contains the nearest supported value, which is acceptable.
         if let Err(possible) = config.set_max_write(MAX_WRITE_BYTES) {
             let _ = config.set_max_write(possible);
         }
@@ -77,7 +78,7 @@ impl Abilities {
         let abilities = Self {
             reports_privileges: minor >= 33 && config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2).is_ok(),
             makes_unnamed: minor >= 37,
-            // Nothing is to be requested: it is there or not.
+            // This capability does not need to be requested. The kernel either has it or does not.
             expires_names: minor >= 38 && config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
             maps_past_pages: minor >= 39 && config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok(),
             requests_birth: minor >= 39,
@@ -86,14 +87,14 @@ impl Abilities {
         Ok(abilities)
     }
 
-    /// Whether the kernel keeps no pages of what it reads and writes through a handle.
+    /// Returns whether reads and writes through this handle bypass the page cache.
     pub(super) fn goes_past_pages(self, handle: &FileHandle) -> bool {
-        // Whoever appends needs the true end more than a mapping.
+        // An application that appends needs the correct end of the file more than it needs a mapping.
         handle.pages == KernelPages::Bypass && (self.maps_past_pages || handle.opened_to_append())
     }
 
-    /// How the kernel treats an open file. FOPEN_NOFLUSH is never set: the close of any descriptor ends the
-    /// POSIX locks of its process, and only FLUSH reports it.
+    /// Returns the flags that tell the kernel how to treat an open file. FOPEN_NOFLUSH is never set, because closing
+    /// any descriptor releases the POSIX locks of its process, and only FLUSH reports that close.
     pub(super) fn fopen_flags(self, handle: &FileHandle) -> FopenFlags {
         match handle.pages {
             KernelPages::Keep => FopenFlags::FOPEN_KEEP_CACHE,
@@ -103,7 +104,7 @@ impl Abilities {
     }
 }
 
-/// Refuses kernels that are too old.
+/// Rejects kernels that are too old.
 fn check(minor: u32) -> io::Result<()> {
     let (oldest, needed) = OLDEST;
     if minor >= needed {
@@ -114,7 +115,7 @@ fn check(minor: u32) -> io::Result<()> {
     )))
 }
 
-/// The protocol of the release that is pretended, if one is.
+/// Returns the protocol version of the emulated release, or `u32::MAX` if no release is emulated.
 fn minor_of(release: Option<&str>) -> io::Result<u32> {
     let Some(release) = release else { return Ok(u32::MAX) };
     let known = RELEASES.iter().find(|(name, _)| *name == release);

@@ -1,12 +1,12 @@
-//! Keeps the kernel from answering `stat` out of its cache while this client changes the attributes of an inode.
+//! Prevents the kernel from serving `stat` from its cache while this client changes the attributes of an inode.
 //!
 //! The kernel updates its cached attributes only at the end of a `write`, `truncate` or similar call. The change is
-//! visible earlier: to other clients, to direct reads, and to a `stat` that reaches this client. A later `stat` from
-//! the cache would then go back in time. So cached attributes are invalidated before the change is made, and no
-//! response gets a TTL until it has been made.
+//! visible earlier to other clients, to direct reads, and to a `stat` that reaches this client. A later `stat` from the
+//! cache would then return older attributes. The client therefore invalidates the cached attributes before it makes the
+//! change, and sends attributes without a TTL until the change is complete.
 //!
-//! The table has a fixed size, and inodes share its slots. A collision can cost a needless notification or a TTL, but
-//! never omits a notification.
+//! The table has a fixed size, and several inodes share each slot. A collision can cause an unnecessary notification or
+//! a TTL of zero, but never a missing notification.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ struct Slot {
     last_change_ended: Option<Instant>,
     /// The most recent TTL, unless it has been invalidated.
     newest: Option<Grant>,
-    /// When the TTLs expire that other inodes have displaced from `newest`.
+    /// The latest expiry time of the TTLs that other inodes have displaced from `newest`.
     displaced_until: Option<Instant>,
 }
 
@@ -55,8 +55,8 @@ impl Default for ChangeTracker {
 }
 
 impl ChangeTracker {
-    /// Returns the TTL for attributes that were read no earlier than `since`: `ttl`, or zero if a change may have
-    /// outdated them.
+    /// Returns the TTL for attributes that were read no earlier than `since`. This is `ttl`, or zero if a change may
+    /// have made them stale.
     pub(super) fn grant(&self, inode: InodeId, ttl: Duration, since: Instant) -> Duration {
         let mut slot = self.slot(inode).lock();
         if slot.changes_in_progress > 0 || slot.last_change_ended >= Some(since) {
@@ -86,8 +86,9 @@ impl ChangeTracker {
         ChangeInProgress(shared.clone())
     }
 
-    /// Records that a notification sent after `begun` has invalidated the attributes. The next change then sends none,
-    /// which matters because the kernel would discard a response that brings another client's changes.
+    /// Records that a notification sent after `begun` has invalidated the attributes. The next change then sends no
+    /// notification. This matters because a notification would make the kernel discard a response with another client's
+    /// changes.
     pub(super) fn invalidated(&self, inode: InodeId, begun: Instant) {
         self.slot(inode).lock().newest.take_if(|grant| grant.inode == inode && grant.granted < begun);
     }
@@ -120,7 +121,7 @@ mod tests {
     const COLLIDING: InodeId = InodeId(5 + SLOTS as u64);
     const TTL: Duration = Duration::from_secs(3600);
 
-    /// A moment that is strictly later than everything before the call.
+    /// Returns an instant that is strictly later than every instant before the call.
     fn later() -> Instant {
         std::thread::sleep(Duration::from_millis(1));
         Instant::now()

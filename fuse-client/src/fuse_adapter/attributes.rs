@@ -1,5 +1,5 @@
-//! Requests for attributes: GETATTR, STATX (the same with the time of birth, for which GETATTR has no room),
-//! and what a file handle stands for that the kernel has forgotten (`open_by_handle_at`, an NFS server).
+//! Handles requests for attributes: GETATTR, and STATX, which also returns the birth time. It also resolves file
+//! handles whose inodes the kernel has forgotten, for `open_by_handle_at` and NFS servers.
 
 use std::ffi::OsStr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -15,11 +15,11 @@ use super::requests::inode;
 use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, meters};
 
-/// A reply that carries attributes and nothing else.
+/// A reply that contains only attributes.
 pub(super) trait AttributesReply: Send + 'static {
-    /// What metrics call the request.
+    /// The name of the request in metrics.
     const OPERATION: &'static str;
-    /// Sends them; the kernel may cache them for `ttl`.
+    /// Sends the attributes, which the kernel may cache for `ttl`.
     fn send(self, ttl: Duration, attributes: &Attributes);
     /// Sends an error.
     fn refuse(self, errno: Errno);
@@ -50,11 +50,12 @@ impl AttributesReply for ReplyStatx {
     }
 }
 
-/// Nanoseconds that a time is moved by, at most.
+/// The maximum shift of a modification time, in nanoseconds.
 const MOVED_AT_MOST: u32 = 1_000_000;
 
-/// Attributes with a modification time that the kernel has not seen, so that it drops the pages of the file while it
-/// takes them in (FUSE_AUTO_INVAL_DATA). No program sees it: the kernel asks again before it shows any.
+/// Returns the attributes with a modification time that the kernel has not seen. The kernel then drops the file's pages
+/// when it applies the attributes (FUSE_AUTO_INVAL_DATA). Applications do not see the shifted time, because the kernel
+/// requests the attributes again before it returns them to an application.
 fn as_if_modified(attributes: Attributes) -> Attributes {
     static MOVED: AtomicU32 = AtomicU32::new(0);
     let moved = MOVED.fetch_add(1, Ordering::Relaxed) % MOVED_AT_MOST + 1;
@@ -63,7 +64,8 @@ fn as_if_modified(attributes: Attributes) -> Attributes {
 }
 
 impl FuseAdapter {
-    /// `reads`: the kernel asks for itself, before it gives a program bytes out of its pages.
+    /// Handles GETATTR and STATX. `reads` is true if the kernel needs the attributes to serve a read from its page
+    /// cache.
     pub(super) fn reply_attributes<R: AttributesReply>(&self, request: &Request, ino: INodeNo, reads: bool, reply: R) {
         let begun = self.begun(request);
         if let Some((attributes, ttl)) = self.core().cached_attributes(inode(ino))
@@ -83,7 +85,7 @@ impl FuseAdapter {
             let attributes = async { serving.ready().await.attributes(caller.request, inode(ino)).await };
             let Some(guard) = guard else { return attributes.await };
             let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
-            // After an error `umount` does not ask for the free space.
+            // After an error, `umount` does not send STATFS, so the data must be stored now.
             if answer.is_err() && guard.applies(&serving.core(), pid) {
                 Box::pin(guard.store(&serving.core(), pid)).await?;
             }
@@ -98,8 +100,8 @@ impl FuseAdapter {
         });
     }
 
-    /// The kernel has forgotten what a file handle stands for and looks up `.` in it, also if it is no directory;
-    /// and `..`, to find the way up.
+    /// Handles a lookup of `.` or `..`. The kernel looks up `.` to resolve a file handle whose inode it has forgotten,
+    /// even if the inode is not a directory. It looks up `..` to find the parent.
     pub(super) fn look_up_handle(&self, request: &Request, ino: INodeNo, dots: &OsStr, reply: ReplyEntry) {
         let (serving, caller, ttls) = (self.serving.clone(), caller(request), self.cache_ttls());
         let goes_up = dots == "..";
@@ -107,7 +109,7 @@ impl FuseAdapter {
             let filesystem = serving.ready().await;
             let found = if goes_up { filesystem.parent(caller.request, inode(ino)).await? } else { inode(ino) };
             let attributes = filesystem.attributes(caller.request, found).await?;
-            // What programs of this mount have open the kernel knows: nobody here has this.
+            // The kernel never forgets an open file, so no application on this client has this unlinked file open.
             if attributes.links == 0 { Err(FsError::Stale.into()) } else { Ok(attributes) }
         };
         self.run("lookup", caller.request, work, move |result| match result {

@@ -1,10 +1,11 @@
-//! TTLs: how long the kernel may cache an answer. Only what a lease covers, never longer than the lease, and only in
-//! answers whose race with a recall the kernel itself decides rightly:
+//! Decides how long the kernel may cache a response (its TTL). The kernel may cache only what a lease covers, and never
+//! for longer than the lease. A response also gets a TTL only if the kernel correctly handles a race between that
+//! response and a recall. This allows caching in the following cases:
 //!
-//! - attributes in answers to GETATTR, LOOKUP and READDIRPLUS. An answer to a mutation (SETATTR, CREATE, LINK…) the
-//!   kernel takes in also if the inode was invalidated meanwhile, so its TTL is zero;
-//! - access control lists in answers to GETXATTR, if a lease covers them (see [`CacheTtls::acl`]);
-//! - names in answers to lookups and creates, and in listings (see [`super::name_ttls`]).
+//! - Attributes in responses to GETATTR, LOOKUP and READDIRPLUS. The kernel caches the response to a mutation (SETATTR,
+//!   CREATE, LINK…) even if the inode was invalidated in the meantime, so those attributes have a TTL of zero.
+//! - ACLs in responses to GETXATTR, if a lease covers them (see [`CacheTtls::acl`]).
+//! - Directory entries in responses to lookups and creates, and in listings (see [`super::name_ttls`]).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ use crate::filesystem::Filesystem;
 use crate::kernel_caches::KernelCaches;
 use crate::serving::Serving;
 
-/// Decides the TTLs of answers.
+/// Decides the TTLs of responses.
 #[derive(Clone)]
 pub(super) struct CacheTtls {
     serving: Arc<Serving>,
@@ -35,7 +36,7 @@ impl FuseAdapter {
 }
 
 impl CacheTtls {
-    /// The core that serves now. What another one has answered is worth no TTL.
+    /// Returns the core that currently serves requests. Results from a previous core get no TTL.
     pub(super) fn core(&self) -> Arc<Filesystem> {
         self.serving.core()
     }
@@ -48,21 +49,23 @@ impl CacheTtls {
         &self.kernel
     }
 
-    /// For attributes that are about to be sent.
+    /// Returns the TTL for attributes that are about to be sent.
     pub(super) fn attributes(&self, shown: &Attributes) -> Duration {
         let since = Instant::now();
         self.kernel.attribute_ttl(shown.inode, self.core().attribute_ttl_of(shown), since)
     }
 
-    /// An access control list is about to be sent, or (None) that there is none. The kernel caches it until it is
-    /// invalidated; where no recall would do that, it is invalidated now, and the kernel does not cache the answer.
+    /// Must be called before an ACL is sent, or with None before the response that there is no ACL. The kernel caches
+    /// an ACL until it is invalidated. If no recall would invalidate it, this function invalidates it now, so that the
+    /// kernel does not cache the response.
     pub(super) fn acl(&self, inode: InodeId, name: &[u8], value: Option<&Bytes>) {
         if !self.core().let_kernel_cache_acl(inode, name, value) {
             self.kernel.invalidate_acls(inode);
         }
     }
 
-    /// For an entry of a listing. `ttl`: what leases allow, read no earlier than `since`.
+    /// Returns the TTL for an entry of a listing. `ttl` is what the leases allow, and they were read no earlier than
+    /// `since`.
     pub(super) fn entry(
         &self,
         place: (InodeId, &Name),
@@ -74,17 +77,17 @@ impl CacheTtls {
         self.kernel.name_ttl(moment, place, Some(inode), Reader::HoldsDirectory, ttl)
     }
 
-    /// The kernel is about to get the answer that the name stands for an inode with these attributes.
+    /// Records that the kernel is about to be told that the name refers to an inode with these attributes.
     pub(super) fn name_sent(&self, parent: InodeId, name: &Name, attributes: &Attributes) {
         self.kernel.name_sent(parent, name, attributes);
     }
 
-    /// The kernel is about to get the answer that there is no such name.
+    /// Records that the kernel is about to be told that the name does not exist.
     pub(super) fn absence_sent(&self, parent: InodeId, name: &Name) {
         self.kernel.directories.forget(parent, name);
     }
 
-    /// For a name that is about to be sent.
+    /// Returns the TTL for a directory entry that is about to be sent.
     pub(super) fn name(&self, place: (InodeId, &Name), stands_for: Option<InodeId>, reader: Reader) -> Duration {
         let moment = self.kernel.moment();
         let ttl = self.core().name_ttl(place.0, place.1, stands_for);

@@ -1,15 +1,15 @@
-//! The groups of a caller, as /proc shows them. The kernel would say in a request that a new access control
-//! list takes the setgid bit away (FUSE_SETXATTR_ACL_KILL_SGID), but fuser cannot read requests of that
-//! form. The caller sleeps until it is answered, so it can be looked at.
+//! Reads the groups of a caller from /proc. The kernel can report in a request that a new ACL clears the setgid bit
+//! (FUSE_SETXATTR_ACL_KILL_SGID), but fuser cannot parse requests in that format. The caller sleeps until it gets the
+//! response, so the client can inspect it.
 
 use super::caller_task::CallerTask;
 use crate::filesystem::acls::CallerGroups;
 
-/// Bit of CAP_FSETID in a set of capabilities.
+/// The bit for CAP_FSETID in a capability set.
 const CAP_FSETID: u64 = 1 << 4;
 
-/// A caller that this mount cannot look at has no groups but the one in its request, and no capabilities;
-/// nor has one of another user namespace any that count here.
+/// Returns the caller's groups. A caller that the client cannot inspect is assumed to have no supplementary groups and
+/// no capabilities. The capabilities of a caller in another user namespace are ignored.
 pub(super) async fn groups_of(task: CallerTask) -> CallerGroups {
     let Some(status) = task.read("status").await else { return CallerGroups::default() };
     let mut groups = parse(&status);

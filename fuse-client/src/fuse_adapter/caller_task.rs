@@ -1,43 +1,46 @@
-//! The task that waits for the answer to a request, as /proc shows it: which system call it is in, and
-//! whether a signal waits for it. The kernel says in a request for a lock whether it is flock's, but
-//! fuser does not pass that on; and it would say that the caller was interrupted, but fuser answers
-//! that it does not want to know. The task sleeps until it is answered, so it can be looked at.
+//! Inspects, through /proc, the task that waits for the response to a request. The client determines which system call
+//! the task is in, and whether it has a pending signal. The task sleeps until it gets the response, so it can be
+//! inspected.
 //!
-//! A caller that this mount cannot look at (in a process namespace that is none of its own, or not its
-//! to look at) has no task here.
+//! This works around two limitations of fuser. The kernel reports whether a lock request comes from `flock`, but fuser
+//! drops that flag. The kernel can also report that a caller was interrupted, but fuser declines those requests.
+//!
+//! The client cannot inspect a caller that is in an unrelated PID namespace, or whose /proc files it may not read.
 
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use cairn_common::blocking;
 
-/// Pauses between looks at a task that is not off its processor yet, at first and at most.
+/// The initial and the maximum pause between checks of a task that is still running on a CPU.
 const FIRST_PAUSE: Duration = Duration::from_micros(100);
 const LONGEST_PAUSE: Duration = Duration::from_millis(5);
-/// A task that was not seen asleep for so long is not waiting for us.
+/// A task that is not seen sleeping within this time is assumed not to be waiting for the client.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How often signals are looked for, in the first looks and later: many may wait for long.
+/// The intervals between checks for signals, for the first `FIRST_LOOKS` checks and afterwards. The later interval is
+/// longer because many callers may wait for a long time.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 const LATER_SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_LOOKS: u32 = 100;
-/// flock, fcntl and fcntl64 of 32-bit programs on x86 and ARM. No native call of these numbers locks.
+/// The system call numbers of flock, fcntl and fcntl64 for 32-bit applications on x86 and ARM. No native system call
+/// with these numbers acquires a lock.
 const FLOCK_32: i64 = 143;
 const FCNTL_32: [i64; 2] = [55, 221];
-/// Of <linux/fcntl.h>: F_OFD_GETLK, F_OFD_SETLK, F_OFD_SETLKW.
+/// F_OFD_GETLK, F_OFD_SETLK and F_OFD_SETLKW, from <linux/fcntl.h>.
 const OFD_COMMANDS: std::ops::RangeInclusive<u64> = 36..=38;
 
-/// What a caller asked for a lock with.
+/// The kind of call with which a caller requested a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LockCall {
     Flock,
     Posix,
     Ofd,
-    /// It cannot be seen.
+    /// The client cannot determine the call.
     Unseen,
 }
 
-/// Whether /proc shows the process namespace that the numbers of callers are from, and not one in which
-/// they are others'.
+/// Whether /proc belongs to the PID namespace of the callers' thread IDs. In another namespace, the same IDs would
+/// refer to different threads.
 static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
     let own = std::fs::read_link("/proc/self");
     let is_ours = own.is_ok_and(|own| own.as_os_str() == std::process::id().to_string().as_str());
@@ -47,27 +50,28 @@ static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
     is_ours
 });
 
-/// Whether callers can be looked at.
+/// Returns whether the client can inspect callers.
 pub(super) fn sees_callers() -> bool {
     *PROC_IS_OURS
 }
 
-/// A thread, by its number in this mount's process namespace; 0 is none.
+/// A thread, identified by its ID in the client's PID namespace. 0 means that the thread is not visible.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CallerTask(u32);
 
 impl CallerTask {
-    /// The thread that has sent a request.
+    /// Returns the thread that sent a request.
     pub(super) fn of(number: u32) -> Self {
         Self(if sees_callers() { number } else { 0 })
     }
 
-    /// What it asks for a lock with.
+    /// Returns the kind of call with which the thread is requesting a lock.
     pub(super) async fn lock_call(self) -> LockCall {
         if self.0 == 0 {
             return LockCall::Unseen;
         }
-        // Mostly it sleeps already, and a database locks six times for each transaction.
+        // The thread is usually asleep already. This fast path matters because a database locks six times per
+        // transaction.
         let line = std::fs::read_to_string(format!("/proc/{}/syscall", self.0));
         if let Ok(Seen::Call(call)) = line.as_deref().map(lock_call_of) {
             return call;
@@ -86,7 +90,8 @@ impl CallerTask {
         LockCall::Unseen
     }
 
-    /// Ready when a signal waits for the task that ends its call. Never, if it cannot be seen.
+    /// Completes when the task has a pending signal that interrupts its call. Never completes if the task is not
+    /// visible.
     pub(super) async fn interrupted(self) {
         let mut looks = 0_u32;
         loop {
@@ -101,12 +106,13 @@ impl CallerTask {
         }
     }
 
-    /// Whether the task can be seen at all.
+    /// Returns whether the client can inspect the task.
     pub(super) fn is_visible(self) -> bool {
         self.0 != 0 && self.signals().is_some()
     }
 
-    /// Whether its capabilities mean what this mount's would. Not, if it cannot be seen.
+    /// Returns whether the task is in the client's user namespace, so that its capabilities apply. Returns false if the
+    /// task is not visible.
     pub(super) async fn shares_user_namespace(self) -> bool {
         let path = format!("/proc/{}/ns/user", self.0);
         let looking = blocking::run(move || {
@@ -115,15 +121,16 @@ impl CallerTask {
         looking.await.ok().flatten().unwrap_or(false)
     }
 
-    /// A file of it in /proc; None if it cannot be seen.
+    /// Reads one of the task's files in /proc. Returns None if the task is not visible.
     pub(super) async fn read(self, what: &'static str) -> Option<String> {
         let path = format!("/proc/{}/{what}", self.0);
         blocking::run(move || std::fs::read_to_string(path).ok()).await.ok().flatten()
     }
 
-    /// A signal for the thread itself ends its call; fatal ones are for every thread. One for the process is
-    /// for its first thread if that takes it; for another thread it counts only if nobody else takes
-    /// it: the kernel picks one, and if it has picked another, this one must go on waiting.
+    /// Returns whether a pending signal interrupts the thread's call. A signal that is directed at the thread does, and
+    /// fatal signals are directed at every thread. A signal for the whole process goes to the main thread unless that
+    /// thread blocks it. For any other thread, such a signal counts only if all other threads block it. The kernel
+    /// picks one thread, and if it has picked another, this thread must continue to wait.
     fn has_signal(self) -> bool {
         let Some(signals) = self.signals() else { return false };
         let taken = !signals.blocked;
@@ -150,13 +157,13 @@ impl CallerTask {
 
 enum Seen {
     Call(LockCall),
-    /// Not off its processor yet.
+    /// The task is still running on a CPU.
     Running,
-    /// In no call that locks.
+    /// The task is not in a locking system call.
     Other,
 }
 
-/// A line of /proc/TID/syscall: the number of the call, then its arguments.
+/// Parses a line of /proc/TID/syscall, which contains the system call number followed by the arguments.
 fn lock_call_of(line: &str) -> Seen {
     let mut words = line.split_ascii_whitespace();
     let number = words.next().unwrap_or_default();
@@ -170,7 +177,7 @@ fn lock_call_of(line: &str) -> Seen {
     }
     match command {
         Some(command) if number == libc::SYS_fcntl || FCNTL_32.contains(&number) => {
-            // Only the lower half of a command counts.
+            // Only the lower 32 bits of the command are significant.
             let is_ofd = OFD_COMMANDS.contains(&(command & u64::from(u32::MAX)));
             Seen::Call(if is_ofd { LockCall::Ofd } else { LockCall::Posix })
         }
@@ -178,13 +185,13 @@ fn lock_call_of(line: &str) -> Seen {
     }
 }
 
-/// Signals of a thread, a bit each.
+/// The signal masks of a thread, with one bit per signal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Signals {
     process: u32,
-    /// Wait for this thread.
+    /// The signals that are pending for this thread.
     own: u64,
-    /// Wait for any thread of the process.
+    /// The signals that are pending for the whole process.
     shared: u64,
     blocked: u64,
     ignored: u64,

@@ -1,4 +1,4 @@
-//! Between the kernel's structures and ours. Pure.
+//! Pure conversions between the kernel's structures and Cairn's.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -13,10 +13,10 @@ use fuser::{FileAttr, FileType, INodeNo, OpenAccMode, OpenFlags, TimeOrNow};
 
 use crate::open_files::OpenOptions;
 
-/// What stat(2) calls the preferred size of a request, in bytes: stdio writes in such pieces.
+/// The preferred I/O size that stat(2) reports, in bytes. stdio writes in pieces of this size.
 const PREFERRED_IO_BYTES: u32 = 128 << 10;
 
-/// Attributes as the kernel takes them.
+/// Converts attributes to the kernel's format.
 pub(super) fn file_attr(attributes: &Attributes) -> FileAttr {
     FileAttr {
         ino: INodeNo(attributes.inode.0),
@@ -37,7 +37,7 @@ pub(super) fn file_attr(attributes: &Attributes) -> FileAttr {
     }
 }
 
-/// Attributes of which the kernel reads nothing but the number and the kind.
+/// Returns placeholder attributes for a response in which the kernel reads only the inode number and the file type.
 pub(super) fn no_attr(ino: INodeNo, kind: NodeKind) -> FileAttr {
     FileAttr {
         ino,
@@ -78,7 +78,7 @@ pub(super) fn bytes(text: &OsStr) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// What mknod(2) is to make.
+/// Returns the kind of node that mknod(2) should create.
 pub(super) fn new_node(mode: u32, device: u32) -> Result<NewNode, FsError> {
     match mode & libc::S_IFMT {
         libc::S_IFREG | 0 => Ok(NewNode::File),
@@ -109,7 +109,7 @@ pub(super) fn time_change(time: TimeOrNow) -> TimeChange {
     }
 }
 
-/// What fallocate's flags ask for, and whether the file keeps its size; None for what is not offered.
+/// Converts the flags of fallocate to a mode and whether the file keeps its size. Returns None for unsupported flags.
 pub(super) fn allocate_mode(flags: i32) -> Option<(AllocateMode, bool)> {
     let keep_size = flags & libc::FALLOC_FL_KEEP_SIZE != 0;
     let mode = match flags & !libc::FALLOC_FL_KEEP_SIZE {

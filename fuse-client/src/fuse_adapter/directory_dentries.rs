@@ -1,5 +1,6 @@
-//! Expected dentries: the directories that the kernel takes names for, by the answers that it got. It looks a name up
-//! again before it removes or replaces a directory, unless that was just done, so the newest answers are enough.
+//! Tracks the expected dentries: the directory that the kernel believes each name refers to, based on the responses
+//! that it received. Before the kernel removes or replaces a directory, it looks the name up again unless it has just
+//! done so. It is therefore enough to keep the most recent responses.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -7,10 +8,10 @@ use cairn_common::ids::InodeId;
 use cairn_common::name::Name;
 use parking_lot::Mutex;
 
-/// Answers that are remembered.
+/// The number of responses that are kept.
 const ANSWERS: usize = 16_384;
 
-/// The newest answers.
+/// The most recent responses.
 #[derive(Debug, Default)]
 pub(super) struct DirectoryDentries {
     newest: Mutex<Answers>,
@@ -19,13 +20,13 @@ pub(super) struct DirectoryDentries {
 #[derive(Debug, Default)]
 struct Answers {
     count: u64,
-    /// Directory and number of the newest answer.
+    /// For each name, the directory and the sequence number of the most recent response.
     directories: HashMap<(InodeId, Name), (InodeId, u64)>,
     in_order: VecDeque<(u64, (InodeId, Name))>,
 }
 
 impl DirectoryDentries {
-    /// The kernel is about to get the answer that the name stands for a directory.
+    /// Records that the kernel is about to be told that the name refers to a directory.
     pub(super) fn insert(&self, parent: InodeId, name: &Name, directory: InodeId) {
         let mut newest = self.newest.lock();
         newest.count += 1;
@@ -40,18 +41,18 @@ impl DirectoryDentries {
         }
     }
 
-    /// The directory that it takes the name for, if it was one and the answer is remembered.
+    /// Returns the directory that the kernel believes the name refers to, if such a response is still recorded.
     pub(super) fn get(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.newest.lock().directories.get(&(parent, name.clone())).map(|(directory, _)| *directory)
     }
 
-    /// The kernel takes the name for nothing from here on.
+    /// Records that the name no longer refers to a directory for the kernel.
     pub(super) fn forget(&self, parent: InodeId, name: &Name) {
         self.newest.lock().directories.remove(&(parent, name.clone()));
     }
 
-    /// The kernel takes the new name for what it took the old one for, and the old one for nothing or, after an
-    /// exchange, the other way round.
+    /// Records a rename. For the kernel, the new name now refers to the old name's directory. The old name refers to
+    /// nothing or, after an exchange, to the new name's former directory.
     pub(super) fn renamed(&self, old: (InodeId, &Name), new: (InodeId, &Name), exchanged: bool) {
         let (moved, replaced) = (self.get(old.0, old.1), self.get(new.0, new.1));
         for ((parent, name), directory) in [(old, replaced.filter(|_| exchanged)), (new, moved)] {

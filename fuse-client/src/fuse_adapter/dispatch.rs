@@ -1,5 +1,5 @@
-//! Runs one request, bounded, counted and logged. What can be answered from memory is answered on the
-//! thread that read the request: a hop onto the runtime and back costs more than most answers.
+//! Runs a request with a timeout, metrics and logging. A request that can be served from memory is handled on the
+//! thread that read it, because a handoff to the async runtime and back costs more than most requests.
 
 use std::future::Future;
 use std::time::Instant;
@@ -13,9 +13,9 @@ use crate::errno::errno;
 use crate::outlive::{answer_within, begin_here, keep};
 
 impl FuseAdapter {
-    /// Runs `work` to its end; `reply` gets its result, or ETIMEDOUT when the bound is over. `work` is begun on this
-    /// thread and goes on on the runtime if it has to wait: before it waits it must not compute for long,
-    /// or it holds up other requests (see [`Self::run_apart`]).
+    /// Runs `work` to completion. `reply` receives its result, or ETIMEDOUT if the timeout expires first. `work` starts
+    /// on this thread and continues on the runtime if it has to wait. It must not compute for long before its first
+    /// wait, because that would delay other requests (see [`Self::run_apart`]).
     pub(super) fn run<T: Send + 'static>(
         &self,
         operation: &'static str,
@@ -26,7 +26,8 @@ impl FuseAdapter {
         self.run_or_undo(operation, request, work, reply, keep);
     }
 
-    /// The same for work whose result the kernel must know of: `undo` gets it if the answer was ETIMEDOUT.
+    /// Like `run`, for work whose result the kernel must know about. If the response was ETIMEDOUT, the late result is
+    /// passed to `undo`.
     pub(super) fn run_or_undo<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(
         &self,
         operation: &'static str,
@@ -35,7 +36,7 @@ impl FuseAdapter {
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
         undo: impl FnOnce(T) -> U + Send + 'static,
     ) {
-        // It has kilobytes, which each future around it would copy.
+        // The future is several kilobytes in size, and each future that wraps it would otherwise copy it.
         let work = Box::pin(work);
         self.begin(
             operation,
@@ -43,16 +44,16 @@ impl FuseAdapter {
         );
     }
 
-    /// The same for work that bounds itself, and replies.
+    /// Like `run`, for work that enforces its own timeout and sends its own reply.
     pub(super) fn begin(&self, operation: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-        // Timers and tasks that it starts are the runtime's.
+        // Timers and tasks that the work starts must belong to the runtime.
         let _runtime = self.runtime.enter();
         if begin_here(operation, work) {
             self.cpu_affinity.waits();
         }
     }
 
-    /// The same for work that computes before it waits: all of it is done on the runtime.
+    /// Like `run`, for work that computes before it waits. All of it runs on the runtime.
     pub(super) fn run_apart<T: Send + 'static>(
         &self,
         operation: &'static str,
@@ -66,7 +67,8 @@ impl FuseAdapter {
     }
 }
 
-/// Gives a reply the result of a request that begins now. The kernel is always there to take it.
+/// Returns a callback that passes the result of a request that starts now to `reply`. The callback never fails, because
+/// the kernel always accepts the reply.
 fn answer<T>(
     operation: &'static str,
     request: RequestId,
@@ -79,7 +81,7 @@ fn answer<T>(
     }
 }
 
-/// Counts and logs a result, and turns it into what the kernel gets.
+/// Records a result in the metrics and the log, and converts an error to an errno for the kernel.
 pub(super) fn finish<T>(
     operation: &'static str,
     request: RequestId,
@@ -89,7 +91,7 @@ pub(super) fn finish<T>(
     meters::count(operation, result.is_ok(), begun.elapsed());
     result.map_err(|error| {
         match &error {
-            // Answers of the file system are ordinary; anything else an operator wants to know.
+            // File system errors are normal. Any other error is of interest to an operator.
             ClientError::Fs(error) => tracing::debug!(operation, %request, %error, "answered with an error"),
             error => tracing::warn!(operation, %request, %error, "request failed"),
         }

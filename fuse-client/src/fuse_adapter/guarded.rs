@@ -1,5 +1,5 @@
-//! The adapter as the kernel's queue gets it: a panic in a request answers EIO and ends nothing else. Without this
-//! it would end the thread that read the request, and with the last thread the mount.
+//! Wraps the adapter so that a panic in a request handler returns EIO and affects nothing else. Otherwise the panic
+//! would terminate the thread that read the request, and the mount would fail with the last of these threads.
 
 use std::ffi::OsStr;
 use std::io;
@@ -18,24 +18,24 @@ use fuser::{
 use super::FuseAdapter;
 use super::readers::Readers;
 
-/// The adapter behind a guard.
+/// The adapter with protection against panics.
 pub struct Guarded {
     adapter: FuseAdapter,
     readers: Arc<Readers>,
 }
 
 impl Guarded {
-    /// Guards an adapter.
+    /// Wraps an adapter.
     pub fn new(adapter: FuseAdapter) -> Self {
         Self { adapter, readers: Arc::default() }
     }
 
-    /// The threads that read the kernel's queue.
+    /// Returns the threads that read the kernel's queue.
     pub(super) fn readers(&self) -> Arc<Readers> {
         self.readers.clone()
     }
 
-    /// Begins to answer a request. A reply that is dropped answers EIO.
+    /// Starts handling a request. If the reply object is dropped, the kernel receives EIO.
     fn begin(&self, operation: &'static str, answer: impl FnOnce(&FuseAdapter)) {
         self.readers.at_work(|| {
             if !self.readers.are_dismissed() && catch_unwind(AssertUnwindSafe(|| answer(&self.adapter))).is_err() {
@@ -45,7 +45,8 @@ impl Guarded {
     }
 }
 
-/// Every request but those that the trait makes of others: a panic in one FORGET of a batch is one.
+/// Generates a guarded handler for each request. Requests that the trait implements in terms of others are omitted, so
+/// each FORGET in a batch is guarded separately.
 macro_rules! guarded {
     ($($request:ident($($argument:ident: $kind:ty),*);)*) => {
         $(fn $request(&self, request: &Request, $($argument: $kind),*) {

@@ -1,5 +1,5 @@
-//! The caches of this mount's kernel, as the core needs them: an invalidation that has returned holds. What a single
-//! notification cannot promise is made up for here.
+//! Gives the core control over the kernel's caches for this mount. An invalidation is in effect once it has returned. A
+//! single notification cannot guarantee that, so this module adds the necessary retries and waits.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -20,21 +20,22 @@ use super::recent_replies::RecentReplies;
 use super::release_barrier::ReleaseBarrier;
 use crate::kernel_caches::KernelCaches;
 
-/// No answer gives the kernel longer than this: after it, it has forgotten by itself.
+/// The maximum TTL of any response. After this time, the kernel's cached entry has expired without a notification.
 pub(super) const LONGEST_TTL: Duration = Duration::from_secs(1);
-/// When the kernel does not know an inode it is notified again after these pauses: an answer that was on its way, and
-/// would be cached, has been read by then. If one was given just now, after the last as often as that may take
-/// ([`RecentReplies`]).
+/// The pauses after which a notification is repeated if the kernel does not know the inode. By then, the kernel has
+/// processed any in-flight response that it would cache. If a response was sent very recently, the last pause is
+/// repeated for as long as that response may take to have an effect ([`RecentReplies`]).
 const AGAIN_AFTER: [Duration; 3] = [Duration::from_millis(1), Duration::from_millis(4), Duration::from_millis(15)];
-/// Less than all of them: longest time from a look at the leases to the note that the kernel gets an answer.
+/// The maximum time between reading the leases and recording a response in `recent_replies`. It must be less than the
+/// sum of `AGAIN_AFTER`.
 const NOTED_WITHIN: Duration = Duration::from_millis(15);
 
-/// The kernel's side of a mount.
+/// The client's record of what the kernel caches for a mount.
 #[derive(Debug, Default)]
 pub(super) struct Kernel {
-    /// None until it is mounted.
+    /// The notifier, which is unset until the file system is mounted.
     notifier: OnceLock<Arc<Notifier>>,
-    /// None: it may cache no name.
+    /// The directory entries that the kernel may have cached. It is unset if the kernel must not cache entries.
     names: OnceLock<Arc<NameTtls>>,
     pub(super) directories: DirectoryDentries,
     pub(super) recent_replies: RecentReplies,
@@ -43,31 +44,31 @@ pub(super) struct Kernel {
 }
 
 impl Kernel {
-    /// From here on answers may be cached.
+    /// Sets the notifier. From then on, the kernel may cache responses.
     pub(super) fn mounted(&self, notifier: Notifier) {
         let first = self.notifier.set(Arc::new(notifier));
         debug_assert!(first.is_ok(), "mounted once");
     }
 
-    /// A cached name can be expired: from here on it may cache some.
+    /// Allows the kernel to cache directory entries. Call this only if the kernel supports expiring them.
     pub(super) fn can_forget_names(&self) {
         self.names.get_or_init(Arc::default);
     }
 
-    /// Whether attributes may have a TTL.
+    /// Returns whether attributes may have a TTL.
     pub(super) fn may_cache_attributes(&self) -> bool {
         self.notifier.get().is_some()
     }
 
-    /// The TTL that attributes get, of the `ttl` that leases allow. To be read after the leases, which were read no
-    /// earlier than `since`: READs that come from there on come under the lease.
+    /// Returns the TTL for attributes, given the `ttl` that the leases allow. The caller must have read the leases
+    /// first, and no earlier than `since`. READ requests that arrive from then on are covered by the lease.
     pub(super) fn attribute_ttl(&self, inode: InodeId, ttl: Duration, since: Instant) -> Duration {
         let may_cache = !ttl.is_zero() && self.may_cache_attributes() && !self.is_forgetting_names(inode);
         if !may_cache {
             return Duration::ZERO;
         }
         self.recent_replies.note(inode);
-        // A recall that has come meanwhile still finds the note when it has paused for the last time.
+        // Within this limit, a recall that has arrived in the meantime still finds the record after its last pause.
         if since.elapsed() > NOTED_WITHIN {
             return Duration::ZERO;
         }
@@ -84,17 +85,18 @@ impl Kernel {
         })
     }
 
-    /// To be held from before the answer to a LOOKUP is decided until it is written.
+    /// Returns a guard that the caller must hold from before it decides the response to a LOOKUP until it has written
+    /// it.
     pub(super) fn answering(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.names.get().map(|names| names.answering())
     }
 
-    /// To be read before the leases that allow a name to be cached.
+    /// Returns the current `Moment`. Call this before reading the leases that allow a directory entry to be cached.
     pub(super) fn moment(&self) -> Moment {
         self.names.get().map(|names| names.moment()).unwrap_or_default()
     }
 
-    /// The TTL that a name gets, of the `ttl` that leases have allowed since `moment`.
+    /// Returns the TTL for a directory entry, given the `ttl` from leases that were read after `moment`.
     pub(super) fn name_ttl(
         &self,
         moment: Moment,
@@ -111,12 +113,12 @@ impl Kernel {
         }
     }
 
-    /// Whether it is still to forget names in a directory.
+    /// Returns whether the invalidation of entries in a directory is still in progress.
     pub(super) fn is_forgetting_names(&self, directory: InodeId) -> bool {
         self.names.get().is_some_and(|names| names.is_forgetting(directory))
     }
 
-    /// Until it has forgotten them, if there are any: before it gets attributes of the directory.
+    /// Waits until the entries of a directory are invalidated or expired. Call this before sending its attributes.
     pub(super) async fn names_forgotten(&self, directory: InodeId) {
         if let Some(names) = self.names.get()
             && !names.until_forgotten(directory).await
@@ -126,29 +128,32 @@ impl Kernel {
         }
     }
 
-    /// What it may have cached of a name that a rename is about to move.
+    /// Removes and returns the record of a cached entry that a rename is about to move.
     pub(super) fn take_name(&self, place: (InodeId, &Name)) -> Option<NameTtl> {
         self.names.get()?.take(place)
     }
 
-    /// A rename is about to move a cached name to this place, which leases have allowed since `moment`. Answers whether
-    /// it may stay cached there.
+    /// Records that a rename is about to move a cached entry to a name that leases read after `moment` cover. Returns
+    /// whether the entry may stay cached there.
     pub(super) fn keeps_moved_name(&self, moment: Moment, to: (InodeId, &Name), cached: NameTtl) -> bool {
         self.names.get().is_some_and(|names| names.put(moment, to, cached))
     }
 
-    /// A rename is about to move a cached name from the directory `from` to a place where it may not stay cached.
+    /// Invalidates a cached entry that a rename is about to move from the directory `from` to a name where it must not
+    /// stay cached.
     pub(super) fn forget_moved_name(&self, cached: NameTtl, from: InodeId, to: (InodeId, &Name)) {
         let (Some(names), Some(notifier)) = (self.names.get(), self.notifier()) else { return };
         let readers = names.forget_moved(from, to.0, cached);
-        // Answers that are on their way count for nothing: it requests attributes before it uses the name.
+        // This makes the kernel discard in-flight responses, and request the directory's attributes before it uses the
+        // entry.
         if let Err(error) = notifier.invalidate_attributes(to.0) {
             tracing::error!(%error, "the kernel could not be notified of a rename");
         }
         self.forget_names(notifier, names, to.0, vec![to.1.clone()], readers);
     }
 
-    /// Has it forget names, which waits for whoever changes their directory.
+    /// Invalidates directory entries in a background task, because that waits for any call that is changing the
+    /// directory.
     fn forget_names(
         &self,
         notifier: Arc<Notifier>,
@@ -165,7 +170,7 @@ impl Kernel {
         });
     }
 
-    /// It is about to get the answer that the name stands for an inode with these attributes.
+    /// Records that the kernel is about to be told that the name refers to an inode with these attributes.
     pub(super) fn name_sent(&self, parent: InodeId, name: &Name, attributes: &Attributes) {
         if attributes.kind == NodeKind::Directory {
             self.directories.insert(parent, name, attributes.inode);
@@ -179,7 +184,7 @@ impl Kernel {
     async fn try_invalidate_pages(&self, notifier: &Notifier, inode: InodeId) -> io::Result<()> {
         let begun = Instant::now();
         match notifier.invalidate_pages(inode).await? {
-            // Without pages, but an answer that brings it may be on its way.
+            // The kernel has no pages, but a response that introduces the inode may be in flight.
             InvalidateResult::Unknown => self.try_invalidate_attributes(notifier, inode).await,
             InvalidateResult::Known => {
                 self.changes.invalidated(inode, begun);
@@ -207,7 +212,7 @@ impl Kernel {
     }
 }
 
-/// After a failed notification, waits until the TTLs of all earlier answers are over.
+/// If a notification has failed, waits until the TTLs of all earlier responses have expired.
 async fn or_wait(what: &'static str, inode: InodeId, notified: io::Result<()>) {
     if let Err(error) = notified {
         tracing::error!(what, %inode, %error, "the kernel could not be notified");
@@ -237,8 +242,9 @@ impl KernelCaches for Kernel {
         if forget == Forget::Nothing {
             return;
         }
-        // From here on it requests attributes before it goes through the directory, and is answered when the
-        // names are forgotten. Does it not know the directory, it knows no name in it.
+        // From now on, the kernel requests the directory's attributes before it resolves a path through it. The client
+        // delays that response until the entries are invalidated. If the kernel does not know the directory, it has no
+        // cached entries in it.
         if let Err(error) = notifier.invalidate_attributes(directory) {
             or_wait("a directory", directory, Err(error)).await;
         }

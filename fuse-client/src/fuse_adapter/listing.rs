@@ -1,4 +1,5 @@
-//! READDIRPLUS: fills an answer with entries and their attributes, for the kernel to cache as far as leases go.
+//! Handles READDIRPLUS. The response contains entries and their attributes, which the kernel may cache as long as the
+//! leases allow.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -18,14 +19,14 @@ use super::name_ttls::Moment;
 use crate::filesystem::Caller;
 use crate::filesystem::directories::ListedEntry;
 
-/// A handle of a directory that is listed.
+/// An open directory that is being listed.
 pub(super) struct Listing {
     ttls: CacheTtls,
     directory: InodeId,
     handle: u64,
 }
 
-/// When the leases were read that allow TTLs.
+/// The point in time at which the leases that determine the TTLs were read.
 type LeasesRead = (Instant, Moment);
 
 impl FuseAdapter {
@@ -35,7 +36,7 @@ impl FuseAdapter {
 }
 
 impl Listing {
-    /// Fills `reply` with entries behind the cookie `after`, and gives it back.
+    /// Fills `reply` with the entries after the cookie `after`, and returns it.
     pub(super) async fn fill(
         self,
         caller: Caller,
@@ -44,7 +45,7 @@ impl Listing {
     ) -> (Result<(), ClientError>, ReplyDirectoryPlus) {
         let now = || (Instant::now(), self.ttls.kernel().moment());
         let leases_read = Mutex::new(now());
-        // Before the leases of the next entries are read.
+        // This is called before the leases for the next entries are read.
         let counting = |begins: bool| {
             if begins {
                 *leases_read.lock() = now();
@@ -58,16 +59,16 @@ impl Listing {
         (listed.await, reply)
     }
 
-    /// What the kernel gets of an entry, and the TTL.
+    /// Returns the attributes of an entry in the kernel's format, and their TTL.
     fn entry_reply(&self, entry: &ListedEntry<'_>, leases_read: LeasesRead) -> (FileAttr, Duration) {
-        // `.` and `..` have none, and are no names.
+        // `.` and `..` have no attributes here, and are not valid `Name`s.
         let Some((attributes, name)) = entry.attributes.as_ref().zip(Name::new(entry.name.to_vec()).ok()) else {
             return (no_attr(INodeNo(entry.inode.0), entry.kind), Duration::ZERO);
         };
         if entry.kind == NodeKind::Directory {
             self.ttls.name_sent(self.directory, &name, attributes);
         }
-        // The kernel takes one TTL for name and attributes.
+        // The kernel uses the same TTL for the entry and its attributes.
         let ttl = self.ttls.entry((self.directory, &name), entry.inode, entry.ttl, leases_read);
         (file_attr(attributes), ttl)
     }

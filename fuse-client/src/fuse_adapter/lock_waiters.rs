@@ -1,9 +1,9 @@
-//! Threads that write notifications which wait for locks of the kernel's, where no signal reaches them.
+//! Threads for notifications that block on kernel locks. No signal can interrupt such a wait.
 //!
-//! Programs hold those locks until they are answered. If the process is killed, nobody answers, and the kernel
-//! sends them away when the descriptors are closed that their requests were read from: when the last thread has
-//! ended that has them. So these threads have a table of descriptors of their own, with nothing in it but a
-//! device that no request is read from.
+//! Applications hold those locks until the client responds to their requests. If the client is killed, the kernel
+//! aborts these requests only when the descriptors from which they were read are closed. That happens when the last
+//! thread that shares these descriptors has exited, which a blocked thread cannot do. Each of these threads therefore
+//! has its own descriptor table, whose only FUSE device is one from which no request is read.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -13,36 +13,36 @@ use std::thread;
 
 use parking_lot::Mutex;
 
-/// FUSE_DEV_IOC_CLONE: what is opened is a further device of a session.
+/// FUSE_DEV_IOC_CLONE, which attaches a newly opened device to an existing session.
 const CLONE: libc::c_ulong = 0x8004_e500;
-/// Descriptors up to this one stay: a panic is reported there.
+/// Descriptors up to this one stay open, so that a panic can be reported.
 const STDERR: RawFd = 2;
 
-/// Done by one of the threads, which may wait.
+/// A job for one of the threads. It may block.
 type Job = Box<dyn FnOnce(&File, &Answers) + Send>;
 type Answer = Box<dyn FnOnce() + Send>;
 
-/// Answers of a job to who waits for it. They may wake others, for which these threads lack the descriptors: so another
-/// thread gives them.
+/// Delivers the results of jobs to the tasks that wait for them. Waking a task may need descriptors that the job
+/// threads do not have, so a separate thread runs the callbacks.
 #[derive(Clone)]
 pub(super) struct Answers(mpsc::Sender<Answer>);
 
 impl Answers {
-    /// Has this called soon.
+    /// Schedules a callback on that thread.
     pub(super) fn give(&self, answer: impl FnOnce() + Send + 'static) {
-        // The other thread goes after all of these.
+        // The receiving thread exits only after all senders are dropped.
         let _ = self.0.send(Box::new(answer));
     }
 }
 
-/// Some threads. They end when nobody can give them jobs any more.
+/// A pool of threads. They exit when the pool is dropped.
 #[derive(Debug)]
 pub(super) struct LockWaiters {
     jobs: mpsc::Sender<Job>,
 }
 
 impl LockWaiters {
-    /// Starts as many for a session.
+    /// Starts `count` threads for a FUSE session.
     pub(super) fn start(name: &str, count: usize, session: BorrowedFd<'_>) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>();
         let (answers, given) = mpsc::channel::<Answer>();
@@ -57,9 +57,10 @@ impl LockWaiters {
             let descriptor = device.as_raw_fd();
             let (separated, is_separated) = mpsc::channel();
             thread::Builder::new().name(format!("{name}-{number}")).spawn(move || {
-                // Who starts it waits for this.
+                // The spawning thread waits for this message, so the send cannot fail.
                 let _ = separated.send(separate(descriptor));
-                // SAFETY: the thread has the descriptor in a table of its own, or it was left to it.
+                // SAFETY: The descriptor is in this thread's own table. If `separate` failed, the spawning thread gives
+                // up its ownership instead.
                 let device = unsafe { File::from_raw_fd(descriptor) };
                 work(&device, &queue, &answers);
             })?;
@@ -75,43 +76,44 @@ impl LockWaiters {
         Ok(Self { jobs })
     }
 
-    /// Has a job done.
+    /// Queues a job for the pool.
     pub(super) fn run(&self, job: impl FnOnce(&File, &Answers) + Send + 'static) {
-        // Without threads the job is dropped, and who waits for it sees that.
+        // If the threads have exited, the job is dropped, which its waiter detects.
         let _ = self.jobs.send(Box::new(job));
     }
 }
 
-/// A further device of a session.
+/// Opens an additional device for a FUSE session.
 fn device_of(session: BorrowedFd<'_>) -> io::Result<File> {
     let device = OpenOptions::new().read(true).write(true).open("/dev/fuse")?;
     let session = session.as_raw_fd().cast_unsigned();
-    // SAFETY: reads a number, which outlives the call.
+    // SAFETY: The call only reads an integer, which outlives it.
     match unsafe { libc::ioctl(device.as_raw_fd(), CLONE, &raw const session) } {
         0 => Ok(device),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// Gives the calling thread a table of descriptors of its own, with this one in it.
+/// Gives the calling thread its own descriptor table, which contains only `device` and the standard streams.
 fn separate(device: RawFd) -> io::Result<()> {
-    // SAFETY: takes a number only.
+    // SAFETY: The call takes only an integer.
     if unsafe { libc::unshare(libc::CLONE_FILES) } != 0 {
         return Err(io::Error::last_os_error());
     }
     let entries = fs::read_dir("/proc/thread-self/fd")?.flatten();
     let open: Vec<RawFd> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for descriptor in open.into_iter().filter(|descriptor| *descriptor > STDERR && *descriptor != device) {
-        // SAFETY: in this table nobody owns it; in that of the other threads it stays.
+        // SAFETY: Nothing owns the descriptor in this thread's table, and it stays open in the table of the other
+        // threads.
         unsafe { libc::close(descriptor) };
     }
     Ok(())
 }
 
-/// Runs until nobody can give jobs any more.
+/// Runs jobs until the pool is dropped.
 fn work(device: &File, queue: &Mutex<mpsc::Receiver<Job>>, answers: &Answers) {
     loop {
-        // The lock is held while waiting: the others wait for it instead of for the queue.
+        // The lock is held while waiting, so the other threads wait for the lock instead of the queue.
         let job = queue.lock().recv();
         let Ok(job) = job else { return };
         job(device, answers);

@@ -1,4 +1,5 @@
-//! Requests for locks: whose they are, and waiting for them until the caller is interrupted.
+//! Handles lock requests. The client determines the owner of each lock, and waits for a lock until the caller is
+//! interrupted.
 
 use std::time::Instant;
 
@@ -13,34 +14,34 @@ use super::dispatch::finish;
 use super::replies::reply_empty;
 use crate::filesystem::locks::Locked;
 
-/// A request for a lock, or about one.
+/// A request to acquire, release or test a lock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KernelLockRequest {
     pub(super) task: CallerTask,
     pub(super) inode: InodeId,
     pub(super) handle: u64,
-    /// The kernel's name for the owner: a process for POSIX locks, an open file for others.
+    /// The kernel's ID for the owner. It identifies a process for POSIX locks, and an open file for other locks.
     pub(super) kernel_owner: u64,
     pub(super) range: LockRange,
-    /// The process.
+    /// The ID of the calling process.
     pub(super) pid: u32,
 }
 
 impl KernelLockRequest {
-    /// Whose the lock is. The kernel's names for open files are used again at once when one is gone, and
-    /// its end is reported late: the number of the handle is never used again.
+    /// Returns the owner of the lock. An open file is identified by its handle number, which is never reused. The
+    /// kernel's ID is unsuitable, because the kernel reuses it immediately after a close but reports the close later.
     fn owner(&self, call: LockCall) -> LockOwner {
         let of_handle = |kind| LockOwner { kind, id: self.handle };
         match call {
             LockCall::Flock => of_handle(LockKind::Flock),
             LockCall::Ofd => of_handle(LockKind::Ofd),
-            // flock has the whole file, always.
+            // A `flock` always covers the whole file, so only such a request can be one.
             LockCall::Unseen if self.range == LockRange::WHOLE => of_handle(LockKind::Unseen),
             LockCall::Posix | LockCall::Unseen => LockOwner { kind: LockKind::Posix, id: self.kernel_owner },
         }
     }
 
-    /// Whose locks an unlock is about.
+    /// Returns the owners whose locks an unlock request releases.
     fn owners(&self, call: LockCall) -> Vec<LockOwner> {
         match call {
             LockCall::Unseen => {
@@ -57,7 +58,7 @@ impl KernelLockRequest {
 }
 
 impl FuseAdapter {
-    /// F_SETLK, F_SETLKW, flock: `kind` is F_RDLCK, F_WRLCK or F_UNLCK.
+    /// Handles F_SETLK, F_SETLKW and flock. `kind` is F_RDLCK, F_WRLCK or F_UNLCK.
     pub(super) fn set_lock(&self, asked: KernelLockRequest, kind: i32, wait: bool, reply: ReplyEmpty) {
         let write = match kind {
             libc::F_RDLCK => false,
@@ -67,7 +68,8 @@ impl FuseAdapter {
         };
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let (begun, bound) = (Instant::now(), self.core().settings().call_timeout);
-        // Not bounded here: the core bounds each attempt, and gives back what comes too late. A wait ends by a signal.
+        // There is no overall timeout here. The core limits each attempt, and releases a lock that is granted too late.
+        // A signal ends the wait.
         self.begin("setlk", async move {
             let filesystem = serving.ready().await;
             let lock = asked.lock(asked.task.lock_call().await, write);
@@ -76,7 +78,8 @@ impl FuseAdapter {
             } else if asked.task.is_visible() {
                 filesystem.lock_waiting(request, asked.handle, lock, asked.task.interrupted()).await
             } else {
-                // Whoever cannot be seen is bounded as every other caller is, or it could never be killed.
+                // The client cannot see this caller's signals, so the usual timeout applies. Otherwise the caller could
+                // never be killed.
                 let waiting = filesystem.lock_waiting(request, asked.handle, lock, tokio::time::sleep(bound));
                 let tried = "the caller of a lock cannot be seen".to_owned();
                 match waiting.await {
@@ -107,7 +110,8 @@ impl FuseAdapter {
         self.run("setlk", request, work, |result| reply_empty(reply, result));
     }
 
-    /// F_GETLK: what is in the way, with its process if that is on this mount, else with 0.
+    /// Handles F_GETLK. Returns a conflicting lock, with its process ID if the holder is on this client, and with 0
+    /// otherwise.
     pub(super) fn get_lock(&self, asked: KernelLockRequest, kind: i32, reply: ReplyLock) {
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let work = async move {

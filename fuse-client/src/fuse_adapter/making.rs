@@ -1,4 +1,5 @@
-//! Requests that make something: MKNOD, MKDIR and SYMLINK, and what is opened at once (CREATE, TMPFILE).
+//! Handles requests that create an inode: MKNOD, MKDIR and SYMLINK, and also CREATE and TMPFILE, which open the new
+//! file.
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -39,7 +40,7 @@ impl FuseAdapter {
         });
     }
 
-    /// `work` answers with the attributes of a file and the number of its handle.
+    /// Handles CREATE and TMPFILE. `work` returns the attributes of the file and the number of its handle.
     pub(super) fn make_and_open(
         &self,
         operation: &'static str,
@@ -56,7 +57,7 @@ impl FuseAdapter {
         };
         let reply = |result| match result {
             Ok((attributes, number, flags)) => {
-                // One TTL for name and attributes, which may have none here.
+                // This reply has one TTL for both the entry and the attributes, and the attributes must not be cached.
                 reply.created(&Duration::ZERO, &file_attr(&attributes), Generation(0), FileHandle(number), flags);
             }
             Err(errno) => reply.error(errno),

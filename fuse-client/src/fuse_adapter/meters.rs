@@ -1,5 +1,5 @@
-//! Counts requests of the kernel. Looked up once: to find a metric by its labels costs as much as many
-//! an answer.
+//! Metrics for the kernel's requests. Each metric is looked up only once, because a lookup by labels takes as long as
+//! many requests do.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_common::telemetry::metric_names::{MOUNT_OPERATION_SECONDS, MOUNT_OPERATIONS};
 use metrics::{Counter, Histogram};
 
-/// Operations that are counted, the frequent ones first.
+/// The operations whose metrics are cached, the most frequent first.
 const OPERATIONS: [&str; 25] = [
     "lookup",
     "open",
@@ -36,7 +36,7 @@ const OPERATIONS: [&str; 25] = [
     "lseek",
 ];
 
-/// Made at the first request: the recorder is there by then, if there is one.
+/// The metrics are created at the first request. If there is a metrics recorder, it has been installed by then.
 static METERS: LazyLock<Vec<(&str, Meter)>> =
     LazyLock::new(|| OPERATIONS.iter().map(|operation| (*operation, Meter::of(operation))).collect());
 
@@ -61,7 +61,7 @@ impl Meter {
     }
 }
 
-/// Counts a request that was answered, with or without an error, after this time.
+/// Records a completed request with its outcome and its duration.
 pub(super) fn count(operation: &'static str, ok: bool, took: Duration) {
     match METERS.iter().find(|(name, _)| *name == operation) {
         Some((_, meter)) => meter.count(ok, took),

@@ -1,6 +1,6 @@
-//! The only module that knows fuser. It turns requests of the kernel into calls of the core, and answers of the core
-//! into replies with TTLs for the kernel's caches. Every request is bounded, and none blocks the threads that read the
-//! kernel's queue. Semantics live in the core.
+//! The only module that uses fuser. It translates the kernel's requests into calls to the core (the `Filesystem`), and
+//! the results into replies with TTLs for the kernel's caches. Every request has a timeout, and none blocks the threads
+//! that read the kernel's queue. The file system semantics are implemented in the core.
 
 mod abilities;
 mod attribute_changes;
@@ -50,7 +50,7 @@ use crate::filesystem::{Caller, Filesystem};
 use crate::outlive::Bound;
 use crate::serving::Serving;
 
-/// The kernel's side of a mounted file system.
+/// The FUSE interface of a mounted file system.
 pub struct FuseAdapter {
     serving: Arc<Serving>,
     runtime: tokio::runtime::Handle,
@@ -60,12 +60,12 @@ pub struct FuseAdapter {
     space: Arc<Space>,
     unmount_guard: Arc<UnmountGuard>,
     abilities: Abilities,
-    /// The kernel has unmounted it.
+    /// The kernel has unmounted the file system.
     ended: Arc<AtomicBool>,
 }
 
 impl FuseAdapter {
-    /// An adapter whose requests run on `runtime`.
+    /// Creates an adapter whose requests run on `runtime`.
     pub fn new(filesystem: Arc<Filesystem>, runtime: tokio::runtime::Handle) -> Self {
         let bound = filesystem.bound();
         let (kernel, cpu_affinity, space) = (Arc::default(), CpuAffinity::start(), Arc::default());
@@ -74,30 +74,30 @@ impl FuseAdapter {
         Self { serving, runtime, bound, kernel, cpu_affinity, space, unmount_guard, abilities, ended }
     }
 
-    /// Who serves its requests: another core may take over.
+    /// Returns the holder of the core that serves requests. The core can be replaced while the file system is mounted.
     pub fn serving(&self) -> &Arc<Serving> {
         &self.serving
     }
 
-    /// The core that serves now: for answers from memory.
+    /// Returns the current core, for responses from memory.
     fn core(&self) -> Arc<Filesystem> {
         self.serving.core()
     }
 
-    /// The moment at which a request begins that may be answered from memory.
+    /// Counts a request that may be served from memory, and returns its start time.
     fn begun(&self, request: &Request) -> Instant {
         self.cpu_affinity.count_request(request.pid());
         Instant::now()
     }
 }
 
-/// Linux's overflow id.
+/// Linux's overflow user and group ID.
 const NOBODY: u32 = 65534;
 
 fn caller(request: &Request) -> Caller {
-    // The kernel sends them, because idmapped mounts are not requested.
+    // The kernel always sends the IDs, because the client does not enable idmapped mounts.
     let (uid, gid) = (request.uid().unwrap_or(NOBODY), request.gid().unwrap_or(NOBODY));
-    // Whether somebody has CAP_FSETID only writes show.
+    // Only write requests show whether the caller has CAP_FSETID. Here, only root is assumed to have it.
     Caller { request: RequestId::random(), uid, gid, umask: 0, keeps_suid_sgid: uid == 0 }
 }
 

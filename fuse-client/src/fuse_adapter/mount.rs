@@ -1,4 +1,5 @@
-//! Mounts and unmounts, and says why a mount has ended. The kernel's read-ahead is set here, because fuser cannot.
+//! Mounts and unmounts the file system, and reports why a mount has ended. This module also sets the kernel's
+//! read-ahead, because fuser cannot.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -16,23 +17,23 @@ use super::readers::Readers;
 use super::{FuseAdapter, mount_call, mount_point};
 use crate::mount_table;
 
-/// The kernel's read-ahead, in KiB: one block.
+/// The kernel's read-ahead in KiB, which equals one block.
 const READ_AHEAD_KIB: u32 = 4096;
 
-/// An unmount with force cuts the connection with the kernel so long, at most, before the mount is gone.
+/// During a forced unmount, the maximum time between the abort of the FUSE connection and the removal of the mount.
 const FORCED_UNMOUNT: Duration = Duration::from_secs(1);
 
-/// A mount in force.
+/// An active mount.
 pub struct Mounted {
     session: Option<BackgroundSession>,
     ended: Arc<AtomicBool>,
     readers: Arc<Readers>,
     path: PathBuf,
-    /// `None`: it was unmounted before anybody could look.
+    /// The device number, or `None` if the file system was unmounted before the client could read it.
     device: Option<String>,
 }
 
-/// Mounts at an empty directory.
+/// Mounts the file system on an empty directory.
 pub fn mount(adapter: FuseAdapter, path: &Path) -> io::Result<Mounted> {
     let (filesystem, kernel, ended) = (adapter.core(), adapter.kernel.clone(), adapter.ended.clone());
     let path = path.canonicalize()?;
@@ -40,7 +41,7 @@ pub fn mount(adapter: FuseAdapter, path: &Path) -> io::Result<Mounted> {
     let adapter = Guarded::new(adapter);
     let readers = adapter.readers();
     let session = mount_call::mount(adapter, &path, &filesystem.settings).map_err(mount_point::explained)?;
-    // Served only from the next step on: the kernel has nothing cached before this.
+    // Requests are served only after `spawn` below, so the kernel has cached nothing yet.
     kernel.mounted(Notifier::new(&session)?);
     kernel.releases.mounted(session.as_fd().try_clone_to_owned()?, readers.clone());
     filesystem.set_kernel(kernel);
@@ -53,12 +54,12 @@ pub fn mount(adapter: FuseAdapter, path: &Path) -> io::Result<Mounted> {
 }
 
 impl Mounted {
-    /// The number of its device, `MAJOR:MINOR`, unless it was unmounted at once.
+    /// Returns the device number as `MAJOR:MINOR`, unless the file system was unmounted immediately.
     pub fn device(&self) -> Option<&str> {
         self.device.as_deref()
     }
 
-    /// Whether it has ended, or cannot go on: [`Self::why_it_ended`].
+    /// Returns whether the mount has ended or cannot continue. [`Self::why_it_ended`] gives the reason.
     pub fn has_ended(&self) -> bool {
         self.is_over() || self.readers.lack_one()
     }
@@ -67,8 +68,9 @@ impl Mounted {
         self.ended.load(Ordering::Acquire)
     }
 
-    /// Why it has ended by itself. `Ok`: somebody has unmounted it. After an error the mount point stays
-    /// as it is, and every call fails there: without it programs would write into the directory below.
+    /// Returns why the mount ended without a request from the client. `Ok` means that another process unmounted it.
+    /// After an error, the mount stays in place and every call on it fails. Otherwise applications would write into the
+    /// underlying directory.
     pub fn why_it_ended(mut self) -> Result<(), String> {
         if !self.is_over() {
             self.abandon();
@@ -93,21 +95,21 @@ impl Mounted {
         top.is_some_and(|entry| Some(entry.device) == self.device)
     }
 
-    /// Returns a function after which every request fails. Applications that have files open can otherwise write to a
-    /// detached mount, and would be told that their writes succeeded after the last flush.
+    /// Returns a function that makes all later requests fail. Without it, applications with open files could write to a
+    /// detached mount after the last flush, and would be told that their writes succeeded.
     pub fn request_stopper(&self) -> impl FnOnce() + Send + use<> {
         let readers = self.readers.clone();
         move || readers.dismiss()
     }
 
-    /// Answers every call with an error from now on; the mount point stays until this process ends, and longer.
+    /// Makes every call fail from now on. The mount stays in place, even after this process exits.
     fn abandon(&mut self) {
         self.readers.dismiss();
-        // Dropped, it would unmount.
+        // Dropping the session would unmount the file system.
         let _kept = self.session.take().map(std::mem::ManuallyDrop::new);
     }
 
-    /// Looks whether the threads that answer the kernel do so.
+    /// Returns a health probe that checks that the FUSE threads are not stuck.
     pub fn probe(&self) -> Probe {
         let readers = self.readers.clone();
         Probe::new("requests of the kernel", move || {
@@ -116,10 +118,10 @@ impl Mounted {
         })
     }
 
-    /// Unmounts, within a few seconds, also while programs use it: those get errors from then on.
+    /// Unmounts the file system within a few seconds, even if applications are using it. Their later calls fail.
     pub fn unmount(mut self) {
         if !self.is_over() && !self.is_at_its_path() {
-            // It was detached, or another file system covers it. That one must stay mounted.
+            // The mount was detached, or another file system covers it. That file system must stay mounted.
             return self.abandon();
         }
         let Some(session) = self.session.take() else { return };
@@ -134,7 +136,7 @@ impl Mounted {
             tracing::warn!(path = %self.path.display(), %error, "still in use, detached instead");
             let lazy = rustix::mount::unmount(&self.path, rustix::mount::UnmountFlags::DETACH);
             if lazy.is_err() {
-                // Not root: fuser knows how to call fusermount.
+                // The client is not root. Dropping the session makes fuser call fusermount.
                 drop(session);
                 return;
             }
@@ -148,7 +150,7 @@ impl Mounted {
                 tracing::warn!(%error, "the FUSE session ended with an error");
             }
         } else {
-            // Its threads wait for the kernel, which lets go when this process ends.
+            // The session's threads are waiting for the kernel, which releases them when this process exits.
             let _kept = std::mem::ManuallyDrop::new(session);
         }
     }

@@ -1,4 +1,4 @@
-//! Makes the mount. fuser does that, unless the settings need flags of mount(2) that it cannot pass on.
+//! Performs the mount. It uses fuser, unless the settings need mount(2) flags that fuser cannot pass.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -14,7 +14,7 @@ use super::guarded::Guarded;
 use crate::mount_table;
 use crate::settings::MountSettings;
 
-/// Threads that read the kernel's queue; they never block, so few are enough.
+/// The number of threads that read the kernel's queue. They never block, so a few are enough.
 const THREADS: usize = 2;
 
 /// Mounts at a canonical path. When root mounts, every user has access, and setuid programs and devices work unless the
@@ -33,11 +33,11 @@ pub(super) fn mount(adapter: Guarded, path: &Path, settings: &MountSettings) -> 
     }
     config.mount_options = vec![
         MountOption::FSName(settings.source.clone()),
-        // With it the type is `fuse.cairn`, by which umount(8) finds what to call. fuser gives its own option for that to
-        // fusermount only.
+        // This sets the file system type to `fuse.cairn`, which umount(8) uses to find its helper program. fuser passes
+        // its own subtype option only to fusermount.
         MountOption::CUSTOM("subtype=cairn".into()),
         MountOption::DefaultPermissions,
-        // fusermount, for everybody else, allows neither.
+        // Other users mount through fusermount, which allows neither `suid` nor `dev`.
         if is_root && !settings.no_suid { MountOption::Suid } else { MountOption::NoSuid },
         if is_root && !settings.no_devices { MountOption::Dev } else { MountOption::NoDev },
     ];
@@ -51,8 +51,8 @@ pub(super) fn mount(adapter: Guarded, path: &Path, settings: &MountSettings) -> 
     Session::new(adapter, path, &config)
 }
 
-/// The flags are set by the call that mounts, because a later remount would not reach the copies of the mount in other
-/// mount namespaces.
+/// Calls mount(2) directly. The flags must be set in this call, because a later remount would not affect the copies of
+/// the mount in other mount namespaces.
 fn mount_directly(
     adapter: Guarded,
     path: &Path,
@@ -84,7 +84,7 @@ fn mount_directly(
     session
 }
 
-/// Linux ignores the flags that it does not know.
+/// Checks that `nosymfollow` took effect, because Linux silently ignores mount flags that it does not know.
 fn check_symlink_flag(path: &Path, settings: &MountSettings) -> io::Result<()> {
     if settings.no_symlinks && !mount_table::find(path)?.is_some_and(|entry| entry.has_option("nosymfollow")) {
         return Err(io::Error::other("nosymfollow needs Linux 5.10 or later"));

@@ -1,14 +1,14 @@
-//! Looks whether something can be mounted at a place, and says what to do if not. An ordinary user mounts with
-//! `fusermount3`, which has its own rules.
+//! Checks that a directory can be used as a mount point, and explains how to fix it if not. An unprivileged user mounts
+//! through `fusermount3`, which has additional rules.
 
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// `f_type` of a place where systemd mounts when somebody comes.
+/// The `f_type` of an automount point, where systemd mounts a file system on first access.
 const AUTOFS: i64 = 0x0187;
-/// What others say about a mount that failed, and what to do about it.
+/// Fragments of error messages from a failed mount, each with advice for the user.
 const ADVICE: [(&str, &str); 6] = [
     ("no FUSE mount helper found", "install the package fuse3, or mount as root"),
     ("user_allow_other", "write the line user_allow_other into /etc/fuse.conf, or leave allow_other out"),
@@ -22,7 +22,7 @@ const ADVICE: [(&str, &str); 6] = [
     ),
 ];
 
-/// Refuses what cannot be mounted on, with the reason and what to do.
+/// Rejects an unusable mount point with an error that gives the reason and a remedy. Returns the canonical path.
 pub fn check_mount_point(path: &Path) -> Result<PathBuf, String> {
     let shown = path.display();
     File::options().read(true).write(true).open("/dev/fuse").map_err(|error| {
@@ -34,7 +34,7 @@ pub fn check_mount_point(path: &Path) -> Result<PathBuf, String> {
     })?;
     let found = path.canonicalize().and_then(|path| path.metadata().map(|metadata| (path, metadata)));
     let (path, metadata) = found.map_err(|error| match error.raw_os_error() {
-        // The first calls after its end get the second.
+        // The first calls after the client has exited get ECONNABORTED, and later calls get ENOTCONN.
         Some(libc::ENOTCONN | libc::ECONNABORTED) => {
             format!("{shown} is a dead mount (its process is gone): run 'umount -l {shown}', then mount again")
         }
@@ -60,7 +60,7 @@ fn is_taken(path: &Path, metadata: &Metadata) -> bool {
     is_another && rustix::fs::statfs(path).is_ok_and(|there| there.f_type != AUTOFS)
 }
 
-/// Adds to an error of the mount what to do about it.
+/// Adds advice to the error from a failed mount.
 pub(super) fn explained(error: io::Error) -> io::Error {
     let text = error.to_string();
     match ADVICE.iter().find(|(part, _)| text.contains(part)) {

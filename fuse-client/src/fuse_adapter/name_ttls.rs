@@ -1,11 +1,14 @@
-//! Names that the kernel may have cached. When the lease on a directory goes, exactly these have to be looked up again,
-//! and what is mounted on them, runs from them or lies under an overlay stays.
+//! Tracks the directory entries that the kernel may have cached. When the lease on a directory ends, the kernel must
+//! look up exactly these entries again. The entries are expired instead of removed, so that nested mounts, running
+//! executables and overlays that use them continue to work.
 //!
-//! The notification about a name waits for the directory's lock. A create or a rename there holds that until it is
-//! answered, which may take until another mount has had its recall answered. So no recall waits for the notification.
-//! Instead the directory's attributes are invalidated, for which the kernel takes no lock, and which it requests before
-//! it goes through the directory again. That GETATTR is answered when the names have expired. Whoever sent it may hold
-//! the lock itself, so it waits no longer than the names' TTL.
+//! The notification for an entry waits for the directory's lock. A create or rename in that directory holds the lock
+//! until the client responds, which may in turn wait for a recall to another client. To avoid a deadlock, a recall
+//! never waits for this notification.
+//!
+//! Instead, the client invalidates the directory's attributes, which needs no lock. The kernel requests them again
+//! before it next resolves a path through the directory, and the client delays that GETATTR until the entries have been
+//! invalidated. The requesting process may hold the lock itself, so the delay is limited to the TTL of the entries.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -20,90 +23,92 @@ use tokio::sync::Notify;
 use super::caller_task::sees_callers;
 use super::recent_replies::TAKES_EFFECT_WITHIN;
 
-/// After a GETATTR has waited in vain, names of its directory get no TTL for so long.
+/// The time for which a directory's entries get no TTL after a GETATTR has timed out waiting for their invalidation.
 const DISTRUST: Duration = Duration::from_secs(60);
-/// Names of a directory, and directories, that are kept before old ones are looked for.
+/// The minimum size at which a map of entries or directories is swept for expired items.
 const TIDY_AT: usize = 1024;
 
-/// Who reads an answer that brings a name.
+/// The context in which the kernel processes a response that contains a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reader {
-    /// The kernel holds the directory's lock until it has read the answer.
+    /// The kernel holds the directory's lock until it has processed the response.
     HoldsDirectory,
-    /// This thread, which may hold nothing; 0: one that cannot be seen.
+    /// This thread processes the response, possibly without a lock. 0 means a thread that the client cannot see.
     Thread(u32),
 }
 
-/// A moment before the leases were read that allow a name to be cached.
+/// The number of recalls so far. The caller obtains it before reading the leases that allow an entry to be cached, so
+/// that a recall in between is detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Moment(u64);
 
-/// What the kernel may have cached of a name.
+/// A directory entry that the kernel may have cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NameTtl {
-    /// None: that it does not exist.
+    /// The inode that the entry refers to, or None for a negative entry.
     pub(super) stands_for: Option<InodeId>,
-    /// When it ends by itself, at the latest.
+    /// The latest time at which the entry expires without a notification.
     pub(super) until: Instant,
 }
 
-/// What is to be done when the lease on a directory's names goes.
+/// The action that is required when the lease on a directory's entries ends.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Forget {
-    /// The kernel has no name in it cached.
+    /// The kernel has no cached entries in the directory.
     Nothing,
-    /// An earlier call has to do with these names still.
+    /// An earlier invalidation of the entries is still in progress.
     Begun,
-    /// These names, after these threads have read their answers. [`NameTtls::forgotten`] ends it.
+    /// The caller must invalidate these entries after these threads have processed their responses, and then call
+    /// [`NameTtls::forgotten`].
     Names(Vec<Name>, Vec<u32>),
 }
 
-/// Names by directory.
+/// The cached entries of each directory.
 #[derive(Debug, Default)]
 pub(super) struct NameTtls {
     directories: Mutex<HashMap<InodeId, Directory>>,
-    /// Counted under the lock of `directories`, after the lease has gone.
+    /// The number of recalls. It is incremented under the lock of `directories`, after the lease has ended.
     recalls: AtomicU64,
-    /// Calls that are at work.
+    /// The number of invalidations in progress.
     at_work: AtomicUsize,
     ended: Notify,
-    /// Held while an answer is decided and written.
+    /// This lock is held while a response is decided and written.
     answering: RwLock<()>,
 }
 
 #[derive(Debug, Default)]
 struct Directory {
     names: HashMap<Name, NameTtl>,
-    /// Those that calls are at work on.
+    /// The entries that are being invalidated.
     forgetting: HashMap<Name, NameTtl>,
-    /// Threads that got an answer with one, and when.
+    /// The threads that received a response with one of the entries, each with the time of that response.
     readers: HashMap<u32, Instant>,
-    /// Calls that are at work on names in it.
+    /// The number of invalidations in progress in this directory.
     at_work: u32,
-    /// No name of theirs lives longer.
+    /// The latest expiry time of the entries that are being invalidated.
     until: Option<Instant>,
     distrusted_until: Option<Instant>,
 }
 
 impl NameTtls {
-    /// To be read before the leases are.
+    /// Returns the current `Moment`. Call this before reading the leases.
     pub(super) fn moment(&self) -> Moment {
         Moment(self.recalls.load(Ordering::SeqCst))
     }
 
-    /// To be held from before an answer is decided until it is written, if a thread without the directory's
-    /// lock may read it.
+    /// Returns a guard that the caller must hold from before it decides a response until it has written it. This is
+    /// required if a thread may process the response without the directory's lock.
     pub(super) fn answering(&self) -> RwLockReadGuard<'_, ()> {
         self.answering.read()
     }
 
-    /// Until all answers that are decided are written.
+    /// Waits until all responses that have been decided are written.
     pub(super) fn until_written(&self) {
         drop(self.answering.write());
     }
 
-    /// The kernel is about to get a name for which leases, read after `moment`, allow this `ttl`. Answers the TTL that
-    /// it may have.
+    /// Records an entry that is about to be sent to the kernel, and returns its TTL. `ttl` is the limit from the
+    /// leases, which were read after `moment`.
     pub(super) fn grant(
         &self,
         moment: Moment,
@@ -131,8 +136,8 @@ impl NameTtls {
         ttl
     }
 
-    /// The lease on a directory's names has gone. Until the names are forgotten no answer about the directory may have
-    /// a TTL.
+    /// Starts the invalidation of a directory's entries after its lease has ended. Until the invalidation is complete,
+    /// no response about the directory may have a TTL.
     pub(super) fn forget(&self, directory: InodeId) -> Forget {
         let now = Instant::now();
         let mut directories = self.directories.lock();
@@ -150,13 +155,13 @@ impl NameTtls {
         Forget::Names(which, readers)
     }
 
-    /// A rename has moved a cached name to the directory `to`, where no lease covers it. Answers which threads may
-    /// still read an answer about it.
+    /// Starts the invalidation of a cached entry that a rename has moved to the directory `to`, where no lease covers
+    /// it. Returns the threads that may still be processing a response about it.
     pub(super) fn forget_moved(&self, from: InodeId, to: InodeId, cached: NameTtl) -> Vec<u32> {
         let now = Instant::now();
         let mut directories = self.directories.lock();
         let readers = directories.entry(from).or_default();
-        // More names may go the same way.
+        // Further renames from this directory may have the same problem, so its entries get no TTL for a while.
         readers.distrusted_until = Some(now + DISTRUST);
         let readers = readers.fresh_readers(now);
         self.begin(directories.entry(to).or_default(), cached.until);
@@ -169,7 +174,7 @@ impl NameTtls {
         self.at_work.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// The kernel has forgotten what a call was to make it forget.
+    /// Records that an invalidation in the directory is complete.
     pub(super) fn forgotten(&self, directory: InodeId) {
         if let Some(directory) = self.directories.lock().get_mut(&directory) {
             directory.at_work = directory.at_work.saturating_sub(1);
@@ -181,21 +186,21 @@ impl NameTtls {
         self.ended.notify_waiters();
     }
 
-    /// Whether the kernel is still to forget names in it.
+    /// Returns whether an invalidation of entries in the directory is in progress.
     pub(super) fn is_forgetting(&self, directory: InodeId) -> bool {
         self.at_work.load(Ordering::SeqCst) > 0
             && self.directories.lock().get(&directory).is_some_and(|directory| directory.at_work > 0)
     }
 
-    /// Until it has forgotten them, or they have ended by themselves: then the answer is false.
+    /// Waits until the directory's entries are invalidated. Returns false if they expire during the wait instead.
     pub(super) async fn until_forgotten(&self, inode: InodeId) -> bool {
         while self.is_forgetting(inode) {
             let ended = self.ended.notified();
             tokio::pin!(ended);
-            // From here on no end is missed.
+            // From this point on, no completion can be missed.
             ended.as_mut().enable();
             let until = self.directories.lock().get(&inode).and_then(|directory| directory.until);
-            // They have ended by themselves: nobody is held up.
+            // If the entries have already expired, there is no need to wait.
             let Some(until) = until.filter(|until| *until > Instant::now()) else { return true };
             if tokio::time::timeout_at(until.into(), ended).await.is_err() {
                 if let Some(directory) = self.directories.lock().get_mut(&inode) {
@@ -207,17 +212,18 @@ impl NameTtls {
         true
     }
 
-    /// What the kernel may have cached of a name that a rename is about to move.
+    /// Removes and returns the record of a cached entry that a rename is about to move.
     pub(super) fn take(&self, (directory, name): (InodeId, &Name)) -> Option<NameTtl> {
         let mut directories = self.directories.lock();
         let directory = directories.get_mut(&directory)?;
-        // A call that waits for the rename will not find the name any more.
+        // An invalidation that is waiting for the rename will no longer find the entry, so `forgetting` is searched
+        // too.
         let cached = directory.names.remove(name).or_else(|| directory.forgetting.remove(name))?;
         (cached.until > Instant::now()).then_some(cached)
     }
 
-    /// The name stays cached at its new place, where leases cover it that were read after `moment`. Answers false if it
-    /// may not.
+    /// Records that an entry stays cached under its new name, which leases read after `moment` cover. Returns false if
+    /// it must not stay cached.
     pub(super) fn put(&self, moment: Moment, (directory, name): (InodeId, &Name), cached: NameTtl) -> bool {
         let mut directories = self.directories.lock();
         let directory = directories.entry(directory).or_default();
@@ -251,11 +257,11 @@ fn is_seen(reader: Reader) -> bool {
     reader != Reader::Thread(0) && sees_callers()
 }
 
-/// Drops what is of no use whenever the map is full.
+/// Removes the items that are no longer needed whenever the map is full.
 fn tidy<K: Eq + Hash, V>(map: &mut HashMap<K, V>, is_of_use: impl Fn(&K, &mut V) -> bool) {
     if map.len() >= TIDY_AT && map.len() == map.capacity() {
         map.retain(is_of_use);
-        // So much room that the next look is worth its while.
+        // Reserve enough capacity to amortize the cost of the next sweep.
         map.reserve(map.len().max(TIDY_AT));
     }
 }
@@ -359,7 +365,7 @@ mod tests {
 
         names.grant(names.moment(), (ONE, &name("a")), None, Reader::HoldsDirectory, Duration::from_millis(1));
         names.forget(ONE);
-        // Whoever is to forget them waits for the sender of the GETATTR.
+        // The invalidation never completes, as if it were blocked by the sender of the GETATTR.
         assert!(!getattr().await.unwrap());
         names.forgotten(ONE);
         assert_eq!(grant(&names, ONE, "a"), Duration::ZERO, "the same would come again");

@@ -1,23 +1,24 @@
-//! Invalidates caches of the kernel: notifications written to a duplicate of fuser's descriptor. Not through fuser,
-//! which does not say whether the kernel had what was to go; here that matters.
+//! Invalidates the kernel's caches by writing notifications to a duplicate of fuser's descriptor. The client does not
+//! use fuser for this, because fuser does not report whether the kernel knew the inode.
 //!
-//! Attributes are invalidated on the calling thread: they wait for no lock that a request to this mount can hold.
-//! Pages and names do wait (for a page that is being read or written back, for a listing or a create). So threads of
-//! their own write those notifications, and the caller awaits them.
+//! Attributes are invalidated on the calling thread, because that needs no lock that a request to this mount can hold.
+//! The invalidation of pages and directory entries can block, for example on a page that is being read or written back,
+//! or on a listing or a create. Dedicated threads therefore write those notifications, and the caller awaits them.
 //!
-//! What the kernel (6.18) makes of an answer that is on its way during a notification:
+//! Linux 6.18 treats a response that is in flight during a notification as follows:
 //!
-//! - Names in listings, in answers to creates, and of lookups of names that it did not have are read under the
-//!   directory's lock, for which the notification waits. Not so when it looks a name up that it has: that
-//!   answer counts when its reader runs, so the reader is waited for ([`Notifier::expire_names`]).
-//! - Attributes in answers to GETATTR, to lookups and in listings are cached only if the inode was not
-//!   invalidated since the request (`attr_version`), but an inode that the kernel does not have
-//!   yet has no version: hence [`InvalidateResult::Unknown`]. In answers to everything that changes an inode or
-//!   makes one they are always cached: those answers must carry a TTL of zero.
+//! - It processes the entries in listings, in responses to creates, and in lookups of uncached names under the
+//!   directory's lock, which the notification waits for. The revalidation of a cached entry is an exception. That
+//!   response takes effect when the requesting thread runs, so the client waits for that thread
+//!   ([`Notifier::expire_names`]).
+//! - It caches the attributes in responses to GETATTR, lookups and listings only if the inode was not invalidated since
+//!   the request (`attr_version`). An inode that the kernel does not know yet has no version, which is why
+//!   [`InvalidateResult::Unknown`] exists. The kernel always caches the attributes in responses to requests that change
+//!   or create an inode, so those responses must have a TTL of zero.
 //!
-//! So a notification also discards an answer with news: a length or a modification time that another mount has changed.
-//! A read then goes by what the kernel took for true before. Hence the rule of `docs/design/kernel-cache.md`: none is
-//! sent while the calls of before may have returned.
+//! A notification can therefore make the kernel discard a response with new information, such as a size or modification
+//! time that another client has changed. A read then uses the kernel's old values. For this reason, notifications are
+//! never deferred: each is sent before the call that causes it returns (see `docs/design/kernel-cache.md`).
 
 use std::fs::File;
 use std::io;
@@ -41,50 +42,52 @@ use super::recent_replies::TAKES_EFFECT_WITHIN;
 const INVAL_INODE: i32 = 2;
 const INVAL_ENTRY: i32 = 3;
 const STORE: i32 = 4;
-/// A name is to be looked up again and stays if it stands for the same: nothing that lies on it is taken away
-/// (FUSE_EXPIRE_ONLY, Linux 6.2).
+/// FUSE_EXPIRE_ONLY (Linux 6.2). The kernel looks the entry up again, and keeps it if it still refers to the same
+/// inode. Anything that is mounted on the entry stays mounted.
 const EXPIRE_ONLY: u32 = 1;
-/// An offset that says: no pages.
+/// The offset that means that no pages are invalidated.
 const NO_PAGES: i64 = -1;
-/// Threads that wait for pages: so many files in use do not hold up each other.
+/// The number of threads that invalidate pages. This many busy files can be invalidated without delaying each other.
 const PAGE_THREADS: usize = 4;
-/// Threads that wait for the pages of WRITEs that are about to be answered: apart, because those answers wait for them.
+/// The number of threads that invalidate the pages of WRITE requests before their responses. They are a separate pool,
+/// because those responses wait for them.
 const WRITE_THREADS: usize = 4;
-/// Threads that wait for directories: apart, because creates hold those for as long as servers take.
+/// The number of threads that invalidate directory entries. They are a separate pool, because a create holds the
+/// directory's lock until the servers respond.
 const DIRECTORY_THREADS: usize = 8;
-/// Pause between looks at a thread that has not read its answer.
+/// The interval between checks of another thread's state.
 const LOOK_AGAIN: Duration = Duration::from_micros(500);
 
-/// Instead of a thread that writes a notification: it has not begun, ...
+/// A placeholder for the ID of the notifying thread, which means that the notification has not started.
 const NOBODY: u32 = 0;
-/// ... and it has ended.
+/// A placeholder for the ID of the notifying thread, which means that the notification is complete.
 const DONE: u32 = u32::MAX;
 
-/// What a notification about an inode has found.
+/// The result of a notification about an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidateResult {
-    /// The kernel knew the inode, and will not cache an answer that is on its way.
+    /// The kernel knew the inode, and will not cache a response that is in flight.
     Known,
-    /// The kernel does not know the inode. If an answer is on its way that brings it, that will be cached.
+    /// The kernel does not know the inode. It will cache an in-flight response that introduces the inode.
     Unknown,
 }
 
-/// Sends notifications to the kernel. They concern one mount and end with it.
+/// Sends notifications to the kernel. A notifier belongs to one mount, and has no effect after the unmount.
 #[derive(Debug)]
 pub struct Notifier {
     device: File,
     pages: LockWaiters,
     written: LockWaiters,
-    /// Those of them that have nothing to do.
+    /// One permit for each idle thread in `written`.
     free: Arc<Semaphore>,
     directories: LockWaiters,
 }
 
 impl Notifier {
-    /// A notifier of a session that is mounted and not yet served.
+    /// Creates the notifier for a session that is mounted but is not serving requests yet.
     ///
     /// # Errors
-    /// Of the descriptor and of starting threads.
+    /// Fails if a descriptor cannot be opened or duplicated, or if a thread cannot be started.
     pub fn new<F: fuser::Filesystem>(session: &Session<F>) -> io::Result<Self> {
         let device = File::from(session.as_fd().try_clone_to_owned()?);
         let pages = LockWaiters::start("notify-pages", PAGE_THREADS, session.as_fd())?;
@@ -93,12 +96,14 @@ impl Notifier {
         Ok(Self { device, pages, written, free: Arc::new(Semaphore::new(WRITE_THREADS)), directories })
     }
 
-    /// These names in a directory are looked up again when they are used next, and stay if they stand for the
-    /// same inode. Waits until these threads have read the answers that they were given, and for creates,
-    /// unlinks, renames and listings in the directory: whoever has to answer one of those must not wait for this.
+    /// Expires these entries of a directory. The kernel looks each one up again on its next use, and keeps it if it
+    /// still refers to the same inode.
+    ///
+    /// The call waits until the threads in `readers` have processed their responses. It also waits for creates,
+    /// unlinks, renames and listings in the directory, so the handlers of those requests must not wait for it.
     ///
     /// # Errors
-    /// Of the descriptor; the kernel may then still have names cached.
+    /// Fails if the notification cannot be written. The kernel may then still have the entries cached.
     pub async fn expire_names(&self, directory: InodeId, names: Vec<Name>, readers: Vec<u32>) -> io::Result<()> {
         let forget = move |device: &File| {
             readers.into_iter().for_each(wait_until_read);
@@ -107,36 +112,41 @@ impl Notifier {
         wait(&self.directories, forget).await
     }
 
-    /// Whether the kernel knows an inode. Changes nothing, and discards no answer.
+    /// Returns whether the kernel knows an inode. This changes nothing, and does not make the kernel discard a
+    /// response.
     ///
     /// # Errors
-    /// Of the descriptor.
+    /// Fails if the notification cannot be written.
     pub async fn look_for(&self, inode: InodeId) -> io::Result<InvalidateResult> {
-        // No byte is stored in its pages, at their start. On a thread that may wait: the inode may be on its way out.
+        // This stores zero bytes at offset 0. It runs on a thread that may block, because the inode may be being
+        // evicted.
         wait(&self.pages, move |device| send(device, STORE, &inval_inode(inode, 0, 0))).await
     }
 
-    /// The kernel requests the attributes of an inode again before it uses them.
+    /// Invalidates the attributes of an inode, so that the kernel requests them again before it uses them.
     ///
     /// # Errors
-    /// Of the descriptor; the kernel may then still have the attributes cached.
+    /// Fails if the notification cannot be written. The kernel may then still have the attributes cached.
     pub fn invalidate_attributes(&self, inode: InodeId) -> io::Result<InvalidateResult> {
         send(&self.device, INVAL_INODE, &inval_inode(inode, NO_PAGES, 0))
     }
 
-    /// The same for attributes, and the pages of the file go. Pages that a program has changed through
-    /// a mapping come as WRITE requests before this returns, so the caller must not stop taking in
-    /// writes, or answering reads, until then.
+    /// Invalidates the attributes and the pages of a file. Pages that an application has modified through a mapping
+    /// arrive as WRITE requests before this call returns. The caller must therefore continue to serve reads and writes
+    /// until then.
     ///
     /// # Errors
-    /// Of the descriptor; EBUSY when programs changed mapped pages meanwhile.
+    /// Fails if the notification cannot be written, or with EBUSY if applications modified mapped pages in the
+    /// meantime.
     pub async fn invalidate_pages(&self, inode: InodeId) -> io::Result<InvalidateResult> {
         self.invalidate_pages_of(inode, 0, 0).await
     }
 
-    /// The same beside a WRITE that was carried out and is to be answered next: the kernel holds its pages until then.
-    /// Returns when only pages are waited for any more, so that the kernel discards no answer that it requests from here
-    /// on. `gone` is called when they went. If no thread is free nothing is done.
+    /// Starts to invalidate a file's attributes and pages before the response to a completed WRITE. The kernel keeps
+    /// the pages of the WRITE locked until that response.
+    ///
+    /// Returns once the notification is waiting only for pages, so that the kernel will not discard the response to any
+    /// later request. `gone` is called when the pages have been dropped. Does nothing if no thread is idle.
     pub async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: impl FnOnce() + Send + 'static) {
         let Ok(place) = self.free.clone().try_acquire_owned() else { return };
         let ((begins, begun), writer) = (oneshot::channel(), Arc::new(AtomicU32::new(NOBODY)));
@@ -160,7 +170,7 @@ impl Notifier {
             match writer.load(Ordering::Acquire) {
                 DONE => return,
                 NOBODY => {}
-                // It waits for nothing but pages.
+                // If the thread is sleeping, it can only be waiting for pages.
                 thread if thread_waits(thread) => return,
                 _ => {}
             }
@@ -168,16 +178,17 @@ impl Notifier {
         }
     }
 
-    /// The same for the pages that hold these bytes; a length of 0 goes to the end.
+    /// Like `invalidate_pages`, for the pages that contain this byte range. A length of 0 extends to the end of the
+    /// file.
     ///
     /// # Errors
-    /// As above.
+    /// Fails in the same cases as `invalidate_pages`.
     pub async fn invalidate_pages_of(&self, inode: InodeId, offset: i64, length: i64) -> io::Result<InvalidateResult> {
         wait(&self.pages, move |device| send(device, INVAL_INODE, &inval_inode(inode, offset, length))).await
     }
 }
 
-/// Has a job done by threads that may wait.
+/// Runs a job on a pool of threads that may block, and waits for its result.
 async fn wait<T: Send + 'static>(
     threads: &LockWaiters,
     job: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
@@ -185,18 +196,19 @@ async fn wait<T: Send + 'static>(
     let (done, answer) = oneshot::channel();
     threads.run(move |device, answers| {
         let result = job(device);
-        // The caller may have given up.
+        // The caller may have stopped waiting.
         answers.give(move || drop(done.send(result)));
     });
     answer.await.map_err(|_| io::Error::other("the threads of the notifier are gone"))?
 }
 
-/// `struct fuse_notify_inval_inode_out`; without offset and length also `struct fuse_notify_store_out`.
+/// Encodes a `struct fuse_notify_inval_inode_out`. With zero offset and length, it is also a valid `struct
+/// fuse_notify_store_out`.
 fn inval_inode(inode: InodeId, offset: i64, length: i64) -> Vec<u8> {
     [inode.0.to_ne_bytes(), offset.to_ne_bytes(), length.to_ne_bytes()].concat()
 }
 
-/// `struct fuse_notify_inval_entry_out`, and the name.
+/// Encodes a `struct fuse_notify_inval_entry_out`, followed by the name.
 fn expire(directory: InodeId, name: &Name) -> Vec<u8> {
     let name = name.as_bytes();
     let mut body = Vec::with_capacity(17 + name.len());
@@ -208,7 +220,8 @@ fn expire(directory: InodeId, name: &Name) -> Vec<u8> {
     body
 }
 
-/// A thread that was given an answer reads it as soon as it runs. It does not run: it waits to be let.
+/// Waits until a thread has processed its response, which it does as soon as it runs. The function waits, for a limited
+/// time, only while the thread is runnable but has not been scheduled.
 fn wait_until_read(thread: u32) {
     let Some(stuck) = Pid::from_raw(thread.cast_signed()).and_then(Stuck::look) else { return };
     let begun = Instant::now();
@@ -221,7 +234,8 @@ fn send(device: &File, code: i32, body: &[u8]) -> io::Result<InvalidateResult> {
     write(device, &message(code, body))
 }
 
-/// A message. Its `struct fuse_out_header` has no request to answer (unique 0), and its code in the place of the error.
+/// Encodes a notification. In its `struct fuse_out_header`, `unique` is 0 because it responds to no request, and the
+/// error field contains the notification code.
 fn message(code: i32, body: &[u8]) -> Vec<u8> {
     let length = 16 + body.len() as u32;
     let mut message = Vec::with_capacity(length as usize);
@@ -232,12 +246,12 @@ fn message(code: i32, body: &[u8]) -> Vec<u8> {
     message
 }
 
-/// One write is one message, and the kernel takes all of it or none.
+/// Writes one message. The kernel accepts either the whole message or none of it.
 fn write(device: &File, message: &[u8]) -> io::Result<InvalidateResult> {
     match rustix::io::write(device, message) {
         Ok(written) if written == message.len() => Ok(InvalidateResult::Known),
         Ok(written) => Err(io::Error::other(format!("the kernel took {written} bytes of {}", message.len()))),
-        // It has not, or has unmounted and has nothing any more.
+        // The kernel does not have the inode or entry, or the file system is unmounted and nothing is cached.
         Err(Errno::NOENT | Errno::NODEV | Errno::NOTCONN) => Ok(InvalidateResult::Unknown),
         Err(error) => Err(error.into()),
     }

@@ -1,6 +1,6 @@
-//! The threads that read the kernel's queue, and whether they do. fuser ends one for good when it cannot read or
-//! understand a request, and says so only when the mount is over: with the others it would go on, slower, until the
-//! last one ends.
+//! Monitors the threads that read the kernel's queue. fuser permanently stops a thread that cannot read or parse a
+//! request, and reports that only when the mount ends. Without monitoring, the mount would continue more slowly on the
+//! remaining threads until the last one stopped.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -11,31 +11,32 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// When a mount ends, its threads end so soon after one another.
+/// When a mount ends normally, all its threads exit within this time of each other.
 const TOGETHER: Duration = Duration::from_secs(1);
-/// How often it is looked whether a thread has gone on.
+/// The interval between checks of whether a thread has made progress.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 thread_local! {
-    /// A thread reads for one mount only.
+    /// The registration of this thread. A thread reads requests for only one mount.
     static READING: RefCell<Option<Reading>> = const { RefCell::new(None) };
 }
 
-/// All of them.
+/// All threads that read the queue of one mount.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
     threads: Mutex<Vec<Arc<Reader>>>,
-    /// When the first of them ended.
+    /// The time at which the first thread exited.
     ended: Mutex<Option<Instant>>,
     dismissed: AtomicBool,
 }
 
-/// One of them, as other threads see it.
+/// The state of one thread that is visible to other threads.
 #[derive(Debug)]
 struct Reader {
-    /// Counts when it begins with a request, and when it goes back to the queue: an odd number is a request.
+    /// A counter that is incremented when the thread starts a request and when it returns to the queue. It is odd
+    /// during a request.
     steps: AtomicU64,
-    /// Its `stat` file in /proc, if there is one.
+    /// The thread's `stat` file in /proc, if it has one.
     stat: Option<File>,
 }
 
@@ -44,7 +45,8 @@ impl Reader {
         self.steps.load(Ordering::Acquire)
     }
 
-    /// Whether it sleeps, or its state is unknown. A thread that has read a request stays runnable until it handles it.
+    /// Returns whether the thread is sleeping or its state is unknown. A thread that has read a request stays runnable
+    /// until it handles it.
     fn sleeps(&self) -> bool {
         let mut line = [0; 64];
         let Some(Ok(length)) = self.stat.as_ref().map(|stat| stat.read_at(&mut line, 0)) else { return true };
@@ -53,7 +55,7 @@ impl Reader {
     }
 }
 
-/// A thread that reads, until it ends.
+/// The registration of a reading thread. It is dropped when the thread exits.
 struct Reading {
     readers: Arc<Readers>,
     thread: Arc<Reader>,
@@ -66,7 +68,7 @@ impl Drop for Reading {
 }
 
 impl Readers {
-    /// This thread does something with a request that it has read.
+    /// Runs `work` for a request that this thread has read, and marks the thread as busy meanwhile.
     pub(super) fn at_work(self: &Arc<Self>, work: impl FnOnce()) {
         self.step();
         work();
@@ -89,7 +91,7 @@ impl Readers {
         self.threads.lock().iter().map(|thread| (thread.clone(), thread.steps())).collect()
     }
 
-    /// The number of requests that have been dispatched.
+    /// Returns the number of requests that have been dispatched.
     pub(super) fn requests(&self) -> u64 {
         self.threads.lock().iter().map(|thread| thread.steps() / 2).sum()
     }
@@ -105,7 +107,7 @@ impl Readers {
         }
     }
 
-    /// Waits until every thread that is at work now has been back at the queue: for ever if one hangs.
+    /// Waits until every thread that is busy now has returned to the queue. Never returns if a thread hangs.
     pub(super) async fn answer(&self) {
         for (thread, then) in self.snapshot() {
             while then % 2 == 1 && thread.steps() == then {
@@ -114,17 +116,17 @@ impl Readers {
         }
     }
 
-    /// Whether one has ended without the others.
+    /// Returns whether a thread exited so long ago that the others should also have exited.
     pub(super) fn lack_one(&self) -> bool {
         self.ended.lock().is_some_and(|since| since.elapsed() >= TOGETHER)
     }
 
-    /// From now on every request is answered with EIO.
+    /// Makes every later request fail with EIO.
     pub(super) fn dismiss(&self) {
         self.dismissed.store(true, Ordering::Release);
     }
 
-    /// Whether that is so.
+    /// Returns whether `dismiss` has been called.
     pub(super) fn are_dismissed(&self) -> bool {
         self.dismissed.load(Ordering::Acquire)
     }
@@ -147,7 +149,7 @@ mod tests {
         });
         assert!(panicked.join().is_err());
         assert!(readers.ended.lock().is_some_and(|ended| ended >= begun));
-        // No time has passed since a moment in the future, however slow the machine is.
+        // The elapsed time since an instant in the future is zero, however slow the machine is.
         *readers.ended.lock() = Some(Instant::now() + Duration::from_secs(3600));
         assert!(!readers.lack_one(), "the others may end, too");
         *readers.ended.lock() = Instant::now().checked_sub(TOGETHER);

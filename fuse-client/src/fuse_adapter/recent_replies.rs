@@ -1,9 +1,9 @@
-//! Inodes about which the kernel got an answer with a TTL a moment ago. An answer to a LOOKUP takes effect only when
-//! the program that waits for it runs again, and on a busy machine that takes a while: until then the kernel does not
-//! know the inode, and an invalidation finds nothing.
+//! Tracks the inodes for which the kernel recently received a response with a TTL. The response to a LOOKUP takes
+//! effect only when the waiting application is scheduled again, which can take a while on a busy machine. Until then,
+//! the kernel does not know the inode, and an invalidation has no effect.
 //!
-//! A table of fixed size without locks, because every answer is noted. Inodes share places, and the newest note is
-//! kept: then an answer is waited for that is about another.
+//! Every such response is recorded, so the table is lock-free and has a fixed size. Several inodes share each slot,
+//! which keeps the newest record. After a collision, the client may wait for a response that is about another inode.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,14 +11,14 @@ use std::time::Duration;
 use cairn_common::ids::InodeId;
 use tokio::time::Instant;
 
-/// Places. So many that on a busy mount few hold a note about another inode.
+/// The number of slots. It is large enough that collisions are rare even on a busy mount.
 const PLACES: usize = 1 << 16;
-/// An answer has taken effect by then.
+/// The time within which a response is assumed to take effect.
 pub(super) const TAKES_EFFECT_WITHIN: Duration = Duration::from_millis(250);
-/// Bits of a note that hold its time in milliseconds; the others say which inode it is about.
+/// The number of bits of a record that contain its time in milliseconds. The other bits identify the inode.
 const TIME_BITS: u32 = 24;
 
-/// The notes.
+/// The table of recent responses.
 #[derive(Debug)]
 pub(super) struct RecentReplies {
     start: Instant,
@@ -32,22 +32,22 @@ impl Default for RecentReplies {
 }
 
 impl RecentReplies {
-    /// The kernel is about to get attributes with a TTL.
+    /// Records that the kernel is about to receive attributes with a TTL.
     pub(super) fn note(&self, inode: InodeId) {
         self.place(inode).store(about(inode) | self.now(), Ordering::SeqCst);
     }
 
-    /// The kernel knew it, and has forgotten it.
+    /// Removes the record of an inode that the kernel knew and has now forgotten.
     pub(super) fn forget(&self, inode: InodeId) {
         let place = self.place(inode);
         let note = place.load(Ordering::SeqCst);
         if note >> TIME_BITS == about(inode) >> TIME_BITS {
-            // If there is a newer note by now, that one counts.
+            // If a newer record has been stored in the meantime, it stays.
             let _ = place.compare_exchange(note, 0, Ordering::SeqCst, Ordering::SeqCst);
         }
     }
 
-    /// For how long an answer of before may still take effect.
+    /// Returns the remaining time during which an earlier response may still take effect.
     pub(super) fn left(&self, inode: InodeId) -> Duration {
         let note = self.place(inode).load(Ordering::SeqCst);
         let age = self.now().wrapping_sub(note) & ((1 << TIME_BITS) - 1);
@@ -63,7 +63,7 @@ impl RecentReplies {
     }
 }
 
-/// A note without its time.
+/// Returns the part of a record that identifies the inode.
 fn about(inode: InodeId) -> u64 {
     inode.0 << TIME_BITS
 }

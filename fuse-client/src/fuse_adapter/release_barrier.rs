@@ -1,6 +1,6 @@
-//! Waits for RELEASE requests that are on their way. `close` does not wait for its RELEASE, but by the time it returns, the
-//! request is in one of three places: with a thread that has read it, in the kernel's queue, or behind read-ahead. The
-//! kernel keeps a file open for its read-ahead, and holds background requests back while too many are in flight.
+//! Waits for RELEASE requests that are in flight. `close` does not wait for its RELEASE. When it returns, the request
+//! has been read by a thread, is in the kernel's queue, or is delayed by read-ahead. The last case occurs because the
+//! kernel keeps a file open during read-ahead, and delays background requests while too many are in flight.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,17 +12,18 @@ use parking_lot::Mutex;
 use super::abilities::MAX_BACKGROUND;
 use super::readers::Readers;
 
-/// The longest wait. A lock whose RELEASE has not arrived by then counts as held.
+/// The timeout of the wait. A lock whose RELEASE has not arrived by then counts as held.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks.
 const PAUSE: Duration = Duration::from_micros(200);
-/// A busy queue may never be empty, but it is served in order, and an application thread has one request in it at a time.
+/// The assumed maximum length of the kernel's queue. A busy queue may never become empty, but it is served in order,
+/// and each application thread has at most one request in it.
 const LONGEST_QUEUE: u64 = 4096;
 
 /// The barrier of one mount.
 #[derive(Debug, Default)]
 pub(super) struct ReleaseBarrier {
-    /// The FUSE device and the threads that read it, once it is mounted.
+    /// The FUSE device and the threads that read it, once the file system is mounted.
     queue: OnceLock<(OwnedFd, Arc<Readers>)>,
     reads: Mutex<Reads>,
 }
@@ -30,7 +31,7 @@ pub(super) struct ReleaseBarrier {
 /// The READ requests that have no reply yet.
 #[derive(Debug, Default)]
 struct Reads {
-    /// Their open files, by order of arrival.
+    /// The file handle of each request, in arrival order.
     handles: BTreeMap<u64, u64>,
     next: u64,
 }
@@ -48,7 +49,7 @@ impl Drop for PendingRead {
 }
 
 impl ReleaseBarrier {
-    /// Names the queue. It is called once, before requests are served.
+    /// Sets the queue to monitor. It is called once, before requests are served.
     pub(super) fn mounted(&self, device: OwnedFd, readers: Arc<Readers>) {
         self.queue.get_or_init(|| (device, readers));
     }
@@ -62,11 +63,12 @@ impl ReleaseBarrier {
         PendingRead { barrier: self.clone(), number }
     }
 
-    /// Returns when RELEASE has been handled for each of these open files that was closed before the call.
+    /// Waits until RELEASE has been handled for each of these open files that was closed before the call.
     pub(super) async fn pass(&self, handles: &[u64]) {
         let Some((device, readers)) = self.queue.get() else { return };
         let passing = async {
-            // The first round brings in the read-ahead, and the second one the RELEASE that its replies have let go.
+            // The first drain receives the read-ahead requests. The second receives the RELEASE that their replies have
+            // unblocked.
             drain(device, readers).await;
             let arrived = self.reads.lock().next;
             while self.may_hold_back(handles, arrived) {
@@ -79,7 +81,7 @@ impl ReleaseBarrier {
         }
     }
 
-    /// Whether READ requests may keep the kernel from queuing the RELEASE of one of these open files.
+    /// Returns whether READ requests may prevent the kernel from queuing the RELEASE of one of these open files.
     fn may_hold_back(&self, handles: &[u64], arrived: u64) -> bool {
         let reads = self.reads.lock();
         reads.handles.len() >= usize::from(MAX_BACKGROUND)

@@ -1,5 +1,5 @@
-//! Notices `mount -o remount`, of which the kernel tells a FUSE file system nothing. It enforces the options itself; only
-//! access times are the mount's own.
+//! Detects `mount -o remount`, which the kernel does not report to a FUSE file system. The kernel enforces the options
+//! itself, except for access times, which the client maintains.
 
 use std::fs::File;
 use std::io;
@@ -13,10 +13,10 @@ use tokio::io::unix::AsyncFd;
 use crate::mount_table;
 use crate::serving::Serving;
 
-/// Between two looks at the table, which is long where mounts come and go all the time.
+/// The minimum pause between two reads of the mount table, which is long on machines that mount and unmount frequently.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Does what the options at this path say, for as long as it is mounted there.
+/// Applies the access-time options of the mount at this path, until it is unmounted.
 pub async fn follow(path: PathBuf, serving: Arc<Serving>) {
     if let Err(error) = try_to_follow(&path, &serving).await {
         tracing::warn!(%error, "a remount will not change what happens to access times");
@@ -24,7 +24,7 @@ pub async fn follow(path: PathBuf, serving: Arc<Serving>) {
 }
 
 async fn try_to_follow(path: &Path, serving: &Serving) -> io::Result<()> {
-    // The kernel says so when anything in the table changes.
+    // The kernel signals this file whenever the mount table changes.
     let table = File::open("/proc/self/mountinfo")?;
     // SAFETY: the file is owned, and stays open until both are dropped.
     let table = unsafe { AsyncFd::register_with_interest(table, Interest::PRIORITY) }?;
@@ -32,7 +32,7 @@ async fn try_to_follow(path: &Path, serving: &Serving) -> io::Result<()> {
         let core = serving.core();
         if core.settings.relatime.set(!entry.is_noatime && !entry.is_read_only) {
             tracing::info!(read_only = entry.is_read_only, noatime = entry.is_noatime, "mounted with other options");
-            // Those of reads before that.
+            // Send the access times of the reads that happened before the remount.
             core.send_accesses(Duration::ZERO).await;
         }
         drop(core);

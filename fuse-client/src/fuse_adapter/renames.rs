@@ -1,5 +1,5 @@
-//! RENAME. With the answer the kernel takes the new name for what it took the old one for, with the same TTL, although
-//! another mount may have changed either name while the rename held their directories' locks.
+//! Handles RENAME. On the response, the kernel moves the cached entry from the old name to the new name and keeps its
+//! TTL. It does so even though another client may have changed either name while the rename held the directory locks.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::on_behalf_of::on_behalf_of;
 
 type Place = (InodeId, Name);
 
-/// A cached name that is about to be moved to a place where no lease covers it.
+/// A cached entry that is about to be moved to a name that no lease covers.
 struct Uncovered {
     place: Place,
     cached: NameTtl,
@@ -30,7 +30,7 @@ impl FuseAdapter {
         let (serving, ttls, (from, to)) = (self.serving.clone(), self.cache_ttls(), (old.clone(), new.clone()));
         let work = on_behalf_of(caller.uid, async move { serving.ready().await.rename(caller, from, to, mode).await });
         self.run("rename", caller.request, work, move |result| {
-            // Only with this answer the kernel moves the names.
+            // The kernel moves the entries only after a successful response.
             let uncovered = result.map(|()| renamed(&ttls, &old, &new, mode == RenameMode::Exchange));
             match uncovered {
                 Ok(uncovered) if !uncovered.is_empty() => {
@@ -47,7 +47,8 @@ impl FuseAdapter {
     }
 }
 
-/// Follows the kernel's names to their new places, after an exchange both. Answers those that it is made to forget.
+/// Updates the records of the cached entries that a rename moves, which are two for an exchange. Returns the entries
+/// that are being invalidated because they must not stay cached.
 fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool) -> Vec<Uncovered> {
     let (kernel, old, new) = (ttls.kernel(), (old.0, &old.1), (new.0, &new.1));
     kernel.directories.renamed(old, new, exchanged);
@@ -67,12 +68,13 @@ fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool) -> Vec<U
 }
 
 impl Uncovered {
-    /// Calls that begin from here on wait until the name is forgotten. Those that are in the directory already find it as
-    /// soon as the rename is answered, and no notification can come first. So it must be true now, or have ended.
+    /// Waits until the entry is known to be correct, or has expired. Calls that start later wait for the invalidation.
+    /// Calls that have already entered the directory, however, find the entry as soon as the rename returns, before any
+    /// notification can take effect.
     async fn until_harmless(self, core: Arc<Filesystem>, caller: Caller) {
         let Self { place: (directory, name), cached } = self;
         let until = cached.until.into();
-        // A task of its own: a lookup may store the operation log, which is not to be left half done.
+        // The lookup runs in its own task, because it may send the operation log, which must not be canceled halfway.
         let found = tokio::spawn(async move { core.lookup(caller, directory, name).await });
         if let Ok(Ok(Ok(found))) = timeout_at(until, found).await
             && cached.stands_for == Some(found.inode)

@@ -1,4 +1,4 @@
-//! Answers of the core as replies to the kernel.
+//! Converts the results of the core into replies to the kernel.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use super::kernel::Kernel;
 use super::name_ttls::{Moment, Reader};
 use crate::filesystem::from_memory::CachedName;
 
-/// The answer to a LOOKUP: the kernel may also cache that there is no such name.
+/// Replies to a LOOKUP. The kernel may also cache that the name does not exist.
 pub(super) fn reply_lookup(
     reply: ReplyEntry,
     ttls: &CacheTtls,
@@ -39,7 +39,7 @@ pub(super) fn reply_lookup(
     }
 }
 
-/// The answer from memory to a LOOKUP of a thread. The cache was read no earlier than `since` and `moment`.
+/// Replies to a LOOKUP from the client's cache, which was read no earlier than `since` and `moment`.
 pub(super) fn reply_cached(
     reply: ReplyEntry,
     kernel: &Kernel,
@@ -67,12 +67,12 @@ fn reply_absent(reply: ReplyEntry, ttl: Duration) {
     if ttl.is_zero() {
         reply.error(Errno::ENOENT);
     } else {
-        // Inode 0 says so to the kernel.
+        // Inode 0 tells the kernel to cache a negative entry.
         reply.entry(&ttl, &no_attr(INodeNo(0), NodeKind::File), Generation(0));
     }
 }
 
-/// The answer to what makes a name: attributes are for this moment only.
+/// Replies to a request that creates a directory entry. The attributes get a TTL of zero.
 pub(super) fn reply_made(
     reply: ReplyEntry,
     ttls: &CacheTtls,

@@ -1,4 +1,4 @@
-//! One method a request of the kernel.
+//! The handlers for the kernel's requests, with one method for each kind of request.
 
 use std::ffi::OsStr;
 use std::io;
@@ -39,15 +39,16 @@ use crate::filesystem::synced_writes::SyncScope;
 use crate::on_behalf_of::on_behalf_of;
 use crate::outlive::end_within;
 
-/// Most bytes that one copy_file_range answers for: a multiple of every block size below 4 GiB.
+/// The maximum number of bytes that one copy_file_range request copies. It is below 4 GiB, and is a multiple of every
+/// block size.
 const MAX_COPY_BYTES: u32 = 1 << 31;
 
 pub(super) fn inode(number: INodeNo) -> InodeId {
     InodeId(number.0)
 }
 
-/// Whether what is read or written passes the kernel's pages by: only then the request names a lock owner
-/// (`fuse_direct_io`), and never where it fills pages or writes them back.
+/// Returns whether a read or write bypasses the page cache. Only such a request has a lock owner (`fuse_direct_io`). A
+/// request that fills pages or writes them back never has one.
 fn goes_past_pages(lock_owner: Option<LockOwner>) -> bool {
     lock_owner.is_some()
 }
@@ -63,7 +64,7 @@ fn lock_request(
     KernelLockRequest { task, inode: inode(ino), handle: fh.0, kernel_owner: owner.0, range, pid }
 }
 
-/// Checks a name, or replies with its error and leaves.
+/// Unwraps a validated argument, or replies with the error and returns from the handler.
 macro_rules! checked {
     ($value:expr, $reply:ident) => {
         match $value {
@@ -111,7 +112,7 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        // For fstat(2) it names no open file.
+        // The kernel passes a file handle for reads, but not for fstat(2).
         self.reply_attributes(req, ino, fh.is_some(), reply);
     }
 
@@ -160,9 +161,10 @@ impl fuser::Filesystem for FuseAdapter {
             clear_suid_sgid: kill_suid_gid,
             ctime: None,
         };
-        // Of nothing: Linux has found that fallocate, copy_file_range or a chown to nobody takes the bits away.
+        // A SETATTR without changes means that fallocate, copy_file_range or a chown with unchanged IDs must clear the
+        // setuid and setgid bits.
         let changes = AttributeChanges { clear_suid_sgid: kill_suid_gid || changes == Default::default(), ..changes };
-        // With a new length the flag means that the caller lacks CAP_FSETID. With a new owner it is always set.
+        // With a new size, the flag means that the caller lacks CAP_FSETID. With a new owner, it is always set.
         let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && size.is_none());
         let task = CallerTask::of(req.pid());
         let work = on_behalf_of(caller.uid, async move {
@@ -409,9 +411,10 @@ impl fuser::Filesystem for FuseAdapter {
             direct: flags.0 & libc::O_DIRECT != 0,
             synchronous: flags.0 & libc::O_DSYNC != 0,
         };
-        // The write-back of a mapping belongs to no call, and a notification must not outlast the call that causes it.
+        // The write-back of a mapping belongs to no call. It sends no notification, because a notification must be sent
+        // before the call that causes it returns.
         let change = (!write.stores_mapping).then(|| self.kernel.begin_change(write.inode));
-        // Room in the buffer: answered here, without a hop onto the runtime.
+        // If the write fits into the buffer, it is handled here without a handoff to the runtime.
         let core = self.core();
         if (write.stores_mapping || !core.may_lose_setgid(caller, write.inode))
             && let Some(result) = core.try_write_for_kernel(caller, &write, data)
@@ -451,7 +454,7 @@ impl fuser::Filesystem for FuseAdapter {
                     filesystem.close_locks(request, ino, lock_owner.0).await;
                 }
             };
-            // Locks go also if the bytes cannot.
+            // The locks are released even if the flush fails.
             futures::join!(flush, unlock).0
         };
         self.run("flush", request, work, |result| reply_empty(reply, result));
@@ -507,14 +510,14 @@ impl fuser::Filesystem for FuseAdapter {
                     !reply.add(INodeNo(entry.inode.0), entry.cookie, file_type(entry.kind), name)
                 })
                 .await;
-            // The reply is here, and goes along with the error.
+            // This future owns the reply, so it returns the reply together with the result.
             (listed, reply)
         };
         let work = end_within(self.bound.clone(), "readdir", listing);
         self.run("readdir", caller.request, work, |result| match result {
             Ok((Ok(()), reply)) => reply.ok(),
             Ok((Err(error), reply)) => reply.error(fuse_errno(errno(&error))),
-            // The bound is over and took the reply with it: fuser answers EIO.
+            // The timeout has expired and dropped the reply, so fuser responds with EIO.
             Err(_) => {}
         });
     }
@@ -596,7 +599,7 @@ impl fuser::Filesystem for FuseAdapter {
             match (acl, &result) {
                 (Some(name), Ok(value)) => ttls.acl(inode(ino), &name, Some(value)),
                 (Some(name), Err(errno)) if *errno == Errno::ENODATA => ttls.acl(inode(ino), &name, None),
-                // Errors are not kept.
+                // The kernel does not cache errors.
                 (Some(_), Err(_)) | (None, _) => {}
             }
             reply_xattr(reply, size, result);
@@ -605,7 +608,7 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let (serving, caller) = (self.serving.clone(), caller(req));
-        // As Linux does it: names of this kind are the administrator's.
+        // As on local Linux file systems, only root sees the attributes in the `trusted` namespace.
         let shows_trusted = caller.uid == 0;
         let work = async move { serving.ready().await.xattr_names(caller, inode(ino), shows_trusted).await };
         self.run("listxattr", caller.request, work, move |result| reply_xattr(reply, size, result));
@@ -681,7 +684,7 @@ impl fuser::Filesystem for FuseAdapter {
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
-        // What isatty(3) sends, and all else: this is no such device.
+        // isatty(3) also sends an ioctl. ENOTTY is the correct response to that and to every other ioctl.
         reply.error(Errno::ENOTTY);
     }
 
@@ -724,13 +727,13 @@ impl fuser::Filesystem for FuseAdapter {
         reply: ReplyWrite,
     ) {
         let (serving, caller, task) = (self.serving.clone(), caller(req), CallerTask::of(req.pid()));
-        // The answer has no room for more; programs go on from there.
+        // The response cannot express a larger count. Applications continue after a short copy.
         let length = len.min(u64::from(MAX_COPY_BYTES));
         let work = async move {
             let filesystem = serving.ready().await;
             let (source, to) = (filesystem.handle(fh_in.0)?, filesystem.handle(fh_out.0)?);
             if filesystem.leaves_copy_to_kernel(&source, &to).await {
-                // No program hears of it: the kernel reads and writes instead.
+                // The application does not see this error, because the kernel falls back to reading and writing.
                 return Err(FsError::NotSupported.into());
             }
             let copied = filesystem.copy_range(caller, (&source, offset_in), (&to, offset_out), length).await?;
@@ -757,8 +760,9 @@ impl FuseAdapter {
         self.run(operation, caller.request, work, |result| reply_empty(reply, result));
     }
 
-    /// Who writes: the kernel says who lacks CAP_FSETID. Before Linux 5.11 it does so only with direct writes, and
-    /// takes the bits away itself before others, if it knows of them. There only root keeps them.
+    /// Returns the caller of a write. The kernel flags writes by callers that lack CAP_FSETID. Before Linux 5.11, it
+    /// flags only direct writes, and clears the setuid and setgid bits itself before other writes if it knows about
+    /// them. On those kernels, only writes by root preserve the bits.
     fn writer(&self, request: &Request, flags: WriteFlags) -> Caller {
         let caller = caller(request);
         let may_keep = self.abilities.reports_privileges || caller.keeps_suid_sgid;

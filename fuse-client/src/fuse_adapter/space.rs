@@ -1,4 +1,4 @@
-//! How much space there is.
+//! Reports the total and free space, for STATFS.
 
 use std::time::{Duration, Instant};
 
@@ -6,27 +6,27 @@ use cairn_common::protocol::metadata::Statfs;
 use fuser::ReplyStatfs;
 use parking_lot::Mutex;
 
-/// For so long an answer is used again. Disks report theirs once a second; programs that walk trees send a STATFS
-/// before everything else.
+/// The time for which a result is cached. Disks report their free space only periodically, and applications that walk
+/// directory trees send STATFS before everything else.
 const LIFETIME: Duration = Duration::from_millis(500);
 const BLOCK_BYTES: u32 = 4096;
-/// What a file system without a fixed number of inodes shows as free.
+/// The number of free inodes to report, because the file system has no fixed limit.
 const FREE_INODES: u64 = 1 << 40;
 
-/// The cluster's newest answer.
+/// The most recent result from the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Space {
     newest: Mutex<Option<(Instant, Statfs)>>,
 }
 
 impl Space {
-    /// The answer, while it is fresh.
+    /// Returns the cached result, unless it has expired.
     pub(super) fn fresh(&self, now: Instant) -> Option<Statfs> {
         let (since, space) = (*self.newest.lock())?;
         (now.saturating_duration_since(since) < LIFETIME).then_some(space)
     }
 
-    /// The answer to a query that was sent at `sent`.
+    /// Caches the result of a query that was sent at `sent`.
     pub(super) fn answered(&self, sent: Instant, space: Statfs) {
         let mut newest = self.newest.lock();
         if newest.is_none_or(|(newest, _)| newest < sent) {
@@ -35,7 +35,7 @@ impl Space {
     }
 }
 
-/// Answers a request.
+/// Replies to a STATFS request.
 pub(super) fn reply_space(reply: ReplyStatfs, space: Statfs) {
     let blocks = |bytes: u64| bytes / u64::from(BLOCK_BYTES);
     let (total, free) = (blocks(space.total_bytes), blocks(space.free_bytes));

@@ -1,8 +1,10 @@
-//! What the client does for `umount`. The kernel neither announces an unmount nor waits for the client, but `umount` asks
-//! for the attributes and the free space of the mount point first. The client stores everything before it responds.
-//! `umount` ignores an error of these requests, so the client also keeps the mount busy while it cannot store.
+//! Makes `umount` wait for unsaved changes. The kernel neither announces an unmount nor waits for the client. However,
+//! `umount` first requests the attributes and the free space of the mount point, and the client stores all changes
+//! before it responds. `umount` ignores errors from these requests, so the client also keeps the mount busy while it
+//! cannot store the changes.
 //!
-//! With nothing to store, an unmount must not wait for unreachable servers: it gets ETIMEDOUT early, and continues.
+//! If there is nothing to store, an unmount must not wait for unreachable servers. Its request then fails early with
+//! ETIMEDOUT, and the unmount continues.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -22,14 +24,14 @@ use tokio::io::unix::AsyncFd;
 use crate::filesystem::Filesystem;
 use crate::filesystem::shutdown::STORE_TIMEOUT;
 
-/// How long a program that unmounts waits for an answer about the mount point.
+/// The timeout of a request about the mount point from a process that is unmounting it.
 const PATIENCE: Duration = Duration::from_millis(1500);
-/// What such programs are called: the kernel keeps 15 bytes.
+/// The process names of unmount commands. The kernel truncates a name to 15 bytes.
 const PROGRAMS: [&str; 6] = ["umount", "fusermount3", "fusermount", "umount.fuse", "umount.fuse.cai", "umount.cairn"];
-/// The time between two checks whether a process has exited, if the kernel cannot report it.
+/// The interval between checks of whether a process has exited, if the kernel cannot report the exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Makes an unmount fail with EBUSY while something is not stored.
+/// Makes an unmount fail with EBUSY while there are changes that have not been stored.
 #[derive(Debug, Default)]
 pub(super) struct UnmountGuard {
     mount_point: OnceLock<PathBuf>,
@@ -53,10 +55,10 @@ impl UnmountGuard {
         !self.holds.lock().is_empty()
     }
 
-    /// Stores everything. Until that has succeeded, the mount is busy for as long as the process lives.
+    /// Stores all changes. Until that succeeds, the mount is kept busy for as long as the process runs.
     pub(super) async fn store(self: &Arc<Self>, core: &Arc<Filesystem>, pid: u32) -> Result<(), ClientError> {
         if core.has_unstored() {
-            // One unmount sends several requests, and only the first waits long.
+            // One unmount sends several requests, and only the first gets the long timeout.
             let timeout = if self.is_holding() { PATIENCE } else { STORE_TIMEOUT };
             if let Err(error) = self.hold(pid) {
                 tracing::warn!(%error, "the mount cannot be kept busy until everything is stored");
@@ -96,7 +98,7 @@ async fn exit_of(pid: u32) -> io::Result<()> {
     process.readable().await.map(drop)
 }
 
-/// Waits for `work`, but not for long if the process `pid` is there to unmount.
+/// Waits for `work`, with a short timeout if the process `pid` is an unmount command.
 pub(super) async fn bounded_for_unmount<T>(
     pid: u32,
     what: &'static str,
@@ -126,7 +128,7 @@ fn is_forced(pid: u32) -> bool {
 fn is_forcing_option(argument: &str) -> bool {
     match argument.strip_prefix("--") {
         Some(long) => matches!(long, "force" | "lazy"),
-        // The letters behind -t, -O and -N are a value.
+        // The letters after -t, -O and -N are the option's value.
         None => argument.strip_prefix('-').is_some_and(|letters| {
             letters.chars().take_while(|letter| !"tON".contains(*letter)).any(|letter| "flz".contains(letter))
         }),
@@ -152,7 +154,7 @@ mod tests {
             Ok(7)
         };
         assert_eq!(bounded_for_unmount(std::process::id(), "x", late()).await, Ok(7));
-        // The kernel names a process after its file.
+        // The kernel names a process after its executable file.
         let folder = tempfile::tempdir().unwrap();
         let program = folder.path().join("umount");
         std::fs::copy("/bin/sleep", &program).unwrap();

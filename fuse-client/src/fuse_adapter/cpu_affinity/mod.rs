@@ -1,11 +1,12 @@
-//! CPU affinity: keeps the threads that answer the kernel on the processor of the program that sends the requests,
-//! while one program sends many small ones that are answered from memory. It waits for each answer, so nothing is lost
-//! by sharing its processor. An answer from another processor costs two wake-ups across processors, which is more than
-//! most answers do. The scheduler prefers an idle processor, and the kernel's FUSE gives it no other hint. So the
-//! threads yield to everybody else meanwhile ([`Yielding`]): the scheduler then takes their processor for a free one
-//! when they wake the program.
+//! Pins the FUSE threads to the CPU of an application that sends many small requests that are served from memory. The
+//! code calls this "following" the application's thread. The application waits for each response, so sharing its CPU
+//! costs nothing. A response from another CPU requires two cross-CPU wake-ups, which take longer than most requests.
 //!
-//! A hint only: every request is answered, wherever the threads are.
+//! The scheduler prefers to wake a thread on an idle CPU, and the kernel's FUSE driver gives it no other hint. While
+//! the FUSE threads are pinned, they therefore yield to all other threads ([`Yielding`]). The scheduler then treats
+//! their CPU as idle when they wake the application.
+//!
+//! This is only an optimization. Every request is served regardless of where the threads run.
 
 mod placement;
 mod yielding;
@@ -25,42 +26,43 @@ pub(super) use self::placement::{Stuck, thread_waits};
 use self::yielding::Yielding;
 use super::caller_task::sees_callers;
 
-/// How often it is looked whether the thread that is followed still sends requests, and where it runs.
+/// The interval between checks of whether the followed thread still sends requests, and of where it runs.
 const INTERVAL: Duration = Duration::from_millis(4);
-/// With nobody followed, how often it is looked whether the mount is still there.
+/// The interval between checks of whether the mount still exists, while no thread is followed.
 const IDLE: Duration = Duration::from_secs(1);
-/// A thread that yields, has work and is not let run for so long starves.
+/// A yielding thread counts as starved if it is runnable but gets no CPU time for this long.
 const STARVED: Duration = Duration::from_millis(1);
-/// For so long nobody is followed after others have sent requests, too.
+/// The time for which no thread is followed after other threads have also sent requests.
 const REST: Duration = Duration::from_millis(32);
-/// After more requests than this in a row, behind the first, a thread is followed.
+/// A thread is followed once it has sent more than this many consecutive requests after its first.
 const STREAK: u32 = 4;
-/// With fewer requests in an interval it is not followed any more.
+/// A thread is no longer followed if there are fewer requests than this in an interval.
 const FEW: u32 = 8;
-/// So many requests in an interval are not answered by threads that starve.
+/// This many requests in an interval show that the FUSE threads are not starved.
 const MANY: u32 = 32;
-/// One request in so many may be somebody else's, or have to wait, ...
+/// One in this many requests may come from another thread, or may have to wait, without ending the pinning.
 const OTHERS: u32 = 8;
-/// ... and so many more: one program ends, the next begins and needs what the first did not.
+/// The number of such requests that are tolerated in addition. They occur when one process exits and the next one needs
+/// data that is not cached yet.
 const OTHERS_AT_FIRST: u32 = 2;
 
-/// Requests as they come, and the threads that answer them.
+/// Tracks the incoming requests and the FUSE threads that serve them.
 #[derive(Debug, Default)]
 pub(super) struct CpuAffinity {
-    /// The thread that sent the last request, 0 if it cannot be seen.
+    /// The thread that sent the last request, or 0 if it is not visible.
     last: AtomicU32,
-    /// How many requests in a row were its.
+    /// The number of consecutive requests from that thread.
     streak: AtomicU32,
-    /// Requests since it was looked.
+    /// The number of requests since the last check.
     requests: AtomicU32,
-    /// How many of them came from another thread than the one before, or had to wait.
+    /// How many of those requests came from a different thread than the previous request, or had to wait.
     others: AtomicU32,
-    /// Waits until somebody is to be followed.
+    /// The background thread that does the pinning. It sleeps until there is a thread to follow.
     follower: OnceLock<Thread>,
     answering: Mutex<Vec<Pid>>,
 }
 
-/// Who has sent requests in an interval.
+/// The request counts for one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Seen {
     requests: u32,
@@ -72,19 +74,19 @@ impl Seen {
         self.requests >= FEW
     }
 
-    /// Whether several threads send requests, or much has to wait.
+    /// Returns whether several threads send requests, or many requests have to wait.
     fn is_mixed(&self) -> bool {
         self.others > OTHERS_AT_FIRST + self.requests / OTHERS
     }
 }
 
 thread_local! {
-    /// Whether this thread is among those that answer.
+    /// Whether this thread is already registered as a FUSE thread.
     static KNOWN: Cell<bool> = const { Cell::new(false) };
 }
 
 impl CpuAffinity {
-    /// Begins to follow. It ends when the last reference is gone.
+    /// Starts the background thread, which exits after the last reference is dropped.
     pub(super) fn start() -> Arc<Self> {
         let cpu_affinity = Arc::new(Self::default());
         let placement = Placement::of_this_thread();
@@ -94,7 +96,7 @@ impl CpuAffinity {
                 .name("cpu-affinity".to_owned())
                 .spawn(move || wait_and_follow(&weak, placement));
             match spawned {
-                // Nobody else sets it.
+                // This is the only place that sets `follower`, so it cannot fail.
                 Ok(thread) => drop(cpu_affinity.follower.set(thread.thread().clone())),
                 Err(error) => tracing::warn!(%error, "no thread: small requests are answered as the scheduler has it"),
             }
@@ -102,7 +104,7 @@ impl CpuAffinity {
         cpu_affinity
     }
 
-    /// Counts a small request of a thread. To be called by the thread that answers it.
+    /// Counts a small request from a thread. Must be called by the FUSE thread that serves the request.
     pub(super) fn count_request(&self, thread: u32) {
         if !KNOWN.replace(true) {
             self.answering.lock().push(gettid());
@@ -120,14 +122,14 @@ impl CpuAffinity {
         }
     }
 
-    /// A request is large, or is not answered from memory at once: other threads have work, too, and a processor
-    /// of their own is better.
+    /// Records that a request is large or cannot be served from memory immediately. Other threads then also have work
+    /// to do, so separate CPUs are faster.
     pub(super) fn waits(&self) {
         self.streak.store(0, Ordering::Relaxed);
         self.others.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The thread whose requests were the only ones for a while.
+    /// Returns the thread that has sent all recent requests, if there is one.
     fn sole_sender(&self) -> Option<u32> {
         let (last, streak) = (self.last.load(Ordering::Relaxed), self.streak.load(Ordering::Relaxed));
         (last != 0 && streak > STREAK).then_some(last)
@@ -137,7 +139,7 @@ impl CpuAffinity {
         Seen { requests: self.requests.swap(0, Ordering::Relaxed), others: self.others.swap(0, Ordering::Relaxed) }
     }
 
-    /// Follows a thread for as long as it is the only sender, and the next that is so after it.
+    /// Follows a thread while it is the only sender, and then the next thread that is the only sender.
     fn follow(&self, mut thread: u32, placement: &Placement, yielding: &mut Yielding) {
         let mut at = None;
         self.take();
@@ -147,7 +149,7 @@ impl CpuAffinity {
             if let Some(next) = self.wait_beside(thread, begun + INTERVAL) {
                 thread = next;
                 self.go_to(thread, yields, placement, &mut at);
-                // To the end of the interval, whoever sends requests.
+                // Sleep until the end of the interval, even if the sender changes again.
                 std::thread::sleep(INTERVAL.saturating_sub(begun.elapsed()));
             }
             let seen = self.take();
@@ -171,7 +173,7 @@ impl CpuAffinity {
         self.streak.store(0, Ordering::Relaxed);
     }
 
-    /// Brings the threads that answer to where a thread runs; if that has ended, they stay where they are.
+    /// Pins the FUSE threads to the CPU on which `thread` runs. If that thread has exited, they stay where they are.
     fn go_to(&self, thread: u32, yields: bool, placement: &Placement, at: &mut Option<(usize, bool)>) {
         let Some(processor) = ThreadState::of(thread).map(|state| state.processor) else { return };
         if at.replace((processor, yields)) != Some((processor, yields)) {
@@ -181,7 +183,7 @@ impl CpuAffinity {
         }
     }
 
-    /// Waits until then, or until another thread is the only sender, which is given back.
+    /// Waits until `until`, or until another thread becomes the only sender. In that case, returns the other thread.
     fn wait_beside(&self, thread: u32, until: Instant) -> Option<u32> {
         loop {
             let left = until.saturating_duration_since(Instant::now());
@@ -201,8 +203,8 @@ impl CpuAffinity {
         }
     }
 
-    /// Looks whether a thread waits that could be answered if somebody else let the threads that answer run. If so,
-    /// those do not yield for a while.
+    /// Checks whether `thread` is waiting for a response because the yielding FUSE threads get no CPU time. If so, they
+    /// stop yielding for a while.
     fn look_for_starved(&self, thread: u32, yielding: &mut Yielding) {
         let waits = || ThreadState::of(thread).is_some_and(|state| state.waits);
         let answering = self.answering.lock().clone();
@@ -270,7 +272,7 @@ mod tests {
         let cpu_affinity = CpuAffinity::start();
         let before = Placement::of_this_thread();
         assert!(before.has_choice(), "this test needs at least two processors");
-        // A thread is known to one mount only.
+        // The test uses a new thread, because a thread can be registered with only one mount.
         let answering = std::thread::spawn(move || {
             let me = gettid().as_raw_nonzero().get() as u32;
             let begun = Instant::now();

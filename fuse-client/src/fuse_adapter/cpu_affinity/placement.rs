@@ -1,10 +1,10 @@
-//! Where a thread runs, and before whom.
+//! Controls and inspects the CPU affinity and the scheduling policy of threads.
 
 use std::{fs, io};
 
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
-/// The processors that threads may run on, and whether they may yield.
+/// The CPUs that threads may run on, and whether the threads may yield (use `SCHED_IDLE`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placement {
     processors: CpuSet,
@@ -12,9 +12,10 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// As the calling thread has it.
+    /// Returns the placement of the calling thread.
     pub fn of_this_thread() -> Self {
-        // Whoever yields needs a right to stop it (CAP_SYS_NICE, or a resource limit): tried where it does no harm.
+        // Leaving `SCHED_IDLE` requires CAP_SYS_NICE or a suitable resource limit, so it is tested on a temporary
+        // thread.
         let trial = std::thread::Builder::new().spawn(|| {
             is_ordinary()
                 && set_policy(None, libc::SCHED_IDLE).and_then(|()| set_policy(None, libc::SCHED_OTHER)).is_ok()
@@ -23,18 +24,18 @@ impl Placement {
         Self { processors: sched_getaffinity(None).unwrap_or_default(), can_yield }
     }
 
-    /// Whether there is more than one processor.
+    /// Returns whether more than one CPU is available.
     pub fn has_choice(&self) -> bool {
         self.processors.count() > 1
     }
 
-    /// Whether threads may yield to others, and stop it.
+    /// Returns whether threads can switch to `SCHED_IDLE` and back.
     pub(super) fn can_yield(&self) -> bool {
         self.can_yield
     }
 
-    /// A thread, or the calling one, runs on any of the processors and does not yield. Threads inherit both from the
-    /// thread that starts them, so one that was started by a thread that is kept has to be let go.
+    /// Lets a thread run on any of the CPUs with the normal policy. None means the calling thread. A new thread
+    /// inherits both settings, so this must also be called for threads that a pinned thread has started.
     pub fn roam(&self, thread: Option<Pid>) {
         if self.can_yield {
             hint(set_policy(thread, libc::SCHED_OTHER));
@@ -42,7 +43,7 @@ impl Placement {
         hint(sched_setaffinity(thread, &self.processors).map_err(Into::into));
     }
 
-    /// A thread runs on one processor; if it `yields`, only while nobody else wants to.
+    /// Pins a thread to one CPU. If `yields` is true, the thread runs only while no other thread needs that CPU.
     pub(super) fn keep_on(&self, processor: usize, yields: bool, thread: Pid) {
         if !self.processors.is_set(processor) {
             return self.roam(Some(thread));
@@ -56,7 +57,7 @@ impl Placement {
     }
 }
 
-/// The thread may have ended, and its processors may have been taken away: it is served all the same.
+/// Logs and ignores an error. The thread may have exited, or its CPUs may have been removed. Requests are still served.
 fn hint(result: io::Result<()>) {
     if let Err(error) = result {
         tracing::trace!(%error, "a thread stays where it is");
@@ -64,38 +65,38 @@ fn hint(result: io::Result<()>) {
 }
 
 fn is_ordinary() -> bool {
-    // SAFETY: takes and gives numbers only; 0 is the calling thread.
+    // SAFETY: The call takes and returns only integers. 0 means the calling thread.
     unsafe { libc::sched_getscheduler(0) == libc::SCHED_OTHER }
 }
 
 fn set_policy(thread: Option<Pid>, policy: libc::c_int) -> io::Result<()> {
     let thread = thread.map_or(0, |thread| thread.as_raw_nonzero().get());
     let parameter = libc::sched_param { sched_priority: 0 };
-    // SAFETY: reads the parameter, which outlives the call.
+    // SAFETY: The call only reads the parameter, which outlives it.
     match unsafe { libc::sched_setscheduler(thread, policy, &raw const parameter) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// What /proc says of a thread.
+/// The state of a thread according to /proc.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ThreadState {
-    /// Where it runs, or ran last.
+    /// The CPU on which the thread runs or last ran.
     pub(super) processor: usize,
-    /// For something to happen.
+    /// The thread is sleeping until an event occurs.
     pub(super) waits: bool,
-    /// It runs, or would if it was let.
+    /// The thread is running or waiting for a CPU.
     is_runnable: bool,
 }
 
 impl ThreadState {
-    /// Any thread's; None if it cannot be seen.
+    /// Returns the state of any thread, or None if the thread is not visible.
     pub(super) fn of(thread: u32) -> Option<Self> {
         Self::parse(&fs::read_to_string(format!("/proc/{thread}/stat")).ok()?)
     }
 
-    /// The third and the 39th field of proc_pid_stat(5). The second is a name in brackets and may have any byte in it.
+    /// Parses fields 3 and 39 of proc_pid_stat(5). Field 2 is a name in parentheses, which may contain any byte.
     fn parse(stat: &str) -> Option<Self> {
         let mut fields = stat.rsplit_once(") ")?.1.split(' ');
         let state = fields.next()?;
@@ -104,12 +105,12 @@ impl ThreadState {
     }
 }
 
-/// Whether a thread waits for something to happen, or cannot be seen.
+/// Returns whether a thread is sleeping or is not visible.
 pub(in crate::fuse_adapter) fn thread_waits(thread: u32) -> bool {
     ThreadState::of(thread).is_none_or(|state| state.waits)
 }
 
-/// A thread that would run if it was let, and how much it had run then.
+/// A runnable thread, with its scheduler statistics at the time when it was observed.
 #[derive(Debug)]
 pub(in crate::fuse_adapter) struct Stuck {
     thread: Pid,
@@ -117,15 +118,16 @@ pub(in crate::fuse_adapter) struct Stuck {
 }
 
 impl Stuck {
-    /// None if it has nothing to do.
+    /// Observes a thread. Returns None if it is not runnable.
     pub(in crate::fuse_adapter) fn look(thread: Pid) -> Option<Self> {
         let number = thread.as_raw_nonzero().get();
-        // Time on processors, time in wait for one, turns: while it waits nothing of that changes.
+        // The file contains the CPU time, the run-queue time and the number of time slices. None of them changes while
+        // the thread waits for a CPU.
         let ran = fs::read_to_string(format!("/proc/{number}/schedstat")).ok();
         ThreadState::of(number.cast_unsigned())?.is_runnable.then_some(Self { thread, ran })
     }
 
-    /// Whether it has not run since.
+    /// Returns whether the thread is still runnable and has not run since it was observed.
     pub(in crate::fuse_adapter) fn is_still(&self) -> bool {
         Self::look(self.thread).is_some_and(|now| now.ran == self.ran)
     }

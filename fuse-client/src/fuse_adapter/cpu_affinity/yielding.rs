@@ -1,20 +1,20 @@
-//! When the threads that answer may yield to everybody else.
+//! Decides when the FUSE threads may yield to all other threads.
 
 use std::time::{Duration, Instant};
 
-/// For so long they do not yield after it went wrong once.
+/// The time for which the threads do not yield after they were starved once.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
-/// The longest pause, after it went wrong again and again.
+/// The maximum pause, which is reached after repeated starvation.
 const LONGEST_PAUSE: Duration = Duration::from_secs(64);
-/// After so many intervals that went well, what went wrong before is forgotten.
+/// The number of successful intervals after which the pause is reset.
 const ENOUGH: u32 = 25;
 
-/// Threads that yield to everybody (`SCHED_IDLE`) run only where nobody else wants to. While the machine has
-/// processors to spare that is at once; else it may be never, so it is tried, and tried less often the more
-/// often it went wrong. What a trial costs is bounded by the interval in which it is noticed.
+/// The backoff state for yielding. A thread that yields (`SCHED_IDLE`) runs only on a CPU that no other thread needs.
+/// It runs immediately if the machine has idle CPUs, but may starve otherwise. The client therefore tries yielding, and
+/// backs off exponentially after each failure. A failed attempt costs at most the interval in which it is detected.
 #[derive(Debug)]
 pub(super) struct Yielding {
-    /// Not before.
+    /// The earliest time at which the threads may yield again.
     due: Option<Instant>,
     pause: Duration,
     well: u32,
@@ -27,12 +27,12 @@ impl Default for Yielding {
 }
 
 impl Yielding {
-    /// Whether they may yield now.
+    /// Returns whether the threads may yield now.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.due.is_none_or(|due| due <= now)
     }
 
-    /// In an interval in which they yielded, requests were answered.
+    /// Records that requests were served during an interval in which the threads yielded.
     pub(super) fn went_well(&mut self) {
         self.well += 1;
         if self.well >= ENOUGH {
@@ -40,12 +40,12 @@ impl Yielding {
         }
     }
 
-    /// It did not go well, and nobody knows why.
+    /// Suspends yielding after few requests were served for an unknown reason. This does not increase the backoff.
     pub(super) fn rest(&mut self, until: Instant) {
         (self.due, self.well) = (Some(until), 0);
     }
 
-    /// They yielded and were not let run.
+    /// Records that the threads got no CPU time while they yielded.
     pub(super) fn starved(&mut self, now: Instant) {
         *self = Self { due: Some(now + self.pause), pause: (self.pause * 2).min(LONGEST_PAUSE), well: 0 };
     }

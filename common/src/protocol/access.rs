@@ -1,4 +1,4 @@
-//! What certificates may do, and who has sessions.
+//! Grants, which define what a client's certificate authorizes, and the origins of sessions.
 
 use std::net::SocketAddr;
 
@@ -7,70 +7,72 @@ use serde::{Deserialize, Serialize};
 use crate::clock::Timestamp;
 use crate::ids::{InodeId, SessionId};
 
-/// Who acts where a mount's user may not: files that are made on its behalf are nobody's.
+/// The ID of the user and group `nobody`. A new file gets it in place of an owner or group that is outside the client's
+/// grant.
 pub const NOBODY: u32 = 65_534;
 
-/// What a mount's certificate opens.
+/// The access that a client's certificate authorizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// A folder of the cluster, which the mount sees as the root.
+    /// The directory that the client sees as the root of the file system.
     pub folder: InodeId,
-    /// Nothing can be changed.
+    /// The client cannot change anything.
     pub read_only: bool,
-    /// The first and the last number of the users, and groups, that the mount may speak for. With 0 among them it has
-    /// root's rights.
+    /// The first and the last user ID or group ID that the client may act as. If the range includes 0, the client has
+    /// root privileges.
     pub users: (u32, u32),
 }
 
 impl Grant {
-    /// What a certificate opens that nothing is said of.
+    /// Unrestricted access, which applies to a certificate for which no grant was set.
     pub const ALL: Self = Self { folder: InodeId::ROOT, read_only: false, users: (0, u32::MAX) };
 
-    /// Whether the mount may speak for a user or group.
+    /// Returns whether the client may act as this user or group.
     pub fn speaks_for(&self, user: u32) -> bool {
         (self.users.0..=self.users.1).contains(&user) || user == NOBODY
     }
 
-    /// Whether the mount may do what root may.
+    /// Returns whether the client has root privileges.
     pub fn has_root(&self) -> bool {
         self.users.0 == 0
     }
 }
 
-/// A grant as its client knows it.
+/// A grant from the point of view of its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownGrant {
-    /// The grant. Its folder is always the root, as the client sees it.
+    /// The grant. Its directory is always the root inode, because the client sees that directory as the root.
     pub grant: Grant,
-    /// Whether that folder is below the real root, so that files can be moved out of it.
+    /// Whether that directory is below the real root, in which case files can be moved out of it.
     pub is_subdirectory: bool,
 }
 
 impl KnownGrant {
-    /// What a client assumes until it knows better.
+    /// The grant that a client assumes until it has fetched its own.
     pub const ALL: Self = Self { grant: Grant::ALL, is_subdirectory: false };
 }
 
-/// What a certificate was granted.
+/// The grant of a certificate, as reported to an administrator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantStatus {
     /// The name in the certificate.
     pub certificate: String,
-    /// None: it opens nothing.
+    /// The grant, or None if the certificate authorizes no access.
     pub grant: Option<Grant>,
-    /// Path of the folder, bytes between slashes; None: it is gone.
+    /// The slash-separated path of the granted directory, or None if the directory no longer exists.
     pub path: Option<Vec<u8>>,
 }
 
-/// Where a session comes from.
+/// The certificate and the address that a session belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionOrigin {
     /// The session.
     pub session: SessionId,
-    /// The name in the certificate that has opened it; None: it is older than the feature level that records it.
+    /// The name in the certificate that opened the session. None if the session is older than the feature level that
+    /// records the name.
     pub certificate: Option<String>,
-    /// Where the mount was heard last under this leader.
+    /// The address from which the current leader last received a message of the client.
     pub address: Option<SocketAddr>,
-    /// Since when.
+    /// The time at which the session was opened.
     pub opened: Timestamp,
 }

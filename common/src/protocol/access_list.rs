@@ -1,5 +1,6 @@
-//! The access list on the wire: the cluster's records of keys, revocations and grants, which metadata servers distribute to
-//! all other programs. Since `cairn/3`. [`crate::identity::AccessList`] has the rules that apply them.
+//! The wire format of the access list: the cluster's records of keys, revocations and grants, which metadata servers
+//! distribute to all other programs. It was added in `cairn/3`. [`crate::identity::AccessList`] contains the rules that
+//! apply these records.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +32,7 @@ pub struct KeyRecord {
     pub since: Timestamp,
 }
 
-/// Whether a certificate of the joining authority needs a [`KeyRecord`].
+/// Whether a certificate signed by the joining CA needs a [`KeyRecord`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordPolicy {
     /// The list has only revocations, because the cluster or its leader is too old to provide more.
@@ -52,7 +53,7 @@ pub enum AccessEntry {
     Revocation(Revocation),
     /// A key is admitted or revoked.
     Key(KeyRecord),
-    /// The mounts with this name have a grant. None means that they may access nothing.
+    /// The grant of the clients with this name. None means that they may not access anything.
     Grant(String, Option<Grant>),
     /// A chunk server with this name is registered and has not been removed.
     ChunkServer(String),
@@ -73,15 +74,16 @@ impl AccessEntry {
 /// Identifies the content of a list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessVersion {
-    /// Grows with each restore or recovery of the metadata servers. A group of an earlier lineage was superseded.
+    /// A counter that increases with each restore or recovery of the metadata servers. A Raft group with a lower
+    /// lineage has been superseded.
     pub lineage: u64,
-    /// From feature level 6 on, this grows with each change of a key, a revocation or a grant.
+    /// From feature level 6 on, this counter increases with each change to a key, a revocation or a grant.
     pub changes: u64,
     /// A hash of the policy and the entries.
     pub digest: u64,
 }
 
-/// A part of the list.
+/// A page of the access list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessPage {
     /// The version of the whole list. A reader starts again when it differs between two pages.
@@ -96,12 +98,12 @@ pub struct AccessPage {
     pub more: bool,
 }
 
-/// A part of the list for an administrator.
+/// A page of the access list for an administrator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identities {
     /// The entries.
     pub page: AccessPage,
-    /// With the first page: names that are in use, and that the list may lack.
+    /// Names that are in use but may be missing from the list. Only the first page has them.
     pub other_names: Vec<(Role, String)>,
 }
 
@@ -110,6 +112,6 @@ pub struct Identities {
 pub struct AccessStatus {
     /// The policy for keys without a record.
     pub policy: RecordPolicy,
-    /// Servers of the cluster that were revoked and have no new certificate.
+    /// The servers of the cluster whose certificates were revoked and have not been replaced.
     pub revoked_servers: Vec<(Role, String)>,
 }

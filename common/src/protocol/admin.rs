@@ -1,5 +1,5 @@
-//! Service `Admin`: what `cairnctl` asks. Any metadata server answers; what only the leader knows is
-//! answered by the leader (`NotLeader` redirects).
+//! The `Admin` service, which `cairnctl` uses. Any metadata server accepts these requests. If a request needs the
+//! leader, other servers redirect the caller with `NotLeader`.
 
 use std::net::SocketAddr;
 
@@ -31,208 +31,214 @@ use crate::protocol::weights::{Weighed, WeightStatus};
 use crate::protocol::write_reserve::ReserveStatus;
 use crate::protocol::{Role, Versioned, WireVersion};
 
-/// A request of an administrator. Answered by [`AdminReply`] or a `ServiceError`.
+/// A request from an administrator. The response is an [`AdminReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminRequest {
-    /// The state of the whole cluster (leader only). Answer: `Status`.
+    /// Returns the state of the whole cluster (leader only). Response: `Status`.
     Status,
-    /// The state of the server asked, leader or not. Answer: `Local`.
+    /// Returns the state of the receiving server, which need not be the leader. Response: `Local`.
     Local,
-    /// Takes a formatted, empty metadata server in place of one that is lost (leader only): it
-    /// becomes a learner, gets a snapshot, then takes the lost one's vote. Answer: `Done`.
+    /// Replaces a lost metadata server with a formatted, empty one (leader only). The new server becomes a learner,
+    /// receives a snapshot, and then takes over the lost server's vote. Response: `Done`.
     ReplaceMetadata {
         /// The lost member.
         lost: MetadataNodeId,
-        /// The new member; its id was never used.
+        /// The new member. Its ID must never have been used.
         new: MetadataMember,
     },
-    /// A node id for a new metadata server, never given before (leader only). Answer: `NodeId`.
+    /// Allocates an unused node ID for a new metadata server (leader only). Response: `NodeId`.
     AllocateMetadataNode,
-    /// Leases as the leader has them (leader only). Answer: `Leases`.
+    /// Returns the leases that the leader has recorded (leader only). Response: `Leases`.
     Leases(LeasesOf),
-    /// Ends a session against its mount's will (leader only): nothing is renewed any more, what it has
-    /// runs out (up to the exclusive lease), then its open files and exclusive leases are released.
-    /// Answer: `Done`; `Invalid` if there is no such session.
+    /// Forcibly ends a session (leader only). The leader stops renewing the session's leases and waits until they
+    /// expire, which takes at most the duration of an exclusive lease. It then releases the session's open files and
+    /// exclusive leases. Response: `Done`, or `Invalid` if there is no such session.
     EvictSession {
         /// The session.
         session: SessionId,
     },
-    /// Locks of files (leader only). Answer: `Locks`; `Invalid` if there is nothing of that name.
+    /// Lists file locks (leader only). Response: `Locks`, or `Invalid` if the path does not exist.
     Locks {
-        /// Of one path, from the root of the file system, bytes between slashes; None: all.
+        /// The slash-separated path of one file, from the root of the file system. None selects all files.
         path: Option<Vec<u8>>,
     },
-    // From here on: cairn/2.
-    /// What the program of the server asked can do, leader or not. Answer: `Abilities`.
+    // The following variants were added in cairn/2.
+    /// Returns the capabilities of the receiving server, which need not be the leader. Response: `Abilities`.
     Abilities,
-    /// The cluster's feature level (leader only). Answer: `FeatureLevel`.
+    /// Returns the cluster's feature level, and optionally raises it (leader only). Response: `FeatureLevel`.
     FeatureLevel {
-        /// Raise it to the newest that all metadata servers can. `Unavailable` names members that do not answer.
+        /// Raises the level to the newest one that all metadata servers support. If members do not respond, the request
+        /// fails with `Unavailable`, which lists them.
         raise: bool,
     },
-    /// How many copies blocks have (leader only). Answer: `Redundancy`.
+    /// Returns how many replicas blocks have (leader only). Response: `Redundancy`.
     Redundancy,
-    /// When certificates end (leader only). Answer: `Certificates`.
+    /// Returns the expiry times of certificates (leader only). Response: `Certificates`.
     Certificates,
-    /// The space that blocks take (leader only). Answer: `Space`.
+    /// Returns the space that blocks occupy (leader only). Response: `Space`.
     Space,
-    /// Compares a part of a disk with what files refer to (leader only). Answer: `Checked`.
+    /// Compares a range of a disk's blocks with the blocks that files reference (leader only). Response: `Checked`.
     Check {
         /// The disk.
         disk: DiskId,
-        /// Blocks behind this one.
+        /// The comparison starts after this block.
         after: Option<BlockId>,
-        /// Puts what is missing or damaged into the repair queue.
+        /// Adds the missing and damaged replicas to the repair queue.
         repair: bool,
     },
-    /// Paths of files, from the root of the file system (leader only). Looks at a part of all names. Answer: `Paths`.
+    /// Finds the paths of files, from the root of the file system (leader only). Each request searches only a part of
+    /// all directory entries. Response: `Paths`.
     Paths {
         /// The files, at most `MAX_FINDINGS`.
         inodes: Vec<InodeId>,
-        /// Where the answer before ended.
+        /// The position at which the previous response ended.
         after: Option<NamePosition>,
     },
-    /// Disks that are much slower than the others (leader only). Answer: `SlowDisks`.
+    /// Lists the disks that are much slower than the others (leader only). Response: `SlowDisks`.
     SlowDisks,
-    /// Whose sessions are (leader only). Answer: `Sessions`.
+    /// Lists the certificate and the address of each session (leader only). Response: `Sessions`.
     Sessions,
-    /// Refuses certificates from now on, also where they are connected (leader only). Answer: `Done`.
+    /// Revokes certificates, which also affects existing connections (leader only). Response: `Done`.
     Revoke(Revocation),
-    /// Certificates that are refused (leader only). Answer: `Revocations`.
+    /// Lists the revoked certificates (leader only). Response: `Revocations`.
     Revocations,
-    /// Says what a mount's certificate opens (leader only). Sessions that it has are ended. Answer: `Done`.
+    /// Sets the grant of a client's certificate and ends that certificate's sessions (leader only). Response: `Done`.
     Grant {
         /// The name in the certificate.
         certificate: String,
-        /// Path of a folder, from the root of the file system, bytes between slashes. None: it opens nothing.
+        /// The slash-separated path of a directory, from the root of the file system. None denies all access.
         folder: Option<Vec<u8>>,
-        /// Nothing can be changed.
+        /// The client cannot change anything.
         read_only: bool,
-        /// The first and the last user that the mount may speak for.
+        /// The first and the last user ID that the client may act as.
         users: (u32, u32),
     },
-    /// What certificates were granted (leader only). Answer: `Grants`.
+    /// Lists the grants of certificates (leader only). Response: `Grants`.
     Grants,
-    /// Whether files can be written and read (leader only). Answer: `Availability`.
+    /// Returns whether files can be written and read (leader only). Response: `Availability`.
     Availability {
-        /// As if these chunk servers were away.
+        /// The chunk servers that the leader should assume to be down.
         without: Vec<ChunkNodeId>,
     },
-    /// The program and the room of the server asked, leader or not. Answer: `Described`.
+    /// Returns the program version and the disk space of the receiving server, which need not be the leader. Response:
+    /// `Described`.
     Describe,
-    /// The same of all servers and mounts (leader only). Answer: `Members`.
+    /// Returns the information of `Describe` for all servers and clients (leader only). Response: `Members`.
     Members,
-    /// Says how much of the capacity of chunk servers or disks counts in placement (leader only). Answer: `Done`;
-    /// `Invalid` says why they cannot be drained.
+    /// Sets how much of the capacity of chunk servers or disks is used for placement (leader only). Response: `Done`,
+    /// or `Invalid` with the reason why they cannot be drained.
     SetWeight {
-        /// Which ones.
+        /// The servers or disks.
         of: Vec<Weighed>,
-        /// In percent; 0: their data moves to others.
+        /// The weight in percent. 0 moves their data to other disks.
         percent: u32,
     },
-    /// Chunk servers and disks that count for less than they have (leader only). Answer: `Weights`.
+    /// Lists the chunk servers and disks whose weight is reduced (leader only). Response: `Weights`.
     Weights,
-    /// Takes a drained chunk server out of the cluster for good (leader only). Answer: `Done`; `Invalid` says what it is
-    /// still needed for.
+    /// Permanently removes a drained chunk server from the cluster (leader only). Response: `Done`, or `Invalid` with
+    /// the reason why the server is still needed.
     RemoveChunkServer {
         /// Its name.
         name: String,
     },
-    /// Takes a formatted, empty metadata server into the group (leader only): it becomes a learner, catches up, then gets a
-    /// vote. `Unavailable` if that takes longer: ask again. Answer: `Done`.
+    /// Adds a formatted, empty metadata server to the Raft group (leader only). The server becomes a learner, catches
+    /// up, and then becomes a voter. Response: `Done`, or `Unavailable` if the server has not caught up in time, in
+    /// which case the caller should retry.
     AddMetadata {
-        /// The new member; its id was never used.
+        /// The new member. Its ID must never have been used.
         new: MetadataMember,
     },
-    /// Takes a metadata server out of the group for good (leader only). `Invalid` if the others could not go on without it.
-    /// A leader that is to go lets another one lead first, and answers `NotLeader`. Answer: `Done`.
+    /// Permanently removes a metadata server from the Raft group (leader only). If that server is the leader, it first
+    /// transfers the leadership and returns `NotLeader`. Response: `Done`, or `Invalid` if the remaining servers could
+    /// not continue without it.
     RemoveMetadata {
-        /// Its number.
+        /// The server's node ID.
         node: MetadataNodeId,
     },
-    /// Moves the leadership (leader only). Answer: `Done`.
+    /// Transfers the leadership (leader only). Response: `Done`.
     LeadMetadata {
-        /// To this member.
+        /// The member that becomes the leader.
         node: MetadataNodeId,
     },
-    /// Makes a token with which machines join (leader only). Answer: `Token`.
+    /// Creates a token with which machines can join the cluster (leader only). Response: `Token`.
     CreateToken {
-        /// The programs that they get certificates for.
+        /// The roles for which a joining machine gets certificates.
         roles: Vec<Role>,
         /// How many machines may join with it.
         uses: u32,
-        /// How long it can be used.
+        /// How long the token is valid, in seconds.
         valid_s: u32,
-        /// As in `Grant`, for mounts: path of the folder that they see.
+        /// The path of the directory that joining clients can access, as in `Grant`.
         folder: Vec<u8>,
         /// As in `Grant`.
         read_only: bool,
         /// As in `Grant`.
         users: (u32, u32),
     },
-    /// Tokens that can still be used (leader only). Answer: `Tokens`.
+    /// Lists the tokens that can still be used (leader only). Response: `Tokens`.
     Tokens,
-    /// Has nobody join with a token any more (leader only). Answer: `Done`.
+    /// Removes a token, so that no more machines can join with it (leader only). Response: `Done`.
     RemoveToken {
         /// The token.
         token: TokenId,
     },
-    /// Begins a backup of the metadata (leader only). Answer: `BackupBegun`.
+    /// Starts a backup of the metadata (leader only). Response: `BackupBegun`.
     BeginBackup {
-        /// Blocks that it names are kept for so long, in seconds.
+        /// How long the cluster retains the blocks that the backup references, in seconds.
         keep_s: u64,
     },
-    /// A part of a backup that this leader has begun. Answer: `BackupPage`.
+    /// Reads a page of a backup that this leader has started. Response: `BackupPage`.
     ReadBackup {
-        /// Its number.
+        /// The ID of the backup.
         backup: BackupId,
-        /// Where the part begins; empty: the first one.
+        /// The position at which the page begins. It is empty for the first page.
         from: Bytes,
     },
-    /// The file of a backup is complete (leader only). Answer: `Done`.
+    /// Records that the backup file is complete (leader only). Response: `Done`.
     EndBackup {
-        /// Its number.
+        /// The ID of the backup.
         backup: BackupId,
     },
-    /// Backups that blocks are kept for (leader only). Answer: `Backups`.
+    /// Lists the backups whose blocks the cluster retains (leader only). Response: `Backups`.
     Backups,
-    /// Keeps no blocks for a backup any more (leader only). Answer: `Done`.
+    /// Stops retaining blocks for a backup (leader only). Response: `Done`.
     ForgetBackup {
-        /// Its number.
+        /// The ID of the backup.
         backup: BackupId,
     },
-    /// Says how many replicas the files in and below a folder have. Answer: `Done`; the data follows in the background.
+    /// Sets the replication factor of the files in a directory's subtree (leader only). Existing data is converted in
+    /// the background. Response: `Done`.
     SetReplicas {
-        /// Its path.
+        /// The path of the directory.
         folder: Vec<u8>,
-        /// None: as many as the folder above.
+        /// The replication factor. None inherits it from the parent directory.
         replicas: Option<u8>,
     },
-    /// Answer: `Replicas`.
+    /// Lists the directories that have their own replication factor (leader only). Response: `Replicas`.
     Replicas,
-    // From here on: cairn/3.
-    /// Fetches a page of the access list (leader only). Answer: `Identities`.
+    // The following variants were added in cairn/3.
+    /// Fetches a page of the access list (leader only). Response: `Identities`.
     Identities {
         /// The index of the first entry.
         from: u64,
     },
-    /// Records a key, so that its certificate is admitted (leader only). Answer: `Done`.
+    /// Records a key, so that its certificate is admitted (leader only). Response: `Done`.
     AdmitKey {
         /// The key.
         key: NamedKey,
-        /// The joining authority has signed its certificate.
+        /// The key's certificate was signed by the joining CA.
         has_joined: bool,
     },
-    /// Stops admitting certificates of the joining authority at their first use (leader only). Answer: `Done`.
+    /// Stops admitting certificates signed by the joining CA on first use (leader only). Response: `Done`.
     RequireKeyRecords,
-    /// Asks which servers are revoked, and for the policy of the access list (leader only). Answer: `AccessStatus`.
+    /// Returns the revoked servers and the policy of the access list (leader only). Response: `AccessStatus`.
     AccessStatus,
-    /// Asks what the repair of missing copies waits for (leader only). Answer: `RepairOutlook`.
+    /// Returns what the repair of missing replicas is waiting for (leader only). Response: `RepairOutlook`.
     RepairOutlook,
     /// Stops waiting for chunk servers that are down, so that other servers take over their partitions (leader only).
-    /// Answer: `RepairStarted`; `Invalid` if a named server is unknown or up, or if too few others are up.
+    /// Response: `RepairStarted`, or `Invalid` if a listed server is unknown or up, or if too few other servers are up.
     StartRepair {
-        /// Their names. An empty list means all that are down.
+        /// The names of the servers. An empty list means all servers that are down.
         servers: Vec<String>,
     },
 }
@@ -283,100 +289,102 @@ impl Versioned for AdminRequest {
     }
 }
 
-/// A name among all of the file system.
+/// A position in the sequence of all directory entries of the file system.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamePosition {
-    /// Its directory.
+    /// The directory that contains the entry.
     pub parent: InodeId,
     /// The name.
     pub name: Name,
 }
 
-/// What a metadata server's program can do.
+/// The capabilities of a metadata server's program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Abilities {
-    /// Who answers.
+    /// The responding server.
     pub node: MetadataNodeId,
-    /// The newest feature level that it can apply.
+    /// The newest feature level that the server supports.
     pub feature_level: u32,
-    /// The version of its program, for people.
+    /// The version of the program, for display.
     pub program: String,
 }
 
-/// The feature level of a cluster, and what keeps it from the newest.
+/// The feature level of a cluster, and the members that prevent raising it to the newest level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeatureLevelStatus {
-    /// The level in force.
+    /// The current level.
     pub level: u32,
-    /// The newest that the leader's program can.
+    /// The newest level that the leader supports.
     pub newest: u32,
-    /// Members whose programs can do less than the leader's: name, and the newest level that they can; None:
-    /// they do not answer.
+    /// The members that do not support the leader's newest level, each with its name and the newest level that it
+    /// supports. The level is None if the member does not respond.
     pub older: Vec<(String, Option<u32>)>,
 }
 
-/// Locks of files.
+/// A report of file locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockReport {
-    /// Those that are held, at most `MAX_LOCKS_PER_REPORT`, by file.
+    /// Up to `MAX_LOCKS_PER_REPORT` held locks, ordered by file.
     pub held: Vec<(InodeId, HeldLock)>,
-    /// Those that mounts wait for, first come first, at most as many.
+    /// Up to `MAX_LOCKS_PER_REPORT` locks that clients are waiting for, in order of arrival.
     pub waiting: Vec<(SessionId, LockRequest)>,
-    /// Host and mount point of all sessions that are named.
+    /// The host and mount point of each session that appears in the report.
     pub clients: Vec<(SessionId, String)>,
-    /// There are more.
+    /// The report is truncated.
     pub more: bool,
 }
 
-/// Whose leases are asked for.
+/// Selects the leases to report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeasesOf {
     /// A summary of all sessions.
     Cluster,
-    /// One path, from the root of the file system, bytes between slashes. `Invalid` if there is
-    /// nothing of that name.
+    /// The leases on one slash-separated path, from the root of the file system. The request fails with `Invalid` if
+    /// the path does not exist.
     Path(Vec<u8>),
-    /// One session. `Invalid` if there is no such session.
+    /// The leases of one session. The request fails with `Invalid` if there is no such session.
     Session(SessionId),
 }
 
-/// Leases as the leader has them.
+/// A report of the leases that the leader has recorded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseReport {
-    /// Shared leases of all sessions.
+    /// The total number of shared leases of all sessions.
     pub leases: u64,
-    /// Inodes that changes under way pin.
+    /// The number of inodes that are pinned by mutations in progress.
     pub pinned: u64,
-    /// Recalls that mounts have not answered.
+    /// The number of recalls that clients have not acknowledged.
     pub recalls: u64,
-    /// The sessions asked for.
+    /// The selected sessions.
     pub sessions: Vec<SessionLeaseStatus>,
-    /// Of a path: its leases.
+    /// The leases on the inode, if the request selected a path.
     pub inode: Option<InodeLeaseStatus>,
-    /// Of a session: what it holds, at most `MAX_LEASES_PER_MESSAGE` of each kind.
+    /// The leases of the session, if the request selected one. At most `MAX_LEASES_PER_MESSAGE` of each kind are
+    /// listed.
     pub held: Vec<HeldLease>,
 }
 
 /// A session and its leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionLeaseStatus {
-    /// Its id.
+    /// The session ID.
     pub session: SessionId,
     /// Host and mount point.
     pub client: String,
-    /// Milliseconds since its last sign of life; None if there was none under this leader.
+    /// The milliseconds since the session's last message, or None if the current leader has received none.
     pub silent_ms: Option<u64>,
-    /// Files that it has open.
+    /// The number of files that the session has open.
     pub open_files: u64,
-    /// It has taken this leader's generation over.
+    /// The client has adopted the current leader's lease generation.
     pub checked_in: bool,
-    /// For how long its shared leases are valid still, as the leader counts; 0: they are over.
+    /// The remaining validity of the session's shared leases by the leader's clock, in milliseconds. 0 means that they
+    /// have expired.
     pub valid_ms: u64,
-    /// Inodes on which it has a shared lease.
+    /// The number of inodes on which the session has a shared lease.
     pub shared: u64,
-    /// Files that it holds exclusively.
+    /// The number of inodes on which the session has an exclusive lease.
     pub exclusive: u64,
-    /// Recalls that it has not answered.
+    /// The number of recalls that the client has not acknowledged.
     pub recalls: u64,
 }
 
@@ -387,11 +395,11 @@ pub struct InodeLeaseStatus {
     pub inode: InodeId,
     /// Sessions with a shared lease.
     pub shared: Vec<SessionId>,
-    /// The session that holds it exclusively.
+    /// The session with the exclusive lease.
     pub exclusive: Option<SessionId>,
-    /// A change under way keeps grants away.
+    /// A mutation in progress prevents new leases.
     pub pinned: bool,
-    /// It bounces between mounts: nobody is granted leases for a while.
+    /// Clients are contending for the inode, so the leader temporarily grants no leases on it.
     pub contended: bool,
 }
 
@@ -400,38 +408,38 @@ pub struct InodeLeaseStatus {
 pub struct HeldLease {
     /// The inode.
     pub inode: InodeId,
-    /// Exclusive, else shared.
+    /// True for an exclusive lease, false for a shared lease.
     pub exclusive: bool,
 }
 
-/// A metadata server as the group knows it.
+/// A metadata server as it is recorded in the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataMember {
-    /// Its number, never reused.
+    /// The node ID, which is never reused.
     pub node: MetadataNodeId,
-    /// This life of its data folder.
+    /// The incarnation of the server's data directory.
     pub incarnation: Incarnation,
     /// Its name.
     pub name: String,
-    /// Where it listens.
+    /// The address that the server listens on.
     pub address: SocketAddr,
 }
 
-/// Whether a server does its work.
+/// The health of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeState {
-    /// Answers.
+    /// The server is responding.
     Up,
-    /// Silent.
+    /// The server is unresponsive.
     Down,
-    /// Answers, with a failed disk or damaged blocks.
+    /// The server is responding, but has a failed disk or damaged blocks.
     Degraded,
     /// A metadata server that is catching up.
     Learner,
 }
 
 impl NodeState {
-    /// The word for people and JSON.
+    /// Returns the name of the state for text and JSON output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Up => "up",
@@ -442,48 +450,48 @@ impl NodeState {
     }
 }
 
-/// A metadata server in the status.
+/// The status of a metadata server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataStatus {
-    /// Who.
+    /// The server.
     pub member: MetadataMember,
     /// Its state.
     pub state: NodeState,
-    /// Log entries that it is behind the leader; None if unknown.
+    /// The number of log entries by which the server lags behind the leader, or None if unknown.
     pub lag_entries: Option<u64>,
     /// How far its wall clock is ahead of the leader's, in milliseconds; None if unknown.
     pub clock_skew_ms: Option<i64>,
 }
 
-/// A chunk server in the status.
+/// The status of a chunk server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkStatus {
-    /// Its number.
+    /// Its node ID.
     pub node: ChunkNodeId,
     /// Its name.
     pub name: String,
-    /// Where it listens.
+    /// The address that it listens on.
     pub address: SocketAddr,
     /// Its failure domain.
     pub failure_domain: String,
     /// Its state.
     pub state: NodeState,
-    /// Milliseconds since its last report; None if there was none under this leader.
+    /// The milliseconds since its last heartbeat, or None if the current leader has received none.
     pub silent_ms: Option<u64>,
     /// Its disks as last reported.
     pub disks: Vec<DiskReport>,
 }
 
-/// A session in the status.
+/// The status of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionStatus {
-    /// Its id.
+    /// The session ID.
     pub session: SessionId,
     /// Host and mount point.
     pub client: String,
-    /// Milliseconds since its last sign of life; None if there was none under this leader.
+    /// The milliseconds since the session's last message, or None if the current leader has received none.
     pub silent_ms: Option<u64>,
-    /// Files that it has open.
+    /// The number of files that the session has open.
     pub open_files: u64,
 }
 
@@ -492,122 +500,122 @@ pub struct SessionStatus {
 pub struct ClusterStatus {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The leader, who answers.
+    /// The leader, which is the responding server.
     pub leader: MetadataNodeId,
-    /// Its term.
+    /// The leader's Raft term.
     pub term: u64,
-    /// Last entry applied.
+    /// The index of the last applied log entry.
     pub applied_index: u64,
-    /// The group.
+    /// The metadata servers.
     pub metadata: Vec<MetadataStatus>,
     /// The chunk servers.
     pub chunk: Vec<ChunkStatus>,
-    /// The partition table.
+    /// The epoch of the partition table.
     pub table: TableEpoch,
-    /// Replicas of the default pool.
+    /// The replication factor of the default pool.
     pub replicas: u8,
-    /// Partitions that are moving to other owners.
+    /// The number of partitions that are moving to other owners.
     pub moving_partitions: u64,
-    /// Replicas of blocks that are missing or damaged and wait for repair, counted by block.
+    /// The number of blocks that have missing or damaged replicas and await repair.
     pub under_replicated_blocks: u64,
     /// The sessions.
     pub sessions: Vec<SessionStatus>,
     /// The write reserve.
     pub write_reserve: ReserveStatus,
-    /// Feature level in force.
+    /// The current feature level.
     pub feature_level: u32,
 }
 
 /// The state of one metadata server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalStatus {
-    /// Who answers.
+    /// The responding server.
     pub member: MetadataMember,
-    /// The leader that it knows.
+    /// The leader, if this server knows it.
     pub leader: Option<MetadataNodeId>,
-    /// Its term.
+    /// The server's Raft term.
     pub term: u64,
-    /// Last entry applied.
+    /// The index of the last applied log entry.
     pub applied_index: u64,
     /// Its wall clock, in nanoseconds since 1970.
     pub wall_nanos: i64,
 }
 
-/// Answer to an [`AdminRequest`].
+/// The response to an [`AdminRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminReply {
-    /// The cluster.
+    /// The state of the cluster.
     Status(Box<ClusterStatus>),
-    /// One server.
+    /// The state of one server.
     Local(LocalStatus),
-    /// A new number.
+    /// A new node ID.
     NodeId(MetadataNodeId),
-    /// Nothing to tell.
+    /// The request succeeded and has no result.
     Done,
-    /// Leases.
+    /// A report of leases.
     Leases(Box<LeaseReport>),
-    /// Locks of files.
+    /// A report of file locks.
     Locks(Box<LockReport>),
-    // From here on: cairn/2.
-    /// What the server's program can do.
+    // The following variants were added in cairn/2.
+    /// The capabilities of the server.
     Abilities(Abilities),
-    /// The feature level now.
+    /// The current feature level.
     FeatureLevel(FeatureLevelStatus),
-    /// Copies of blocks.
+    /// The replica counts of blocks.
     Redundancy(Box<Redundancy>),
-    /// Of the servers, and those of mounts and administrators that end soon.
+    /// The certificates of the servers, and the certificates of clients and administrators that expire soon.
     Certificates(Vec<CertificateStatus>),
-    /// Space.
+    /// The space that blocks occupy.
     Space(SpaceReport),
-    /// A part of a disk.
+    /// The result of checking a range of a disk's blocks.
     Checked(Box<CheckedPage>),
     /// Paths of files.
     Paths {
-        /// Those that were found, bytes between slashes; a file may have several.
+        /// The slash-separated paths that were found. A file may have several.
         paths: Vec<(InodeId, Vec<u8>)>,
-        /// Where to go on; None: these are all.
+        /// The position at which the next request should continue, or None if the search is complete.
         next: Option<NamePosition>,
     },
-    /// The slowest first.
+    /// The slow disks, slowest first.
     SlowDisks(Vec<SlowDisk>),
-    /// By number.
+    /// The sessions, ordered by ID.
     Sessions(Vec<SessionOrigin>),
-    /// Certificates that are refused, and since when.
+    /// The revocations, each with the time at which it was made.
     Revocations(Vec<(Revocation, Timestamp)>),
-    /// By name.
+    /// The grants, ordered by certificate name.
     Grants(Vec<GrantStatus>),
-    /// Of the partitions.
+    /// The availability of the partitions.
     Availability(Availability),
-    /// The server asked.
+    /// The description of the responding server.
     Described {
         /// Its program.
         program: Program,
-        /// Room in its data folder; None if it cannot say.
+        /// The space available to its data directory, or None if the server cannot determine it.
         room: Option<DataRoom>,
     },
-    /// Servers and mounts.
+    /// All servers and clients.
     Members(Vec<Member>),
-    /// Of chunk servers and disks.
+    /// The reduced weights of chunk servers and disks.
     Weights(Vec<WeightStatus>),
-    /// A new one.
+    /// The new token.
     Token(Box<JoinToken>),
-    /// All of them.
+    /// All tokens that can still be used.
     Tokens(Vec<TokenStatus>),
-    /// What the backup is of.
+    /// The header of the new backup.
     BackupBegun(Box<BackupHead>),
-    /// A part of a backup.
+    /// A page of a backup.
     BackupPage(Box<BackupPage>),
-    /// Backups, oldest first, and how many blocks only they need.
+    /// The backups, oldest first, and the number of blocks that are retained only for them.
     Backups(Vec<BackupStatus>, u64),
-    /// Folders with a number of replicas of their own.
+    /// The directories that have their own replication factor.
     Replicas(ReplicasReport),
-    // From here on: cairn/3.
+    // The following variants were added in cairn/3.
     /// A page of the access list.
     Identities(Identities),
-    /// What is notable about the access list.
+    /// The policy of the access list, and the revoked servers.
     AccessStatus(AccessStatus),
-    /// What the repair of missing copies waits for.
+    /// What the repair of missing replicas is waiting for.
     RepairOutlook(RepairOutlook),
-    /// The names of the chunk servers whose partitions now go to others.
+    /// The names of the chunk servers whose partitions are now being reassigned.
     RepairStarted(Vec<String>),
 }

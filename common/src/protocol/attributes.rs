@@ -1,4 +1,4 @@
-//! What an inode is. A part of the service `Metadata`.
+//! The types and attributes of inodes. This is part of the `Metadata` service.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use super::xattr_presence::XattrPresence;
 use crate::clock::Timestamp;
 use crate::ids::{DataVersion, InodeId};
 
-/// What kind of thing an inode is.
+/// The file type of an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum NodeKind {
     /// A regular file.
@@ -30,11 +30,12 @@ pub enum NodeKind {
 pub struct Attributes {
     /// The inode.
     pub inode: InodeId,
-    /// Its kind.
+    /// The file type.
     pub kind: NodeKind,
     /// Permission bits (07777).
     pub mode: u32,
-    /// Names of it; for a directory 2 plus its subdirectories. 0: kept only by opens.
+    /// The link count. For a directory it is 2 plus the number of subdirectories. 0 means that the inode exists only
+    /// because it is still open.
     pub links: u32,
     /// Owner.
     pub uid: u32,
@@ -42,34 +43,34 @@ pub struct Attributes {
     pub gid: u32,
     /// Device number of a device node.
     pub device: u64,
-    /// Length in bytes (entries for a directory, target length for a symlink).
+    /// The size in bytes. For a directory it is the number of entries, and for a symlink the length of the target.
     pub size: u64,
-    /// Bytes that extents cover.
+    /// The number of bytes that extents cover.
     pub allocated: u64,
-    /// Last access, as far as it is kept.
+    /// The last recorded access time. Not every read updates it.
     pub atime: Timestamp,
-    /// Last change of the bytes or entries.
+    /// The time of the last change to the file's data or the directory's entries.
     pub mtime: Timestamp,
-    /// Last change of the inode.
+    /// The time of the last change to the inode.
     pub ctime: Timestamp,
-    /// Creation.
+    /// The creation time.
     pub btime: Timestamp,
-    /// Changes with every change of bytes or size.
+    /// A version that changes whenever the data or the size changes.
     pub data_version: DataVersion,
-    /// Which extended attributes there are.
+    /// The kinds of extended attributes that the inode has.
     pub xattrs: XattrPresence,
 }
 
 impl Attributes {
-    /// Whether a read at this time changes the access time. The rule is relatime of Linux, whose mounts have it
-    /// unless told otherwise: the first read after a change counts, and one a day.
+    /// Returns whether a read at time `at` updates the access time. The rule is `relatime`, the default of Linux: the
+    /// first read after a change updates it, and otherwise one read per day does.
     pub fn access_is_due(&self, at: Timestamp) -> bool {
         const DAY_SECONDS: i64 = 24 * 60 * 60;
         let is_news = self.atime <= self.mtime || self.atime <= self.ctime;
         at > self.atime && (is_news || at.seconds.saturating_sub(self.atime.seconds) >= DAY_SECONDS)
     }
 
-    /// With an access time that is not earlier than this, if it is one.
+    /// Returns these attributes with the access time advanced to `at`, if `at` is given and is later.
     pub fn accessed(self, at: Option<Timestamp>) -> Self {
         Self { atime: self.atime.max(at.unwrap_or(self.atime)), ..self }
     }

@@ -1,26 +1,27 @@
-//! Whether files can be written and read, also with some chunk servers away: what an administrator must know before
-//! one is stopped. A part of the service `Admin`.
+//! Reports whether files can be written and read, optionally assuming that some chunk servers are down. An
+//! administrator needs this before stopping a server. This is part of the `Admin` service.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::ChunkNodeId;
 
-/// The partitions of the table, as they are while some chunk servers are away. If any are named, only partitions that
-/// they have a disk of are counted.
+/// The state of the partitions, assuming that the chunk servers listed in the request are down. If the request lists
+/// any, only the partitions that their disks own are counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Availability {
-    /// False: a server has not reported yet. More may be there than is said here.
+    /// False if a server has not reported yet. The real availability may then be better than these figures show.
     pub is_complete: bool,
-    /// Partitions.
+    /// The number of partitions counted.
     pub partitions: u64,
-    /// Those whose blocks cannot be written, because a write quorum of their owners is not there.
+    /// The number of partitions that cannot be written because no write quorum of their owners is available.
     pub unwritable_partitions: u64,
-    /// Those that are on their way to other owners.
+    /// The number of partitions that are moving to other owners.
     pub moving_partitions: u64,
-    /// Copies that are there of any block of the partition that has the fewest; `replicas` if all are.
+    /// The lowest number of available replicas in any partition. It equals the replication factor if none is missing.
     pub fewest_copies: u8,
-    /// Blocks in the repair queue that have fewer copies than a write quorum.
+    /// The number of blocks in the repair queue that have fewer replicas than a write quorum.
     pub short_blocks: u64,
-    /// All chunk servers with a disk that owns a partition: without blocks, the others can be missing for good.
+    /// All chunk servers with a disk that owns a partition. The other servers hold no blocks that are needed, so they
+    /// may stay down permanently.
     pub owners: Vec<ChunkNodeId>,
 }

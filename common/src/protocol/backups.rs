@@ -1,4 +1,4 @@
-//! Backups of the metadata, as administrators take them. Since `cairn/2`.
+//! Messages for the metadata backups that administrators take. They were added in `cairn/2`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -6,37 +6,37 @@ use serde::{Deserialize, Serialize};
 use crate::clock::Timestamp;
 use crate::ids::{BackupId, ClusterId};
 
-/// What a backup is of: the beginning of its file.
+/// The header of a backup file, which identifies the backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHead {
-    /// Whose metadata it has.
+    /// The cluster whose metadata the backup contains.
     pub cluster: ClusterId,
-    /// Its number there.
+    /// The ID of the backup within that cluster.
     pub backup: BackupId,
-    /// It has all changes that were made before this time, and none that was made later.
+    /// The backup contains all changes made before this time and none made later.
     pub made: Timestamp,
-    /// Where the leader was: its term, and an entry of its log that is not behind the backup.
+    /// The leader's Raft position: its term, and a log index that is at least as recent as the backup.
     pub position: (u64, u64),
 }
 
-/// A part of a backup: records in the order of their keys.
+/// A page of a backup, which contains records in key order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPage {
     /// Keys and values, encoded by the codec.
     pub records: Bytes,
-    /// Where the next part begins; None: this was the last.
+    /// The position at which the next page begins, or None if this is the last page.
     pub next: Option<Bytes>,
 }
 
-/// A backup that the cluster keeps blocks for.
+/// A backup whose blocks the cluster retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupStatus {
-    /// Its number.
+    /// The ID of the backup.
     pub backup: BackupId,
-    /// When it was made.
+    /// The time at which the backup was taken.
     pub made: Timestamp,
-    /// Blocks are kept for it until then.
+    /// The time until which the cluster retains the backup's blocks.
     pub until: Timestamp,
-    /// Its file is complete.
+    /// Whether the backup file was written completely.
     pub is_complete: bool,
 }

@@ -1,61 +1,61 @@
-//! What an administrator is told of blocks: the space that they take, and what a disk has and lacks. Parts of the
-//! service `Admin`.
+//! Reports on blocks for administrators: the space that blocks occupy, and which blocks a disk holds or lacks. They are
+//! part of the `Admin` service.
 
 use serde::{Deserialize, Serialize};
 
 use crate::block::BlockId;
 use crate::ids::{DiskId, InodeId};
 
-/// Most findings of one kind that a page names.
+/// The maximum number of findings in a page, and of inodes in one `Paths` request.
 pub const MAX_FINDINGS: usize = 256;
-/// Most files that are named with a finding, and inodes whose paths are asked for at once.
+/// The maximum number of files listed with a finding.
 pub const MAX_FILES_OF_FINDING: usize = 8;
 
-/// Space that blocks take, on all disks together.
+/// The total space that blocks occupy on all disks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpaceReport {
-    /// The cluster deletes blocks: its feature level has that.
+    /// Whether the cluster's feature level enables garbage collection of blocks.
     pub is_collecting: bool,
-    /// Bytes of blocks that disks hold.
+    /// The size of the live blocks on the disks, in bytes.
     pub live_bytes: u64,
-    /// Bytes of deleted ones that are not given back yet.
+    /// The space of deleted blocks that has not been reclaimed yet, in bytes.
     pub dead_bytes: u64,
-    /// Bytes given back a second, lately.
+    /// The recent rate at which space is reclaimed, in bytes per second.
     pub returned_bytes_per_second: u64,
 }
 
-/// A part of a disk, compared with what files refer to.
+/// The result of comparing a range of a disk's blocks with the blocks that files reference.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckedPage {
-    /// Where the next page begins; None: the disk is at its end.
+    /// The position at which the next page begins, or None if this is the disk's last page.
     pub next: Option<BlockId>,
-    /// Blocks that were compared.
+    /// The number of blocks compared.
     pub blocks: u64,
-    /// Blocks that files refer to and that the disk owns: it has no copy.
+    /// The number of referenced blocks that the disk owns but has no replica of.
     pub missing: u64,
-    /// The same: it has a damaged copy.
+    /// The number of referenced blocks that the disk owns and has a damaged replica of.
     pub damaged: u64,
-    /// Blocks that no file refers to.
+    /// The number of blocks that no file references.
     pub unreferenced: u64,
-    /// Their bytes.
+    /// The size of the unreferenced blocks, in bytes.
     pub unreferenced_bytes: u64,
-    /// Blocks that other disks own by now.
+    /// The number of blocks that now belong to other disks.
     pub moved: u64,
-    /// Their bytes.
+    /// The size of the moved blocks, in bytes.
     pub moved_bytes: u64,
-    /// Some of the missing and damaged ones, at most [`MAX_FINDINGS`].
+    /// Up to [`MAX_FINDINGS`] of the missing and damaged replicas.
     pub findings: Vec<Finding>,
 }
 
-/// A replica that is not as it should be.
+/// A missing or damaged replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// The block.
     pub block: BlockId,
-    /// The disk that should have it.
+    /// The disk that should hold the replica.
     pub disk: DiskId,
-    /// It has a damaged copy, else none.
+    /// True if the replica is damaged, false if it is missing.
     pub is_damaged: bool,
-    /// Files that refer to it, at most [`MAX_FILES_OF_FINDING`].
+    /// Up to [`MAX_FILES_OF_FINDING`] files that reference the block.
     pub files: Vec<InodeId>,
 }

@@ -1,18 +1,18 @@
-//! When the certificates end that a cluster depends on: what an administrator must know before they do.
+//! Reports when the cluster's certificates expire, so that an administrator can renew them in time.
 
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::Role;
 
-/// A certificate as the leader knows it.
+/// The leader's information about a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateStatus {
-    /// What its holder may do; None: it is an authority, which signs the others.
+    /// The role of the certificate's holder, or None for a CA certificate.
     pub role: Option<Role>,
-    /// Its holder's name; of an authority: the member whose certificate it signed.
+    /// The name of the holder. For a CA, this is the name of the server whose certificate the CA signed.
     pub name: String,
-    /// Its last second, since 1970.
+    /// The last second in which the certificate is valid, as a Unix time.
     pub until_s: i64,
-    /// What is wrong with it and what to do, if it ends soon or is refused already.
+    /// A description of the problem and its remedy, if the certificate expires soon or is already rejected.
     pub warning: Option<String>,
 }

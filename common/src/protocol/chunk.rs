@@ -1,5 +1,5 @@
-//! Service `Chunk`: blocks on a chunk server, for mounts and for other chunk servers. The payload of
-//! a put and of a get answer is raw bytes, in the order of the message.
+//! The `Chunk` service, through which clients and other chunk servers access the blocks on a chunk server. The payload
+//! of a put request and of a get response consists of raw bytes, in the order in which the message lists the blocks.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,94 +12,97 @@ use crate::protocol::{Versioned, WireVersion};
 /// How a block's bytes are encoded on the wire and on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Encoding {
-    /// As the program wrote them.
+    /// The bytes are exactly as the application wrote them.
     Plain,
 }
 
-/// A request. Answered by [`ChunkReply`] or a `ServiceError`.
+/// A request to a chunk server. The response is a [`ChunkReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChunkRequest {
-    /// Stores blocks; answered when each is on stable storage (one fdatasync for all who wait).
-    /// Payload: the blocks' bytes one after another. Answer: `Put`.
+    /// Stores blocks. The server responds when all of them are on stable storage, and uses one fdatasync for all
+    /// waiting requests. The payload is the concatenated data of the blocks. Response: `Put`.
     Put {
-        /// Table that the sender placed them by.
+        /// The epoch of the partition table that the sender used to place the blocks.
         table: TableEpoch,
         /// The blocks.
         blocks: Vec<PutBlock>,
     },
-    /// Reads ranges of blocks. Answer: `Got`; payload: for each range that is there, its groups
-    /// (see `GotRange`) and then its proof.
+    /// Reads ranges of blocks. Response: `Got`. For each range that was found, the payload of the response contains the
+    /// verification groups (see `GotRange`) followed by the proof.
     Get {
         /// The ranges.
         ranges: Vec<GetRange>,
     },
-    /// Whether blocks are here, durable and whole as far as is known. Answer: `Has`.
+    /// Asks whether blocks are stored durably on a disk and are not known to be damaged. Response: `Has`.
     Has {
-        /// The disk asked about.
+        /// The disk to query.
         disk: DiskId,
         /// The blocks.
         blocks: Vec<BlockId>,
     },
-    /// Names of the blocks of a partition, in order. Answer: `Listed`.
+    /// Lists the block IDs of a partition in ascending order. Response: `Listed`.
     List {
-        /// The disk asked about.
+        /// The disk to query.
         disk: DiskId,
         /// The partition.
         partition: PartitionId,
-        /// Number of partitions that the sender counts by.
+        /// The total number of partitions that the sender assumes.
         partitions: u32,
-        /// Names after this one only.
+        /// The listing starts after this block.
         after: Option<BlockId>,
-        /// Most names to answer.
+        /// The maximum number of blocks to return.
         limit: u32,
     },
-    // From here on: cairn/2.
-    /// Who answers at this address. Of the metadata leader only. Answer: `Identified`.
+    // The following variants were added in cairn/2.
+    /// Asks which chunk server is at this address. Only the metadata leader sends this. Response: `Identified`.
     Identify,
-    /// Like `Put`, but the answer tells how new the replicas are. Answer: `PutNewer`.
+    /// Like `Put`, but the response includes the generations of the replicas. Response: `PutNewer`.
     PutNewer {
         /// As in `Put`.
         table: TableEpoch,
         /// As in `Put`.
         blocks: Vec<PutBlock>,
-        /// For each block: an older replica that is there is raised to this generation, durably. 0: it stays as
-        /// it is. A generation that the leader has not confirmed to the server is refused.
+        /// The minimum generation of each block. The server durably raises an existing older replica to this
+        /// generation, and 0 leaves the replica unchanged. The server rejects a generation that the leader has not
+        /// confirmed to it.
         at_least: Vec<Generation>,
     },
-    /// Which blocks a disk has whole and on stable storage, and how new they are. Only an owner has any, by a table
-    /// that is no older than the sender's. Answer: `Held`.
+    /// Asks which blocks are intact and durable on a disk, and for their generations. The server reports a block only
+    /// if the disk owns it, according to a partition table at least as new as the sender's. Response: `Held`.
     Held {
-        /// The sender's table.
+        /// The epoch of the sender's partition table.
         table: TableEpoch,
-        /// The disk asked about.
+        /// The disk to query.
         disk: DiskId,
-        /// The blocks; older replicas are raised to the generation, durably. 0: they stay as they are.
+        /// The blocks, each with a minimum generation. The server durably raises an older replica to that generation,
+        /// and 0 leaves the replica unchanged.
         blocks: Vec<(BlockId, Generation)>,
     },
-    /// How far collection has come, and replicas to delete. Of the metadata leader only. Answer: `Collected`.
+    /// Reports the progress of garbage collection and lists replicas to delete. Only the metadata leader sends this.
+    /// Response: `Collected`.
     Collect {
-        /// The server's run as it told the leader, who made sure afterwards that it still leads. With another one
-        /// nothing is taken in and nothing deleted.
+        /// The run ID that the chunk server reported earlier. The leader has confirmed since then that it is still the
+        /// leader. If the ID does not match, the server ignores the generations and deletes nothing.
         run: u64,
         /// The newest generation.
         newest: Generation,
-        /// Every generation below may have lost blocks of which no record is left.
+        /// In generations below this one, blocks may have been deleted without any remaining record.
         floor: Generation,
         /// Replicas to delete.
         deletes: Vec<DeleteReplicas>,
     },
-    /// What a disk holds, whether it owns that or not, in the order of names. Of the metadata leader only.
-    /// Answer: `Inventory`.
+    /// Lists all blocks on a disk in the order of their IDs, including blocks that the disk does not own. Only the
+    /// metadata leader sends this. Response: `Inventory`.
     Inventory {
         /// The disk.
         disk: DiskId,
-        /// Blocks behind this one only.
+        /// The listing starts after this block.
         after: Option<BlockId>,
-        /// Most blocks to answer, at most `MAX_INVENTORY_PAGE`.
+        /// The maximum number of blocks to return, at most `MAX_INVENTORY_PAGE`.
         limit: u32,
     },
-    /// Stores a block that another owner has: for senders whose link is thin. Without payload.
-    /// Answer: `PutNewer`, with one outcome.
+    /// Stores a block by fetching it from another owner, so the request has no payload. Clients on low-bandwidth links
+    /// use this. Response: `PutNewer`, with one outcome.
     Fetch {
         /// As in `Put`.
         table: TableEpoch,
@@ -107,26 +110,28 @@ pub enum ChunkRequest {
         block: PutBlock,
         /// As in `PutNewer`.
         at_least: Generation,
-        /// The disk that has it.
+        /// The disk to fetch the block from.
         from: DiskId,
     },
-    /// The program that the server runs. Of the metadata leader only. Answer: `Described`.
+    /// Returns the server's program version. Only the metadata leader sends this. Response: `Described`.
     Describe,
-    /// As `Fetch`, from the owners of the same bytes in another pool. Of the metadata leader. Answer: `PutNewer`.
+    /// Like `Fetch`, but fetches the data from the owners of the same block in another pool. Only the metadata leader
+    /// sends this. Response: `PutNewer`.
     Convert {
-        /// The table by which the disk owns the block.
+        /// The epoch of the partition table in which the disk owns the block.
         table: TableEpoch,
         /// The new block.
         block: BlockId,
         /// The disk to store it on.
         disk: DiskId,
-        /// The replica must be as new.
+        /// The minimum generation of the replica.
         at_least: Generation,
-        /// The pool that has the bytes.
+        /// The pool to fetch the data from.
         from: PoolId,
     },
-    // From here on: cairn/3.
-    /// Gives a connection to one of the server's local sockets the certificate of this request. Answer: `Attached`.
+    // The following variants were added in cairn/3.
+    /// Authenticates a connection to one of the server's local sockets with the certificate of this request. Response:
+    /// `Attached`.
     AttachLocal(LocalConnection),
 }
 
@@ -137,14 +142,14 @@ pub struct LocalConnection {
     pub challenge: u128,
     /// A hash of the name of the client's socket, the network namespace and the running kernel.
     pub origin: u128,
-    /// True for the socket that passes descriptors of segments, false for the socket that takes requests.
+    /// True for the socket that passes file descriptors of segments, false for the socket that accepts requests.
     pub for_files: bool,
 }
 
 /// A block to store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutBlock {
-    /// Its name: the server refuses bytes that do not hash to it.
+    /// The block ID. The server rejects data that does not match the hash in it.
     pub block: BlockId,
     /// The disk to store it on.
     pub disk: DiskId,
@@ -152,9 +157,9 @@ pub struct PutBlock {
     pub encoding: Encoding,
     /// Length of the decoded bytes.
     pub logical_bytes: u32,
-    /// Length of its bytes in the payload, 1 to `MAX_BLOCK_BYTES`.
+    /// The length of the block's data in the payload, from 1 to `MAX_BLOCK_BYTES`.
     pub stored_bytes: u32,
-    /// The bytes were acknowledged to a program already: they may use the disk's write reserve.
+    /// The client has already acknowledged this data to an application, so the server may use the disk's write reserve.
     pub reserve: bool,
 }
 
@@ -165,97 +170,98 @@ pub struct GetRange {
     pub block: BlockId,
     /// The disk to read it from.
     pub disk: DiskId,
-    /// First byte.
+    /// The offset of the first byte.
     pub offset: u32,
-    /// Bytes; at least 1. Cut at the end of the block.
+    /// The length in bytes, at least 1. The server truncates the range at the end of the block.
     pub length: u32,
 }
 
-/// What became of a block of a put.
+/// The outcome of storing one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PutOutcome {
-    /// On stable storage.
+    /// The block is on stable storage.
     Durable,
-    /// The bytes do not hash to the name.
+    /// The data does not match the block hash.
     HashMismatch,
-    /// The disk is full: but for its write reserve, if the put may not use that.
+    /// The disk is full. The write reserve counts as free space only if the request may use it.
     NoSpace,
     /// This server does not have the disk, or the disk failed.
     NoDisk,
-    /// The disk does not own the block's partition by this server's newer table.
+    /// According to this server's newer partition table, the disk does not own the block's partition.
     NotOwner,
 }
 
-/// What became of a range of a get.
+/// The outcome of reading one range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GotRange {
-    /// The payload has `data_bytes` bytes from `data_offset` on: the whole verification groups
-    /// (`VERIFY_GROUP_BYTES`) that the range touches, then `proof_bytes` of proof
+    /// The payload contains all verification groups (`VERIFY_GROUP_BYTES`) that overlap the range, which are
+    /// `data_bytes` bytes starting at `data_offset` in the block. A proof of `proof_bytes` bytes follows them
     /// ([`crate::block_tree`]).
     Found {
         /// Length of the whole block.
         block_bytes: u32,
-        /// Where the groups begin in the block.
+        /// The offset of the first group within the block.
         data_offset: u32,
-        /// Bytes of the groups.
+        /// The total length of the groups, in bytes.
         data_bytes: u32,
-        /// Bytes of the proof.
+        /// The length of the proof, in bytes.
         proof_bytes: u32,
     },
-    /// Not here.
+    /// The disk does not have the block.
     Missing,
-    /// Here but damaged; the server has put it on its list for repair.
+    /// The replica is damaged. The server has added it to its repair list.
     Damaged,
     /// This server does not have the disk, or the disk failed.
     NoDisk,
 }
 
-/// Answer to a [`ChunkRequest`].
+/// The response to a [`ChunkRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChunkReply {
-    /// One outcome a block, in the order of the request.
+    /// One outcome per block, in the order of the request.
     Put(Vec<PutOutcome>),
-    /// One outcome a range, in the order of the request.
+    /// One outcome per range, in the order of the request.
     Got(Vec<GotRange>),
-    /// One answer a block, in the order of the request.
+    /// One result per block, in the order of the request.
     Has(Vec<bool>),
-    /// Names of blocks.
+    /// A page of block IDs.
     Listed {
-        /// In order.
+        /// The block IDs in ascending order.
         blocks: Vec<BlockId>,
-        /// No more behind these.
+        /// True if this is the last page.
         end: bool,
     },
-    // From here on: cairn/2.
-    /// The chunk server itself; its name is in its certificate.
+    // The following variants were added in cairn/2.
+    /// The identity of the chunk server. The server's name is in its certificate.
     Identified {
-        /// This life of its data folder.
+        /// The incarnation of the server's data directory.
         incarnation: Incarnation,
     },
-    /// Outcome and generation of each replica, in the order of the request. The generation is 0 where nothing is
-    /// durable.
+    /// The outcome and the generation of each replica, in the order of the request. The generation is 0 if the replica
+    /// was not stored durably.
     PutNewer(Vec<(PutOutcome, Generation)>),
-    /// Generation of each replica, in the order of the request; None: the disk does not own it, or has it not.
+    /// The generation of each replica, in the order of the request. None means that the disk does not own the block or
+    /// does not have it.
     Held(Vec<Option<Generation>>),
-    /// What became of a `Collect`.
+    /// The result of a `Collect` request.
     Collected {
-        /// Another number with each start of the server.
+        /// The run ID, which changes each time the server starts.
         run: u64,
-        /// For each of the deletes: the disk has no such replica any more, on stable storage.
+        /// One flag per `DeleteReplicas`, which is true if the disk has durably removed all of those replicas.
         done: Vec<bool>,
-        /// What blocks take on each disk.
+        /// The space that blocks occupy on each disk.
         space: Vec<DiskSpace>,
     },
-    /// What a disk holds.
+    /// A page of the blocks on a disk.
     Inventory {
-        /// In the order of their names.
+        /// The replicas, in the order of their block IDs.
         blocks: Vec<HeldBlock>,
-        /// No more behind these.
+        /// True if this is the last page.
         end: bool,
     },
     /// The server's program.
     Described(Program),
-    // From here on: cairn/3.
+    // The following variants were added in cairn/3.
     /// Whether the local connection may be used. If not, the client uses the network.
     Attached(bool),
 }

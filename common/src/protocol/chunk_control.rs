@@ -1,4 +1,4 @@
-//! Service `ChunkControl`: what a chunk server tells the metadata leader, and the work it gets back.
+//! The `ChunkControl` service, through which a chunk server reports to the metadata leader and receives repair tasks.
 
 use std::net::SocketAddr;
 
@@ -11,63 +11,66 @@ use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::availability::Availability;
 use crate::protocol::{Versioned, WireVersion};
 
-/// A request of a chunk server. Answered by [`ChunkControlReply`] or a `ServiceError`.
+/// A request from a chunk server. The response is a [`ChunkControlReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChunkControlRequest {
-    /// Makes the server and its disks known; repeated after every start. Answer: `Registered`.
+    /// Registers the server and its disks. A server sends this after every start. Response: `Registered`.
     Register(Registration),
-    /// Regular report. Answer: `Heard`.
+    /// Reports the server's state periodically. Response: `Heard`.
     Heartbeat(Heartbeat),
-    /// The partition table, unless the server has it. Answer: `Table`.
+    /// Fetches the partition table, unless the server already has the newest one. Response: `Table`.
     PartitionTable {
         /// The epoch that the server has.
         known: TableEpoch,
     },
-    // From here on: cairn/2.
-    /// Like `Heartbeat`, and says from where: a copy of the server has the same numbers. Answer: `HeardFrom`.
+    // The following variants were added in cairn/2.
+    /// A `Heartbeat` that includes the sender's address. The leader needs the address to tell a server from a clone of
+    /// it, which has the same IDs. Response: `HeardFrom`.
     HeartbeatFrom {
-        /// Where the server listens.
+        /// The address that the server listens on.
         address: SocketAddr,
-        /// How long syncs of its disks took lately, in microseconds; without those that had few.
+        /// The recent sync duration of each disk, in microseconds. Disks that performed few syncs are omitted.
         sync_micros: Vec<(DiskId, u32)>,
         /// The report.
         heartbeat: Heartbeat,
     },
-    /// Certificates that are revoked. Answer: `Revocations`.
+    /// Fetches the revoked certificates. Response: `Revocations`.
     Revocations,
-    /// As `PartitionTable`, with the rows of folder pools. Answer: `WholeTable`, or `Table(None)`.
+    /// Like `PartitionTable`, but includes the rows of directory pools. Response: `WholeTable` or `Table(None)`.
     WholeTable {
         /// The epoch that the sender has.
         known: TableEpoch,
     },
-    /// Whether the cluster needs a disk of the sender no more; `Invalid` says why it does. Answer: `Removable`.
+    /// Asks whether one of the sender's disks can be removed. Response: `Removable`, or `Invalid` with the reason why
+    /// the cluster still needs the disk.
     MayRemoveDisk(DiskUuid),
-    // From here on: cairn/3.
-    /// Asks what would happen if the sender were stopped. Answer: `WithoutSender`.
+    // The following variants were added in cairn/3.
+    /// Asks what would happen if the sender were stopped. Response: `WithoutSender`.
     MayStop,
 }
 
-/// A chunk server as it introduces itself.
+/// The information with which a chunk server registers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
-    /// This life of its data folder: the same incarnation gets the same numbers again.
+    /// The incarnation of the server's data directory. The same incarnation always receives the same IDs.
     pub incarnation: Incarnation,
-    /// Its name, for people; must be the name in its certificate.
+    /// The server's name, for display. It must match the name in the server's certificate.
     pub name: String,
-    /// Where it listens.
+    /// The address that the server listens on.
     pub address: SocketAddr,
-    /// Replicas of a block are kept in different failure domains while there are enough.
+    /// The server's failure domain. The replicas of a block are placed in different failure domains if there are enough
+    /// of them.
     pub failure_domain: String,
     /// Its disks.
     pub disks: Vec<RegisteredDisk>,
 }
 
-/// A disk as it is introduced.
+/// The information with which a disk is registered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegisteredDisk {
-    /// This formatting of the disk.
+    /// The UUID that the disk received when it was formatted.
     pub uuid: DiskUuid,
-    /// Capacity in bytes; the weight in placement.
+    /// The capacity in bytes, which is the disk's weight in placement.
     pub capacity_bytes: u64,
 }
 
@@ -78,37 +81,37 @@ pub struct DiskReport {
     pub disk: DiskId,
     /// Capacity in bytes.
     pub capacity_bytes: u64,
-    /// Free bytes, without the reserve.
+    /// The free bytes, excluding the write reserve.
     pub free_bytes: u64,
-    /// Bytes kept for what mounts have acknowledged to programs (`protocol::write_reserve`).
+    /// The bytes reserved for writes that clients have acknowledged to applications (`protocol::write_reserve`).
     pub reserve_bytes: u64,
-    /// Free bytes of all, the reserve among them: with fewer than `reserve_bytes` the disk is full.
+    /// The free bytes, including the write reserve. The disk is full when this is less than `reserve_bytes`.
     pub room_bytes: u64,
-    /// The file system that the disk's folder is on: disks with the same number share one reserve. 0: not
-    /// known, taken for its own.
+    /// The ID of the local file system that contains the disk's directory. Disks with the same ID share one reserve. 0
+    /// means unknown, and the disk is then assumed to have a file system of its own.
     pub file_system: u64,
-    /// Blocks that it holds.
+    /// The number of blocks on the disk.
     pub blocks: u64,
-    /// Blocks found damaged and not repaired yet.
+    /// The number of damaged blocks that have not been repaired yet.
     pub damaged_blocks: u64,
-    /// None while it works; else what failed.
+    /// A description of the disk's failure, or None while the disk works.
     pub failure: Option<String>,
 }
 
-/// A regular report. Lists are what is new since the last report that was answered.
+/// A chunk server's periodic report. The lists of blocks contain what is new since the last acknowledged report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The server.
     pub node: ChunkNodeId,
     /// Its incarnation.
     pub incarnation: Incarnation,
-    /// The table that it has.
+    /// The epoch of its partition table.
     pub table: TableEpoch,
     /// Its disks.
     pub disks: Vec<DiskReport>,
-    /// Blocks found damaged or missing: work for repair.
+    /// The replicas that were found damaged or missing and need repair.
     pub damaged: Vec<(BlockId, DiskId)>,
-    /// Blocks that are whole again on the disk: repair is done.
+    /// The replicas that have been repaired.
     pub repaired: Vec<(BlockId, DiskId)>,
 }
 
@@ -117,35 +120,36 @@ pub struct Heartbeat {
 pub struct RepairTask {
     /// The block.
     pub block: BlockId,
-    /// The disk that needs it.
+    /// The disk that needs the block.
     pub disk: DiskId,
-    /// Disks that should have it, best first; their locations are in the table.
+    /// The disks that should have a replica to copy from, best first. The partition table has their locations.
     pub sources: Vec<DiskId>,
 }
 
-/// Answer to a [`ChunkControlRequest`].
+/// The response to a [`ChunkControlRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChunkControlReply {
-    /// The server's numbers.
+    /// The IDs assigned to the server and its disks.
     Registered {
         /// The server.
         node: ChunkNodeId,
         /// Its disks, in the order of the registration.
         disks: Vec<DiskId>,
     },
-    /// The report was taken.
+    /// The leader has received the heartbeat.
     Heard {
-        /// The newest table.
+        /// The epoch of the newest partition table.
         table: TableEpoch,
-        /// Blocks to pull now. The same task may be given again until it is reported as repaired.
+        /// The blocks to fetch now. The leader may repeat a task until the replica is reported as repaired.
         tasks: Vec<RepairTask>,
-        /// The sender is not registered (a new leader group, or it was removed): register again.
+        /// The sender is not registered and must register again. This happens if the Raft group is new or the server
+        /// was removed.
         register: bool,
     },
     /// The table, or None if the server has the newest.
     Table(Option<PartitionTable>),
-    // From here on: cairn/2.
-    /// `Heard`, and how often certificates were revoked: the sender asks for `Revocations` if that is news.
+    // The following variants were added in cairn/2.
+    /// Like `Heard`, with the revocation counter. The chunk server requests `Revocations` when the counter has changed.
     HeardFrom {
         /// As in `Heard`.
         table: TableEpoch,
@@ -153,28 +157,29 @@ pub enum ChunkControlReply {
         tasks: Vec<RepairTask>,
         /// As in `Heard`.
         register: bool,
-        /// Counts up with each revocation.
+        /// A counter that increases with each revocation.
         revocations: u64,
-        /// Where the metadata servers are.
+        /// The addresses of the metadata servers.
         servers: Vec<SocketAddr>,
     },
-    /// Certificates that no server admits any more.
+    /// The revoked certificates.
     Revocations {
-        /// Counts up with each revocation.
+        /// A counter that increases with each revocation.
         count: u64,
-        /// All of them.
+        /// All revocations.
         revoked: Vec<Revocation>,
     },
     /// A newer partition table.
     WholeTable(Box<WholeTable>),
-    /// The disk may go.
+    /// The disk can be removed.
     Removable,
-    // From here on: cairn/3.
+    // The following variants were added in cairn/3.
     /// What would happen if the sender were stopped.
     WithoutSender {
-        /// The replicas of the default pool.
+        /// The replication factor of the default pool.
         replicas: u8,
-        /// The sender's partitions without it. None means that the cluster has no other chunk server.
+        /// The availability of the sender's partitions while the sender is down. None means that the cluster has no
+        /// other chunk server.
         availability: Option<Availability>,
     },
 }

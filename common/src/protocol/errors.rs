@@ -1,4 +1,5 @@
-//! Errors that cross the wire: what a file operation answers, and why a server did not do it.
+//! Errors that are sent over the network: failures of file operations, and reasons why a server did not execute a
+//! request.
 
 use std::net::SocketAddr;
 
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Generation, SessionId, TableEpoch};
 use crate::printable::Printable;
 
-/// The answer of a file operation that was carried out and failed. Each has one errno
+/// The error of a file operation that was executed and failed. Each variant maps to one errno
 /// (`fuse-client/src/errno.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum FsError {
@@ -44,7 +45,7 @@ pub enum FsError {
     /// EXDEV
     #[error("cross-device link")]
     CrossDevice,
-    /// ESTALE: the inode is gone.
+    /// ESTALE: the inode no longer exists.
     #[error("stale file handle")]
     Stale,
     /// ENODATA: no such extended attribute.
@@ -68,86 +69,86 @@ pub enum FsError {
     /// ENXIO: SEEK_DATA or SEEK_HOLE beyond the end.
     #[error("no such offset")]
     NoSuchOffset,
-    /// The block's partition has got other owners since it was put: it is to be put again, by a newer
-    /// table. Mounts do so and never show it.
+    /// The owners of the block's partition have changed since the block was stored. The client stores the block again
+    /// using a newer partition table, and never returns this error to an application.
     #[error("owners of a block have changed")]
     PutAgain,
-    /// EIO: bytes that no replica could give, or a state that must not be.
+    /// EIO: no replica could supply the data, or the state is inconsistent.
     #[error("input/output error")]
     Io,
-    /// EAGAIN: somebody else holds a lock that is in the way.
+    /// EAGAIN: another owner holds a conflicting lock.
     #[error("locked by another")]
     Locked,
-    /// EDEADLK: those who hold what a lock waits for wait for its owner.
+    /// EDEADLK: the holders of the conflicting locks are themselves waiting for the owner that requests this lock.
     #[error("waiting would be for ever: those in the way wait for this owner")]
     Deadlock,
-    /// ENOLCK: too many locks, or too many that wait for one.
+    /// ENOLCK: there are too many locks, or too many waiting lock requests.
     #[error("no locks available")]
     NoLocks,
-    // From here on: cairn/2.
-    /// Replicas of a block may be deleted: it is to be put again, at least as new as this. Mounts do so and never
-    /// show it.
+    // The following variants were added in cairn/2.
+    /// The replicas of a block may have been deleted or may be about to be. The client stores the block again with at
+    /// least this generation, and never returns this error to an application.
     #[error("replicas of a block are older than {0}")]
     PutNewer(Generation),
-    /// A block is in a folder pool with fewer replicas than its file is to have: it is to be put into the default pool.
-    /// Mounts do so and never show it.
+    /// A block is in a directory pool whose replication factor is lower than its file requires. The client stores the
+    /// block in the default pool instead, and never returns this error to an application.
     #[error("a block has fewer replicas than its folder asks for")]
     TooFewReplicas,
 }
 
-/// Why a server did not carry a request out. Nothing was changed, except where said.
+/// The reason why a server did not execute a request. Nothing was changed unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ServiceError {
-    /// This metadata server does not lead. Ask the one named, or another.
+    /// This metadata server is not the leader. The caller should try the given leader or another server.
     #[error("this server does not lead the metadata group (leader: {leader:?})")]
     NotLeader {
         /// The leader's address, if known.
         leader: Option<SocketAddr>,
     },
-    /// No quorum answered in time. The change may or may not happen later: ask again with the same
-    /// slot and sequence.
+    /// No quorum responded in time. The mutation may or may not be applied later, so the caller must retry with the
+    /// same slot and sequence number.
     #[error("no quorum: {}", Printable(.reason))]
     Unavailable {
-        /// What was tried.
+        /// The operation that was attempted.
         reason: String,
     },
-    /// The session was ended or its epoch is old: nothing that it sends changes anything any more.
+    /// The session has ended or its epoch is outdated, so none of its requests can change anything.
     #[error("session {session} was ended by the cluster")]
     SessionFenced {
         /// The session.
         session: SessionId,
     },
-    /// A slot's sequence is neither the last nor the next.
+    /// The sequence number is neither the slot's last one nor its next one.
     #[error("slot sequence out of order")]
     BadSequence,
-    /// The partition table of the sender is not this server's; fetch it again.
+    /// The sender's partition table differs from this server's. The sender should fetch the table again.
     #[error("partition table epoch {have} is asked for, the sender has another")]
     StaleTable {
         /// The epoch that the server has.
         have: TableEpoch,
     },
-    /// The peer's role may not do this.
+    /// The peer is not allowed to make this request.
     #[error("refused: {}", Printable(.reason))]
     Forbidden {
-        /// Which role asked for what.
+        /// A description of the peer's role and of the rejected request.
         reason: String,
     },
-    /// The request is no valid message.
+    /// The request is not a valid message.
     #[error("invalid request: {}", Printable(.reason))]
     Invalid {
-        /// What is wrong with it.
+        /// A description of what is invalid.
         reason: String,
     },
     /// The disk is full.
     #[error("no space: {}", Printable(.reason))]
     NoSpace {
-        /// Which disk.
+        /// A description of the full disk.
         reason: String,
     },
-    /// The server failed; its log says more.
+    /// The server had an internal error. Its log has the details.
     #[error("server error: {}", Printable(.reason))]
     Internal {
-        /// What failed.
+        /// A description of the failure.
         reason: String,
     },
 }

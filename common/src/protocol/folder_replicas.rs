@@ -1,23 +1,25 @@
-//! Folders with a number of replicas of their own, and how far their data has followed. A part of the service `Admin`.
+//! Reports the directories that have their own replication factor, and the progress of converting their data to it.
+//! This is part of the `Admin` service.
 
 use serde::{Deserialize, Serialize};
 
-/// Most folders with a number of their own: their paths are one message.
+/// The maximum number of directories with their own replication factor. All their paths must fit into one message.
 pub const MAX_FOLDERS: usize = 1000;
-/// Most inodes in a `MetadataRequest::PoolOf`.
+/// The maximum number of inodes in a `MetadataRequest::PoolOf`.
 pub const MAX_POOL_OF_INODES: usize = 64;
 
-/// All of them.
+/// All directories that have their own replication factor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicasReport {
-    /// Replicas of all other files.
+    /// The replication factor of all other files.
     pub default: u8,
-    /// Paths, and the replicas of files in and below them.
+    /// The path of each directory, and the replication factor of the files in its subtree.
     pub folders: Vec<(Vec<u8>, u8)>,
-    /// Files and folders that are still to be looked at, at least: each folder brings more. 0: all data has followed.
+    /// The number of files and directories that are queued for conversion. This is a lower bound, because each
+    /// directory adds its entries to the queue. 0 means that all data has been converted.
     pub pending: u64,
-    /// Bytes that this leader has had converted.
+    /// The number of bytes converted under the current leader.
     pub converted_bytes: u64,
-    /// Why some of it does not go on.
+    /// The reason why part of the conversion is blocked, if it is.
     pub waits_for: Option<String>,
 }

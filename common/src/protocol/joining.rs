@@ -1,5 +1,6 @@
-//! Service `Joining`: certificates and the access list, for programs of every role. A machine that has a token asks for its
-//! first certificates. The leader answers (`NotLeader` redirects). Since `cairn/2`.
+//! The `Joining` service, which provides certificates and the access list to programs of every role. A machine that has
+//! a join token uses it to request its first certificates. The leader responds, and other servers redirect the caller
+//! with `NotLeader`. The service was added in `cairn/2`.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -13,35 +14,36 @@ use crate::protocol::access::Grant;
 use crate::protocol::access_list::{AccessPage, AccessVersion};
 use crate::protocol::{Role, Versioned, WireVersion};
 
-/// A request for certificates. Answered by [`JoiningReply`] or a `ServiceError`.
+/// A request to the `Joining` service. The response is a [`JoiningReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoiningRequest {
-    /// Which programs a token is for. Answer: `Terms`.
+    /// Asks which programs a token is valid for. Response: `Terms`.
     Look {
-        /// The token's.
+        /// The token's secret.
         secret: TokenSecret,
     },
-    /// A certificate for each program that the token is for. Uses it once. Answer: `Joined`.
+    /// Requests a certificate for each program that the token is valid for. This consumes one use of the token.
+    /// Response: `Joined`.
     Join {
-        /// The token's.
+        /// The token's secret.
         secret: TokenSecret,
-        /// The programs, their names in the cluster, and their public keys.
+        /// The role of each program, its name in the cluster, and its public key.
         programs: Vec<(Role, String, Vec<u8>)>,
     },
-    /// Renews the certificate of this connection. Answer: `Renewed`.
+    /// Renews the certificate of this connection. Response: `Renewed`.
     Renew {
-        /// The key of that certificate.
+        /// The public key of that certificate.
         public_key: Vec<u8>,
     },
-    // From here on: cairn/3.
-    /// Fetches a page of the access list if it differs from the caller's. A server that is not the leader answers only if
-    /// its list is newer. Answer: `AccessList`.
+    // The following variants were added in cairn/3.
+    /// Fetches a page of the access list if the list differs from the caller's. A server that is not the leader returns
+    /// a page only if its list is newer. Response: `AccessList`.
     AccessList {
         /// The version that the caller has.
         known: AccessVersion,
         /// The index of the first entry.
         from: u64,
-        /// The leader waits this long for a change.
+        /// How long the leader waits for the list to change, in milliseconds.
         wait_ms: u32,
     },
 }
@@ -55,54 +57,54 @@ impl Versioned for JoiningRequest {
     }
 }
 
-/// Answer to a [`JoiningRequest`].
+/// The response to a [`JoiningRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoiningReply {
-    /// What the token is for.
+    /// The terms of the token.
     Terms(TokenTerms),
-    /// Welcome.
+    /// The machine has joined the cluster.
     Joined(Box<Joined>),
-    /// A certificate.
+    /// The renewed certificate.
     Renewed {
-        /// PEM.
+        /// The certificate in PEM format.
         certificate: String,
     },
-    // From here on: cairn/3.
+    // The following variants were added in cairn/3.
     /// A page of the access list. None means that the caller's list is current.
     AccessList(Option<AccessPage>),
 }
 
-/// What a machine needs to be a part of the cluster.
+/// The certificates and addresses that a machine needs to take part in the cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joined {
-    /// Certificates of the authorities that members trust, PEM.
+    /// The certificates of the CAs that the cluster's members trust, in PEM format.
     pub authorities: String,
-    /// A certificate for each program, in the order of the request, PEM.
+    /// One certificate per program, in PEM format and in the order of the request.
     pub certificates: Vec<String>,
     /// Addresses of all metadata servers.
     pub metadata: Vec<SocketAddr>,
-    /// For a metadata server: its number, never used before, and certificate and key of the authority with which the
-    /// metadata servers let others join.
+    /// Present for a metadata server only: its node ID, which has never been used before, and the certificate and
+    /// private key of the joining CA. Metadata servers use that CA to sign the certificates of joining machines.
     pub metadata_server: Option<(MetadataNodeId, String, String)>,
 }
 
 impl fmt::Debug for Joined {
-    /// Without the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Joined").field("metadata", &self.metadata).finish_non_exhaustive()
     }
 }
 
-/// What a token lets a machine do.
+/// The terms under which machines can join with a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenTerms {
-    /// The programs that it is for, each once.
+    /// The roles that the token is valid for, without duplicates.
     pub roles: Vec<Role>,
-    /// How many machines may still join with it.
+    /// The number of machines that may still join with the token.
     pub uses: u32,
-    /// Until when, by the cluster's time.
+    /// The token's expiry time, according to the cluster's clock.
     pub until: Timestamp,
-    /// What a mount that joins with it may see.
+    /// The grant of a client that joins with the token.
     pub grant: Grant,
 }
 
@@ -111,8 +113,8 @@ pub struct TokenTerms {
 pub struct TokenStatus {
     /// The token.
     pub token: TokenId,
-    /// What it is for.
+    /// The terms of the token.
     pub terms: TokenTerms,
-    /// Path of the granted folder, bytes between slashes; None: it is gone.
+    /// The slash-separated path of the granted directory, or None if the directory no longer exists.
     pub path: Option<Vec<u8>>,
 }

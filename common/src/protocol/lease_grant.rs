@@ -1,40 +1,41 @@
-//! What messages of the metadata service say about leases.
+//! The parts of `Metadata` messages that concern leases.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{CommitSequence, InodeId, LeaseGeneration};
 use crate::protocol::attributes::Attributes;
 
-/// Shared leases that came with an answer.
+/// The shared leases that are granted with a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseGrant {
-    /// Their generation: worth nothing if the mount has another.
+    /// The generation of the leases. They are invalid if the client has a different generation.
     pub generation: LeaseGeneration,
-    /// Inodes that the answer tells about (the one asked about, and those in it) and that are *not*
-    /// leased; all others are.
+    /// The inodes for which *no* lease is granted. The client gets a lease on every other inode that the response
+    /// describes, which means the queried inode and the inodes in the result.
     pub refused: Vec<InodeId>,
 }
 
-/// What a change did, for the sender's caches.
+/// The effects of a mutation, which the sender uses to update its caches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeEffects {
-    /// State that `held` shows: everything up to this commit.
+    /// The last commit that the attributes in `held` reflect.
     pub sequence: CommitSequence,
-    /// All inodes whose records the change wrote or removed.
+    /// All inodes whose records the mutation wrote or removed.
     pub changed: Vec<InodeId>,
-    /// Attributes, as of `sequence`, of those of them that the session holds a shared lease on now.
+    /// The attributes, as of `sequence`, of the changed inodes on which the session now holds a shared lease.
     pub held: Vec<Attributes>,
     /// The generation of these leases.
     pub generation: LeaseGeneration,
 }
 
-/// An inode whose cached state a mount has put aside for a change of its own: until the answer comes it
-/// tells nothing about the inode from memory, and its kernel believes nothing that it was told before.
+/// An inode whose cached state the client has suspended for one of its own mutations. Until the response arrives, the
+/// client serves nothing about the inode from its cache, and its kernel does not use anything that it cached earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Covered {
     /// The inode.
     pub inode: InodeId,
-    /// A program on the mount has the file open for reading, and the cluster does not know. If the change
-    /// takes its last name, the mount counts as registered, and releases it when it is closed.
+    /// An application on this client has the file open for reading, and the cluster has no record of that. If the
+    /// mutation removes the file's last link, the client is registered as a reader, and it releases the file when the
+    /// application closes it.
     pub open: bool,
 }

@@ -1,31 +1,33 @@
-//! Locks of files in messages: flock(2) and the three kinds that fcntl(2) knows. They are advisory and
-//! belong to an owner within a session; what an owner is, the mount decides.
+//! File locks as they appear in messages: the locks of flock(2) and fcntl(2). Locks are advisory and belong to an owner
+//! within a session. The client decides what constitutes an owner.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{InodeId, SessionId};
 
-/// Which call a lock was taken with. Locks of flock(2) and of fcntl(2) do not see each other.
+/// The system call that acquired a lock. flock(2) locks and fcntl(2) locks do not conflict with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum LockKind {
-    /// fcntl(F_SETLK): belongs to a process and a file, and goes with any close of that file.
+    /// An fcntl(F_SETLK) lock. It belongs to a process and a file, and is released when the process closes any
+    /// descriptor of that file.
     Posix,
-    /// fcntl(F_OFD_SETLK): belongs to an open file description.
+    /// An fcntl(F_OFD_SETLK) lock. It belongs to an open file description.
     Ofd,
-    /// flock(2): belongs to an open file description, and covers the whole file.
+    /// A flock(2) lock. It belongs to an open file description and covers the whole file.
     Flock,
-    /// Of the whole file, by a caller that the mount could not see: any of the three, so it excludes all
-    /// of them. Belongs to an open file description.
+    /// A whole-file lock whose system call the client could not determine. It could be any of the other three kinds, so
+    /// it conflicts with all of them. It belongs to an open file description.
     Unseen,
 }
 
 impl LockKind {
-    /// Whether the lock ends with its open file. Linux reports that only after `close` has returned.
+    /// Returns whether the lock is released together with its open file description. Linux reports that release only
+    /// after `close` has returned.
     pub fn ends_with_open_file(self) -> bool {
         self != Self::Posix
     }
 
-    /// Whether locks of the two kinds can be in each other's way at all.
+    /// Returns whether locks of the two kinds can conflict.
     pub fn meets(self, other: Self) -> bool {
         match (self, other) {
             (Self::Unseen, _) | (_, Self::Unseen) => true,
@@ -35,16 +37,16 @@ impl LockKind {
     }
 }
 
-/// Whose a lock is, within a session.
+/// The owner of a lock within a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LockOwner {
     /// The kind of all locks of this owner.
     pub kind: LockKind,
-    /// A number of the mount's.
+    /// An ID that the client chooses.
     pub id: u64,
 }
 
-/// Bytes of a file, both ends inclusive.
+/// A byte range of a file. Both ends are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LockRange {
     /// The first byte.
@@ -54,54 +56,54 @@ pub struct LockRange {
 }
 
 impl LockRange {
-    /// The largest offset: a range up to it goes on to the end, wherever that is.
+    /// The largest offset. A range that ends here extends to the end of the file, however large the file becomes.
     pub const LAST: u64 = i64::MAX as u64;
     /// The whole file.
     pub const WHOLE: Self = Self { start: 0, end: Self::LAST };
 
-    /// Whether it is a range at all.
+    /// Returns whether the range is non-empty and within the allowed offsets.
     pub fn is_valid(self) -> bool {
         self.start <= self.end && self.end <= Self::LAST
     }
 
-    /// Whether the two have a byte in common.
+    /// Returns whether the two ranges have a byte in common.
     pub fn overlaps(self, other: Self) -> bool {
         self.start <= other.end && other.start <= self.end
     }
 }
 
-/// A lock that is asked for.
+/// A request for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LockRequest {
     /// The file.
     pub inode: InodeId,
-    /// For whom.
+    /// The owner that requests the lock.
     pub owner: LockOwner,
-    /// Which bytes.
+    /// The byte range to lock.
     pub range: LockRange,
-    /// For writing: nobody else may have any. For reading: others may read, too.
+    /// True for a write lock, which excludes all other locks. False for a read lock, which allows other read locks.
     pub write: bool,
-    /// The process, for F_GETLK on the same mount.
+    /// The process ID, which F_GETLK reports on the same client.
     pub pid: u32,
 }
 
-/// A lock that somebody holds.
+/// A lock that is currently held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HeldLock {
-    /// Of which session.
+    /// The session that holds the lock.
     pub session: SessionId,
-    /// Whose there.
+    /// The owner within that session.
     pub owner: LockOwner,
-    /// Which bytes.
+    /// The locked byte range.
     pub range: LockRange,
-    /// For writing.
+    /// True for a write lock, false for a read lock.
     pub write: bool,
-    /// The process that took it, on its own machine.
+    /// The ID of the process that acquired the lock, on that process's machine.
     pub pid: u32,
 }
 
 impl HeldLock {
-    /// Whether it is in the way of what `session` asks for.
+    /// Returns whether this lock conflicts with the lock that `session` requests.
     pub fn blocks(&self, session: SessionId, wanted: &LockRequest) -> bool {
         let is_own = (self.session, self.owner) == (session, wanted.owner);
         !is_own
@@ -111,21 +113,23 @@ impl HeldLock {
     }
 }
 
-/// What becomes of waiting for a lock.
+/// The outcome of waiting for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LockWait {
-    /// Nothing is in the way, and whoever comes later lets this one go first for a moment: ask for the
-    /// lock now.
+    /// No lock conflicts any more, and the client should request the lock now. For a short time it has priority over
+    /// later requests.
     Free,
-    /// Still in the way. The place in the queue is kept for a few seconds: wait again.
+    /// A conflicting lock is still held, and the client should wait again. The leader keeps its place in the queue for
+    /// a few seconds.
     Busy,
-    /// Those in the way wait for this owner, through others or directly.
+    /// The holders of the conflicting locks are waiting for this owner, directly or indirectly.
     Deadlock,
-    /// The session waits for too many locks already.
+    /// The session is already waiting for too many locks.
     TooMany,
 }
 
-/// This bit in the ticket of a `SessionEvent::Recall` makes it a release check: the client keeps its leases, and
-/// responds once it has unlocked what belonged to the closed open files of that inode. The tickets of other recalls never
-/// have the bit. An older client handles the check as a shared recall, which is harmless.
+/// When this bit is set in the ticket of a `SessionEvent::Recall`, the event is a release check. The client keeps its
+/// leases, and responds once it has released the locks of that inode's closed open file descriptions. The tickets of
+/// other recalls never have this bit set. An older client handles the check as a recall of a shared lease, which is
+/// harmless.
 pub const RELEASE_CHECK: u64 = 1 << 63;

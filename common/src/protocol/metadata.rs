@@ -1,5 +1,5 @@
-//! Service `Metadata`: what a mount asks of the metadata group. Every read is linearizable; every
-//! change is stamped with a session slot and happens exactly once.
+//! The `Metadata` service, through which clients access the metadata servers. Every read is linearizable. Every
+//! mutation carries a session slot and a sequence number, and is applied exactly once.
 
 use std::net::SocketAddr;
 
@@ -27,152 +27,157 @@ use crate::protocol::programs::Program;
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
 use crate::protocol::{FsError, Versioned, WireVersion};
 
-/// A request of a mount. Answered by [`MetadataReply`] or a `ServiceError`.
+/// A request from a client. The response is a [`MetadataReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetadataRequest {
-    /// Begins a session. Answer: `Session`.
+    /// Opens a session. Response: `Session`.
     OpenSession {
-        /// Host and mount point, for people.
+        /// The client's host and mount point, for display.
         client: String,
     },
-    /// Renews a session and its leases. Answer: `KeptAlive`.
+    /// Renews a session and its leases. Response: `KeptAlive`.
     KeepAlive {
         /// The session.
         session: SessionId,
         /// Its epoch.
         epoch: SessionEpoch,
-        /// Generation of the shared leases that the mount holds. The leader's own generation in it
-        /// says: what earlier ones granted is dropped, and leases of open files are reclaimed.
+        /// The generation of the client's shared leases. By sending the current leader's generation, the client
+        /// confirms that it has dropped the leases of earlier generations and reclaimed the leases on its open files.
         leases: LeaseGeneration,
-        /// Its part of the write reserve.
+        /// The client's use of the write reserve.
         reserve: ReserveReport,
     },
-    /// Ends a session; its open files are released. Answer: `Done`.
+    /// Closes a session and releases its open files. Response: `Done`.
     CloseSession {
         /// The session.
         session: SessionId,
         /// Its epoch.
         epoch: SessionEpoch,
     },
-    /// A change. Answer: `Mutated` or `NotCovered`.
+    /// Applies a mutation. Response: `Mutated` or `NotCovered`.
     Mutate {
-        /// Who, and which slot.
+        /// The session, slot and sequence number.
         stamp: Stamp,
-        /// What.
+        /// The mutation to apply.
         mutation: Mutation,
-        /// Inodes whose cached state the mount has put aside until the answer comes: its own leases
-        /// on them need no recall.
+        /// The inodes whose cached state the client has suspended until the response arrives. The leader does not need
+        /// to recall this client's leases on them.
         covered: Vec<Covered>,
-        /// What the mount's kernel takes names of the change for. If one is another directory by now, or is gone
-        /// and something is to be renamed to it, nothing is changed: `Stale`.
+        /// The directories that the client's kernel expects the names in the mutation to refer to. The mutation fails
+        /// with `Stale` and changes nothing if such a name now refers to another directory, or if it no longer exists
+        /// and is the target of a rename.
         taken_for: Vec<TakenFor>,
     },
-    /// A linearizable read. Answer: `Answered`.
+    /// Performs a linearizable read. Response: `Answered`.
     Query {
-        /// Who asks.
+        /// The session.
         session: SessionId,
-        /// What.
+        /// The read to perform.
         query: Query,
-        /// Ask for shared leases on what the answer tells about.
+        /// Requests shared leases on the inodes that the response describes.
         lease: bool,
     },
-    /// Asks for shared leases on files that the mount has open, after a change of the generation.
-    /// Answer: `Reclaimed`.
+    /// Requests shared leases on the client's open files after the lease generation has changed. Response: `Reclaimed`.
     Reclaim {
         /// The session.
         session: SessionId,
         /// The files, at most `MAX_LEASES_PER_MESSAGE`.
         inodes: Vec<InodeId>,
     },
-    /// Gives shared leases back that the mount does not need any more. Answer: `Done`. Ignored if the
-    /// session has another generation, or was answered a `number` at least as large under this one: a
-    /// copy that comes late must not take a lease that was granted since.
+    /// Releases shared leases that the client no longer needs. The leader ignores the request if the session has
+    /// another generation, or if it has already processed an equal or larger `number` in this generation. A duplicate
+    /// that arrives late therefore cannot release a lease that was granted in the meantime. Response: `Done`.
     ReturnLeases {
         /// The session.
         session: SessionId,
         /// The generation of the leases.
         generation: LeaseGeneration,
-        /// Ascends with every return of a session, from 1; a repeated attempt repeats it.
+        /// A number that starts at 1 and increases with each `ReturnLeases` of the session. A retry uses the same
+        /// number.
         number: u64,
-        /// At most `MAX_LEASES_PER_MESSAGE`.
+        /// The inodes, at most `MAX_LEASES_PER_MESSAGE`.
         inodes: Vec<InodeId>,
     },
-    /// Waits for something that the mount must do. Answer: `Events` (maybe empty after `wait_ms`).
+    /// Waits for events that the client must handle. Response: `Events`, which is empty if there were none within
+    /// `wait_ms`.
     PollEvents {
         /// The session.
         session: SessionId,
-        /// Longest wait, in milliseconds.
+        /// The maximum time to wait, in milliseconds.
         wait_ms: u32,
     },
-    /// The mount has done what a recall asked for: it answers nothing about the inode from memory
-    /// any more, and (exclusive) everything was flushed and given up. Answer: `Done`.
+    /// Acknowledges a recall. The client no longer serves the inode from its cache. If the recall was for an exclusive
+    /// lease, the client has also flushed all changes and released that lease. Response: `Done`.
     RecallDone {
         /// The session.
         session: SessionId,
         /// The event's ticket.
         ticket: u64,
-        /// A program on the mount has the file open, registered or not. The leader remembers it and asks
-        /// again when the last name goes (`SessionEvent::Recall::last_name`): a mount that says yes then
-        /// counts as registered for reading once more, and releases that when it has closed the file.
+        /// An application on the client has the file open, whether or not the open is registered with the cluster. The
+        /// leader remembers this and asks again when the file's last link is removed
+        /// (`SessionEvent::Recall::last_name`). A client that still has the file open at that point is registered for
+        /// one additional read open, which it releases after the file is closed.
         open: bool,
     },
-    /// The partition table, unless the mount has it. Answer: `Table`.
+    /// Fetches the partition table, unless the client already has the newest one. Response: `Table`.
     PartitionTable {
-        /// The epoch that the mount has.
+        /// The epoch that the client has.
         known: TableEpoch,
     },
-    /// A replica gave wrong bytes, or none where it should have them: work for repair.
-    /// Answer: `Done`.
+    /// Reports replicas that are corrupt or missing, so that they are repaired. Response: `Done`.
     ReportDamage {
-        /// Blocks and the disks that failed to give them.
+        /// The blocks, each with the disk that failed to return it.
         damaged: Vec<(BlockId, DiskId)>,
     },
-    /// Waits until nothing is in the way of a lock that was refused; it is then asked for again. Those who
-    /// wait go in the order of their coming. Volatile: a new leader learns of a wait when it is told again.
-    /// Answer: `LockWait`, after `wait_ms` at the latest.
+    /// Waits until a denied lock no longer conflicts with any other, after which the client requests the lock again.
+    /// Waiters are served in order of arrival. The queue is not persistent, so a new leader learns of a wait only when
+    /// the client repeats this request. Response: `LockWait`, after at most `wait_ms`.
     AwaitLock {
         /// The session.
         session: SessionId,
-        /// Names the wait: 1 or more, never used twice by a session. Repeated while the wait goes on.
+        /// The ID of the wait, which is at least 1 and unique within the session. The client sends the same ID for as
+        /// long as the wait continues.
         ticket: u64,
-        /// What is waited for.
+        /// The lock to wait for.
         lock: LockRequest,
-        /// Longest wait, in milliseconds.
+        /// The maximum time to wait, in milliseconds.
         wait_ms: u32,
     },
-    /// A wait is given up. Answer: `Done`.
+    /// Cancels a wait for a lock. Response: `Done`.
     LeaveLockQueue {
         /// The session.
         session: SessionId,
-        /// The wait.
+        /// The ID of the wait.
         ticket: u64,
     },
-    // From here on: cairn/2.
-    /// Blocks that the mount has put and will not commit: nobody may ever refer to them. Answer: `Done`.
+    // The following variants were added in cairn/2.
+    /// Reports blocks that the client has stored but will never commit. The leader treats them as candidates for
+    /// garbage collection. Response: `Done`.
     Discard {
         /// The session.
         session: SessionId,
         /// The blocks, at most `MAX_DELETES`.
         blocks: Vec<BlockId>,
     },
-    /// File data that a recall waits for has moved since the mount last said so. Answer: `Done`.
+    /// Reports that the client has transferred more of the file data that a recall is waiting for since its last such
+    /// report. Response: `Done`.
     StillSending {
         /// The session.
         session: SessionId,
     },
-    /// How long a packet to each metadata server and its answer take, as the mount has measured it now and then.
-    /// Answer: `Done`.
+    /// Reports the round-trip times to the metadata servers, which the client measures periodically. Response: `Done`.
     Distances {
         /// The session.
         session: SessionId,
-        /// Questions and changes of the mount since it last said so.
+        /// The number of queries and mutations that the client has sent since its last report.
         asked: u32,
-        /// To the leader, in microseconds.
+        /// The round-trip time to the leader, in microseconds.
         leader_us: u32,
-        /// To others; none if the leader is near.
+        /// The round-trip times to the other servers, in microseconds. The list is empty if the latency to the leader
+        /// is low.
         others_us: Vec<(SocketAddr, u32)>,
     },
-    /// A `Mutate` that says for whom, as the audit log wants to know.
+    /// A `Mutate` that also identifies the user, for the audit log.
     MutateFor {
         /// The user.
         user: u32,
@@ -185,129 +190,135 @@ pub enum MetadataRequest {
         /// As in `Mutate`.
         taken_for: Vec<TakenFor>,
     },
-    /// What the mount's certificate opens. Answer: `Rights`.
+    /// Asks whether the client's certificate is limited to read-only access. Response: `Rights`.
     Rights {
         /// The session.
         session: SessionId,
     },
-    /// The program that the mount runs, for administrators. Answer: `Done`.
+    /// Reports the client's program version, which is shown to administrators. Response: `Done`.
     Describe {
         /// The session.
         session: SessionId,
         /// Its program.
         program: Program,
     },
-    /// As `PartitionTable`, with the rows of folder pools. Answer: `WholeTable`, or `Table(None)`.
+    /// Like `PartitionTable`, but includes the rows of directory pools. Response: `WholeTable` or `Table(None)`.
     WholeTable {
         /// The epoch that the sender has.
         known: TableEpoch,
     },
-    /// To which pool new blocks of a file belong. It is advice: blocks of another pool are converted. Answer: `Pool`.
+    /// Asks which pool the new blocks of a file belong in. The result is advisory, because blocks stored in another
+    /// pool are converted later. Response: `Pool`.
     PoolOf {
-        /// Who asks.
+        /// The session.
         session: SessionId,
-        /// The file, then directories above it: the first that the cluster knows the place of decides.
+        /// The file, followed by its ancestor directories. The first inode whose location the cluster knows determines
+        /// the pool.
         inodes: Vec<InodeId>,
     },
-    // From here on: cairn/3.
-    /// The whole grant of the client's certificate. Answer: `Grant`.
+    // The following variants were added in cairn/3.
+    /// Fetches the complete grant of the client's certificate. Response: `Grant`.
     Grant {
         /// The session.
         session: SessionId,
     },
 }
 
-/// Who changes something, and the slot that makes the change happen exactly once.
+/// Identifies the sender of a mutation, and the slot that ensures that the mutation is applied exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// The session.
     pub session: SessionId,
     /// Its fencing epoch.
     pub epoch: SessionEpoch,
-    /// The slot; one change at a time.
+    /// The slot. Each slot carries one mutation at a time.
     pub slot: SlotId,
-    /// 1 for the slot's first change, then one more for each. A retry repeats the number.
+    /// The sequence number, which is 1 for the slot's first mutation and increases by one for each further mutation. A
+    /// retry uses the same number.
     pub sequence: u64,
 }
 
-/// A read.
+/// A read-only request for metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
-    /// The inode of a name. Answer: `Attributes`.
+    /// Looks up a name in a directory. Response: `Attributes`.
     Lookup {
         /// The directory.
         parent: InodeId,
         /// The name.
         name: Name,
     },
-    /// Attributes of an inode. Answer: `Attributes`.
+    /// Returns the attributes of an inode. Response: `Attributes`.
     Attributes {
         /// The inode.
         inode: InodeId,
     },
-    /// Target of a symlink. Answer: `Bytes`.
+    /// Returns the target of a symlink. Response: `Bytes`.
     ReadLink {
         /// The symlink.
         inode: InodeId,
     },
-    /// Entries of a directory behind a cookie. Every entry that stays is seen exactly once while
-    /// others come and go. Answer: `Entries`.
+    /// Lists the directory entries that follow a cookie. An entry that exists throughout the listing is returned
+    /// exactly once, even if other entries are added or removed. Response: `Entries`.
     ReadDirectory {
         /// The directory.
         inode: InodeId,
         /// 0, or the cookie of the last entry seen.
         after: u64,
-        /// Entries with a larger cookie are not shown (newer than the opendir); u64::MAX shows all.
+        /// Entries with a larger cookie are omitted, because they were created after the `opendir` call. `u64::MAX`
+        /// includes all entries.
         up_to: u64,
-        /// Most entries to answer, 1 to 4096.
+        /// The maximum number of entries to return, from 1 to 4096.
         limit: u32,
-        /// Answer attributes, too.
+        /// Whether to return the attributes of each entry.
         attributes: bool,
     },
-    /// The extents that touch `[from, to)`, whole, ascending, from the first one on. Answer: `Extents`.
+    /// Returns the extents that overlap `[from, to)`, untrimmed and in ascending order, starting with the first.
+    /// Response: `Extents`.
     Extents {
         /// The file.
         inode: InodeId,
-        /// First offset.
+        /// The start offset, inclusive.
         from: u64,
-        /// End, exclusive.
+        /// The end offset, exclusive.
         to: u64,
     },
-    /// Value of an extended attribute. Answer: `Bytes`; `NoAttribute`.
+    /// Returns the value of an extended attribute. Response: `Bytes`, or the error `NoAttribute`.
     Xattr {
         /// The inode.
         inode: InodeId,
         /// Full name.
         name: Bytes,
     },
-    /// Names of all extended attributes. Answer: `Names`.
+    /// Returns the names of all extended attributes. Response: `Names`.
     Xattrs {
         /// The inode.
         inode: InodeId,
     },
-    /// Space and inodes. Answer: `Statfs`.
+    /// Returns the usage of space and inodes. Response: `Statfs`.
     Statfs,
-    /// The parent of a directory (for `..` and NFS-style handles). Answer: `Attributes`.
+    /// Returns the parent of a directory, for `..` and NFS-style file handles. Response: `Attributes`.
     Parent {
         /// The directory.
         inode: InodeId,
     },
-    /// A lock that is in the way of one that a session could ask for: the one with the lowest start.
-    /// Answer: `Lock`.
+    /// Returns a lock that would conflict with the given lock. If there are several, it returns the lock with the
+    /// lowest start offset. Response: `Lock`.
     LockInTheWay {
-        /// The session; its own locks of the same owner are not in the way.
+        /// The session. Its locks with the same owner do not conflict.
         session: SessionId,
-        /// What it could ask for.
+        /// The lock to test.
         lock: LockRequest,
     },
-    /// Files that a session is registered for as a reader, by number. It may not know: while it does not answer, it
-    /// becomes a reader of every file whose last name goes. Answer: `Inodes`.
+    /// Lists the files for which a session is registered as a reader, ordered by inode number. The client may not know
+    /// all of them: while it is unresponsive, the leader registers it as a reader of every file whose last link is
+    /// removed. Response: `Inodes`.
     KeptForReaders {
         /// The session.
         session: SessionId,
-        /// Those behind this one.
+        /// The listing starts after this inode.
         after: InodeId,
-        /// At most so many.
+        /// The maximum number of inodes to return.
         limit: u32,
     },
 }
@@ -321,26 +332,26 @@ pub struct DirectoryEntry {
     pub inode: InodeId,
     /// The inode's kind.
     pub kind: NodeKind,
-    /// Position of the entry, at least 3 and below 2^63: never changes while the entry stays. `.`
-    /// and `..` are not answered; 1 and 2 are theirs.
+    /// The position of the entry, which is at least 3 and below 2^63. It never changes while the entry exists. The
+    /// cookies 1 and 2 are reserved for `.` and `..`, which the server does not return.
     pub cookie: u64,
-    /// Attributes if asked for.
+    /// The attributes, if they were requested.
     pub attributes: Option<Attributes>,
 }
 
-/// Space and inodes of the file system.
+/// The file system's usage of space and inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Statfs {
-    /// Capacity in bytes, replicas counted once.
+    /// The usable capacity in bytes, counting the replicas of a block only once.
     pub total_bytes: u64,
-    /// Free bytes, replicas counted once.
+    /// The usable free space in bytes, counting the replicas of a block only once.
     pub free_bytes: u64,
     /// Inodes in use.
     pub inodes: u64,
 }
 
 impl Query {
-    /// The inode that it is about.
+    /// Returns the inode that the query concerns, if there is one.
     pub fn inode(&self) -> Option<InodeId> {
         match self {
             Self::Lookup { parent, .. } => Some(*parent),
@@ -357,7 +368,7 @@ impl Query {
     }
 }
 
-/// Answer of a read.
+/// The result of a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueryResult {
     /// Attributes.
@@ -368,139 +379,143 @@ pub enum QueryResult {
     Entries {
         /// The entries, in the order of their cookies.
         entries: Vec<DirectoryEntry>,
-        /// No entry is behind these.
+        /// True if no further entries follow.
         end: bool,
-        /// The largest cookie that the directory has given out.
+        /// The largest cookie that the directory has assigned.
         last_cookie: u64,
     },
     /// Extents.
     Extents {
-        /// Ascending; gaps are holes.
+        /// The extents in ascending order. Gaps between them are holes.
         extents: Vec<Extent>,
-        /// Every extent below this offset was answered; u64::MAX when all were.
+        /// The result includes every requested extent below this offset. `u64::MAX` means that it includes all of them.
         complete_to: u64,
         /// The file's length.
         size: u64,
-        /// The version that the extents are of.
+        /// The version of the file's data that the extents belong to.
         data_version: DataVersion,
     },
     /// Names of extended attributes.
     Names(Vec<Bytes>),
-    /// Space.
+    /// The usage of space and inodes.
     Statfs(Statfs),
-    /// A lock that somebody holds, if there is one.
+    /// The conflicting lock, if there is one.
     Lock(Option<HeldLock>),
     /// Inodes.
     Inodes(Vec<InodeId>),
 }
 
-/// Something that a mount must do.
+/// An event that a client must handle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionEvent {
-    /// Give up the leases on an inode, then answer `RecallDone`: another mount waits for it.
+    /// The client must release its leases on an inode and then send `RecallDone`, because another client is waiting for
+    /// the inode.
     Recall {
         /// The inode.
         inode: InodeId,
-        /// To be given back.
+        /// The ID of the recall, which the client returns in `RecallDone`.
         ticket: u64,
-        /// The exclusive lease, too: flush first, then `GiveUpExclusive`, then answer.
+        /// The recall includes the exclusive lease. The client flushes its changes, sends `GiveUpExclusive`, and then
+        /// sends `RecallDone`.
         exclusive: bool,
-        /// The inode's last name goes: answer whether a program has it open.
+        /// The inode's last link is being removed. The client must report whether an application has the file open.
         last_name: bool,
     },
 }
 
-/// Answer to a [`MetadataRequest`].
+/// The response to a [`MetadataRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetadataReply {
     /// A new session.
     Session {
-        /// Its id.
+        /// The session ID.
         session: SessionId,
         /// Its epoch.
         epoch: SessionEpoch,
-        /// Slots that it has.
+        /// The number of slots that the session has.
         slots: u16,
-        /// It ends when silent for so long, in milliseconds.
+        /// The session expires if the client is unresponsive for this many milliseconds.
         timeout_ms: u32,
         /// Addresses of all metadata servers.
         servers: Vec<SocketAddr>,
     },
-    /// The session goes on.
+    /// The session was renewed.
     KeptAlive {
-        /// The time of day, as most metadata servers have it.
+        /// The wall-clock time according to the majority of the metadata servers.
         time: Timestamp,
-        /// The newest partition table.
+        /// The epoch of the newest partition table.
         table: TableEpoch,
         /// Addresses of all metadata servers.
         servers: Vec<SocketAddr>,
-        /// Generation of shared leases that this leader grants to the session. If the mount has another,
-        /// it drops every shared lease, and the keep-alive has renewed nothing.
+        /// The generation of the shared leases that this leader grants to the session. If the client has another
+        /// generation, the keep-alive has renewed no leases, and the client drops all its shared leases.
         leases: LeaseGeneration,
-        /// Shared leases are valid so long after the keep-alive was *sent*, in milliseconds.
+        /// How long shared leases are valid, in milliseconds from the time at which the keep-alive was *sent*.
         shared_lease_ms: u32,
-        /// Exclusive ones: the mount acts on them no longer than this after it was sent.
+        /// How long the client may use exclusive leases, in milliseconds from the time at which the keep-alive was
+        /// sent.
         exclusive_lease_ms: u32,
-        /// The mount's part of the write reserve from now on; None: what it has stays.
+        /// The client's new share of the write reserve. None leaves the share unchanged.
         reserve: Option<ReserveShare>,
     },
-    /// Result of a change.
+    /// The outcome of a mutation.
     Mutated {
-        /// Result of the change.
+        /// The result of the mutation.
         result: Result<MutationResult, FsError>,
-        /// What else it did, as far as caches are concerned.
+        /// The effects of the mutation on the client's caches.
         effects: ChangeEffects,
     },
-    /// Nothing was changed by this attempt: it would touch files that the session holds exclusively, or may
-    /// by then, and has not covered. The same change, with the same stamp, is to be sent again with these.
+    /// This attempt changed nothing. The mutation would affect files that are missing from `covered` and on which the
+    /// session holds an exclusive lease, or may hold one by the time the mutation is applied. The client must add these
+    /// files to `covered` and send the same mutation again with the same stamp.
     NotCovered {
         /// The files.
         inodes: Vec<InodeId>,
     },
-    /// Answer of a read.
+    /// The outcome of a query.
     Answered {
-        /// The answer.
+        /// The result of the query.
         answer: Result<QueryResult, FsError>,
-        /// State that it shows: everything up to this commit.
+        /// The last commit that the result reflects.
         sequence: CommitSequence,
-        /// Shared leases that the session holds now on what the answer tells about; None if it asked
-        /// for none, or gets none.
+        /// The shared leases that the session now holds on the inodes that the result describes. None if the client
+        /// requested no leases or the leader granted none.
         grant: Option<LeaseGrant>,
     },
     /// Shared leases on open files.
     Reclaimed {
-        /// Files that the session has a lease on now, with their attributes.
+        /// The attributes of the files on which the session now has a lease.
         held: Vec<Attributes>,
-        /// State that the attributes show.
+        /// The last commit that the attributes reflect.
         sequence: CommitSequence,
         /// The generation of these leases.
         generation: LeaseGeneration,
     },
-    /// Things to do.
+    /// The events that the client must handle.
     Events(Vec<SessionEvent>),
-    /// The table, or None if the mount has the newest.
+    /// The partition table, or None if the client already has the newest one.
     Table(Option<PartitionTable>),
-    /// Nothing to tell.
+    /// The request succeeded and has no result.
     Done,
-    /// What has become of waiting for a lock.
+    /// The outcome of waiting for a lock.
     LockWait(LockWait),
-    // From here on: cairn/2.
-    /// What the certificate opens.
+    // The following variants were added in cairn/2.
+    /// The access that the certificate authorizes.
     Rights {
-        /// Nothing can be changed.
+        /// The client cannot change anything.
         read_only: bool,
     },
     /// A newer partition table.
     WholeTable(Box<WholeTable>),
     /// The pool of a file.
     Pool(PoolId),
-    // From here on: cairn/3.
+    // The following variants were added in cairn/3.
     /// The grant of the certificate.
     Grant(KnownGrant),
 }
 
 impl MetadataRequest {
-    /// The same as a `Mutate`, and for whom it is.
+    /// Splits a `MutateFor` into the equivalent `Mutate` and its user. Other requests are returned unchanged.
     pub fn without_user(self) -> (Self, Option<u32>) {
         match self {
             Self::MutateFor { user, stamp, mutation, covered, taken_for } => {
@@ -510,7 +525,7 @@ impl MetadataRequest {
         }
     }
 
-    /// The session that it is of, if it is of one.
+    /// Returns the session that the request belongs to, if there is one.
     pub fn session(&self) -> Option<SessionId> {
         match self {
             Self::KeepAlive { session, .. }

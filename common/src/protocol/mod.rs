@@ -1,7 +1,6 @@
-//! Messages between the programs, one module a service. What a release sends keeps its bytes for ever:
-//! new messages are variants appended to the enums, and belong to the newest [`WireVersion`]
-//! (`docs/formats.md`).
-//! File data never goes through the codec: it is the raw payload behind a message.
+//! The messages that Cairn's programs exchange, with one module per service. The encoding of a released message never
+//! changes. New messages are variants appended to the enums, and they belong to the newest [`WireVersion`] (see
+//! `docs/formats.md`). Block data never passes through the codec: it follows the message as a raw payload.
 
 pub mod access;
 pub mod access_list;
@@ -36,23 +35,23 @@ pub use version::{Versioned, WireVersion};
 
 use serde::{Deserialize, Serialize};
 
-/// What a connection's peer may be; part of its certificate.
+/// The role of a connection's peer. The role is part of the peer's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
     /// A metadata server.
     Metadata,
     /// A chunk server.
     Chunk,
-    /// A mount.
+    /// A client (`cairn-mount`).
     Mount,
     /// An administrator (`cairnctl`).
     Admin,
-    /// Who has no certificate yet, and perhaps a token. No certificate says this.
+    /// A peer that has no certificate yet but may have a join token. No certificate contains this role.
     Guest,
 }
 
 impl Role {
-    /// The word in certificates and messages.
+    /// Returns the name of the role as it appears in certificates and messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Metadata => "metadata",
@@ -63,31 +62,31 @@ impl Role {
         }
     }
 
-    /// The role of a word in a certificate, if it is one.
+    /// Parses the role name in a certificate. Returns None if it is not a role that a certificate can have.
     pub fn parse(word: &str) -> Option<Self> {
         [Self::Metadata, Self::Chunk, Self::Mount, Self::Admin].into_iter().find(|role| role.as_str() == word)
     }
 }
 
-/// What a request is addressed to; the first byte of a frame.
+/// The service that a request is addressed to. It is encoded in the first byte of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Service {
-    /// Mounts to metadata servers: [`metadata`].
+    /// Requests from clients to metadata servers: [`metadata`].
     Metadata,
-    /// Chunk servers to metadata servers: [`chunk_control`].
+    /// Requests from chunk servers to metadata servers: [`chunk_control`].
     ChunkControl,
-    /// Administrators to any server: [`admin`].
+    /// Requests from administrators to metadata servers: [`admin`].
     Admin,
-    /// Metadata servers among each other; messages live in `metadata-server/src/raft`.
+    /// Requests between metadata servers. The messages are defined in `metadata-server/src/raft`.
     Raft,
-    /// Mounts and chunk servers to chunk servers: [`chunk`].
+    /// Requests from clients, chunk servers and the metadata leader to chunk servers: [`chunk`].
     Chunk,
-    /// Whoever needs a certificate to metadata servers: [`joining`].
+    /// Requests to metadata servers for certificates and the access list: [`joining`].
     Joining,
 }
 
 impl Service {
-    /// The byte in the frame.
+    /// Returns the byte that identifies the service in a frame.
     pub fn as_byte(self) -> u8 {
         match self {
             Self::Metadata => 1,
@@ -99,29 +98,32 @@ impl Service {
         }
     }
 
-    /// The service of a byte, if it is one.
+    /// Returns the service that a byte identifies, or None if there is no such service.
     pub fn from_byte(byte: u8) -> Option<Self> {
         [Self::Metadata, Self::ChunkControl, Self::Admin, Self::Raft, Self::Chunk, Self::Joining]
             .into_iter()
             .find(|s| s.as_byte() == byte)
     }
 
-    /// Whether a peer of this role may use the service at all (P8). The one place that says so.
+    /// Returns whether a peer with this role may use the service at all (guarantee P8 in `docs/guarantees.md`). This
+    /// function is the only place that decides it.
     pub fn admits(self, role: Role) -> bool {
         match self {
             Self::Metadata => matches!(role, Role::Mount),
             Self::ChunkControl => matches!(role, Role::Chunk),
-            // Metadata servers ask each other for their clocks; the handler refuses them the rest.
+            // Metadata servers query each other's clocks and status, and a server that has joined adds itself to the
+            // group. The handler rejects their other requests.
             Self::Admin => matches!(role, Role::Admin | Role::Metadata),
             Self::Raft => matches!(role, Role::Metadata),
-            // The metadata leader asks a chunk server who it is; the handler refuses it the rest.
+            // The metadata leader identifies chunk servers and directs garbage collection and conversion. The handler
+            // rejects its other requests.
             Self::Chunk => matches!(role, Role::Mount | Role::Chunk | Role::Metadata),
-            // A guest with a token; others renew what they have.
+            // A guest joins with a token. Other peers renew their certificates and fetch the access list.
             Self::Joining => true,
         }
     }
 
-    /// The role of the server that offers the service, or None if every server does.
+    /// Returns the role of the servers that offer the service, or None if the service is not tied to one role.
     pub fn server_role(self) -> Option<Role> {
         match self {
             Self::Metadata | Self::ChunkControl | Self::Raft | Self::Joining => Some(Role::Metadata),

@@ -1,4 +1,4 @@
-//! What a mount may change, and what became of it. Parts of the service `Metadata`.
+//! The mutations that a client can request, and their results. They are part of the `Metadata` service.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use crate::protocol::locks::{LockOwner, LockRange, LockRequest};
 use crate::protocol::unnested::unnested;
 use crate::protocol::{Versioned, WireVersion};
 
-/// What a new name is made to be.
+/// The type of inode to create.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum NewNode {
     /// A regular file.
@@ -27,97 +27,100 @@ pub enum NewNode {
     Fifo,
     /// A socket.
     Socket,
-    /// A character device and its number.
+    /// A character device and its device number.
     CharDevice(u64),
-    /// A block device and its number.
+    /// A block device and its device number.
     BlockDevice(u64),
 }
 
-/// A directory that the sender's kernel takes a name for. Linux itself marks as removed what it took the name
-/// for when a change that removes or replaces a directory succeeds.
+/// The directory that the sender's kernel expects a name to refer to. When an operation that removes or replaces a
+/// directory succeeds, Linux marks the expected directory as removed, whichever directory the name really referred to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakenFor {
-    /// Directory of the name.
+    /// The directory that contains the name.
     pub parent: InodeId,
     /// The name.
     pub name: Name,
-    /// The directory.
+    /// The directory that the kernel expects.
     pub inode: InodeId,
 }
 
-/// A change of the namespace or of a file. Applied atomically. Times that are not given are the
-/// leader's clock at the command.
+/// A change to the namespace or to a file, which is applied atomically. Timestamps that the mutation does not specify
+/// are set to the time that the leader recorded in the command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mutation {
-    /// Makes a name. Result: `Node`. Errors: `Exists` (with `exclusive`, or if the existing name is
-    /// not a regular file while a file is made), `NotFound`/`NotDirectory` for the parent.
+    /// Creates an inode and its directory entry. Result: `Node`. It fails with `Exists` if the name exists, unless a
+    /// regular file is being created without `exclusive` and the existing inode is also a regular file. It fails with
+    /// `NotFound` or `NotDirectory` if the parent is missing or is not a directory.
     Create {
         /// The directory.
         parent: InodeId,
         /// The name.
         name: Name,
-        /// What to make.
+        /// The type of inode to create.
         node: NewNode,
-        /// Permission bits, suid, sgid, sticky, as the caller asked for them.
+        /// The permission, suid, sgid and sticky bits that the caller requested.
         mode: u32,
-        /// The caller's umask. It counts unless the directory has a default access control list, which then
-        /// decides instead (`crate::posix_acl::PosixAcl::inherited`).
+        /// The caller's umask. If the directory has a default access control list, that list applies instead
+        /// (`crate::posix_acl::PosixAcl::inherited`).
         umask: u32,
         /// Owner.
         uid: u32,
         /// Group; a setgid parent overrides it.
         gid: u32,
-        /// Fail if the name exists. Without it (files only) the existing file is the result.
+        /// Fails if the name exists. Otherwise, for regular files only, the existing file is returned.
         exclusive: bool,
-        /// Open the new file for the session, too; one that was there already is not opened.
+        /// Also opens the new file for the session. A file that already existed is not opened.
         open: Option<OpenMode>,
-        /// With `open` for writing: ask for the exclusive lease. The leader may take this back.
+        /// Requests the exclusive lease if `open` is `Write`. The leader may clear this flag.
         exclusive_lease: bool,
     },
-    /// Opens a file: it stays readable after its last name is gone, until released. Result: `Opened`.
+    /// Opens a file. The file remains readable until it is released, even if its last link is removed. Result:
+    /// `Opened`.
     Open {
         /// The file.
         inode: InodeId,
-        /// How.
+        /// The access mode.
         mode: OpenMode,
-        /// With `Write`: ask for the exclusive lease. The leader may take this back.
+        /// Requests the exclusive lease if the mode is `Write`. The leader may clear this flag.
         exclusive_lease: bool,
     },
-    /// Asks for the exclusive lease on a file that the session has open for writing. Result: `Opened`;
-    /// `Stale` if it has not.
+    /// Requests the exclusive lease on a file that the session has open for writing, or on a directory if the feature
+    /// level allows `Batch`. Result: `Opened`, or `Stale` if the session does not have the file open for writing.
     AcquireExclusive {
         /// The file.
         inode: InodeId,
     },
-    /// Gives exclusive leases up; the opens stay. Unknown ones are ignored. Result: `Done`.
+    /// Releases exclusive leases, but leaves the files open. Leases that the session does not hold are ignored. Result:
+    /// `Done`.
     GiveUpExclusive {
         /// The files, at most `MAX_LEASES_PER_MESSAGE`.
         inodes: Vec<InodeId>,
     },
-    /// Releases opens of the session. Unknown ones are ignored. Result: `Done`.
+    /// Releases open files of the session. Files that the session does not have open are ignored. Result: `Done`.
     Release {
-        /// Inodes and how each was opened.
+        /// The inodes, each with the mode in which it was opened.
         opens: Vec<(InodeId, OpenMode)>,
     },
-    /// Changes attributes. Result: `Attributes`. A new mode changes the access control list, too; a new length or owner
-    /// takes a program's capabilities away, as every change of its bytes does.
+    /// Changes attributes. A new mode also updates the access control list. A new size or owner clears the file
+    /// capabilities, as every change to the file's data does. Result: `Attributes`.
     SetAttributes {
         /// The inode.
         inode: InodeId,
-        /// What changes.
+        /// The attributes to change.
         changes: AttributeChanges,
     },
-    /// A further name of a file, or the first of an unnamed one. Result: `Node`. `NotFound` for a file that has
-    /// lost its last name.
+    /// Creates a hard link to a file, which may be the first link to an unnamed file. Result: `Node`, or `NotFound` if
+    /// the file's last link has been removed.
     Link {
-        /// The file; not a directory (`NotPermitted`).
+        /// The file. A directory is rejected with `NotPermitted`.
         inode: InodeId,
         /// Directory of the new name.
         parent: InodeId,
-        /// The new name; must not exist.
+        /// The new name, which must not exist.
         name: Name,
     },
-    /// Removes a name of anything but a directory. Result: `Done`.
+    /// Removes a directory entry that does not refer to a directory. Result: `Done`.
     Unlink {
         /// The directory.
         parent: InodeId,
@@ -131,7 +134,7 @@ pub enum Mutation {
         /// Its name.
         name: Name,
     },
-    /// Renames, atomically. Result: `Done`. Errors as rename(2).
+    /// Renames a directory entry atomically. Result: `Done`. The errors are those of rename(2).
     Rename {
         /// Directory of the old name.
         parent: InodeId,
@@ -141,62 +144,63 @@ pub enum Mutation {
         new_parent: InodeId,
         /// The new name.
         new_name: Name,
-        /// What about an existing new name.
+        /// The behavior if the new name already exists.
         mode: RenameMode,
     },
-    /// Puts bytes into a file: extents whose blocks are durable on a write quorum. Older extents
-    /// give way. Result: `Committed`.
+    /// Adds data to a file, in the form of extents whose blocks are durable on a write quorum. The new extents replace
+    /// the overlapping parts of older ones. Result: `Committed`.
     Commit {
         /// The file.
         inode: InodeId,
-        /// Ascending, not overlapping; at most `MAX_EXTENTS_PER_MESSAGE`.
+        /// Up to `MAX_EXTENTS_PER_MESSAGE` extents, which are in ascending order and do not overlap.
         extents: Vec<NewExtent>,
-        /// Offsets count from the end of the file at apply; only then may the file have grown
-        /// meanwhile.
+        /// The offsets are relative to the end of the file at the time the mutation is applied, so the file may have
+        /// grown since the client sent it.
         append: bool,
-        /// The file is at least this long afterwards (ignored for an append).
+        /// The minimum size of the file after the commit. It is ignored for an append.
         minimum_size: u64,
-        /// When the bytes were written; cut to the leader's clock plus `MAX_STAMP_AHEAD`. Cut to the leader's
-        /// clock it is the ctime, too, unless a later change is known. None: before a program set the time
-        /// that the file has, which stays.
+        /// The time at which the data was written, capped at the leader's clock plus `MAX_STAMP_AHEAD`. It also becomes
+        /// the ctime, capped at the leader's clock, unless the inode has changed since. None means that an application
+        /// set the mtime after the write, so the file keeps its mtime.
         mtime: Option<Timestamp>,
-        /// Clears suid and sgid as Linux does for a write of somebody without CAP_FSETID.
+        /// Clears suid and sgid, as Linux does when a process without CAP_FSETID writes.
         clear_suid_sgid: bool,
     },
-    /// Sets an extended attribute. Result: `Done`. `NotSupported` for names of the system's (`system.`):
-    /// access control lists have a change of their own.
+    /// Sets an extended attribute. Result: `Done`. Names in the `system.` namespace fail with `NotSupported`, because
+    /// access control lists are set with `SetAcl`.
     SetXattr {
         /// The inode.
         inode: InodeId,
         /// Full name with its namespace, 1 to 255 bytes.
         name: Bytes,
-        /// Up to 64 KiB.
+        /// The value, up to 64 KiB.
         value: Bytes,
-        /// What about an existing one.
+        /// Whether the attribute must or must not exist already.
         mode: XattrMode,
     },
-    /// Removes an extended attribute. Result: `Done`; `NoAttribute`.
+    /// Removes an extended attribute. Result: `Done`, or `NoAttribute` if it does not exist.
     RemoveXattr {
         /// The inode.
         inode: InodeId,
         /// Full name.
         name: Bytes,
     },
-    /// Sets or removes an access control list. Result: `Attributes`: the mode follows a new access list, and
-    /// one that says no more than the mode is not kept. Errors: `Invalid` and `TooBig` for what is no list,
-    /// `AccessDenied` for a default list of anything but a directory, `NotSupported` for a symlink.
+    /// Sets or removes an access control list (ACL). A new access ACL also updates the mode, and is not stored if the
+    /// mode alone expresses it. Result: `Attributes`. It fails with `Invalid` or `TooBig` if the value is not a valid
+    /// ACL, with `AccessDenied` for a default ACL on anything but a directory, and with `NotSupported` for a symlink.
     SetAcl {
         /// The inode.
         inode: InodeId,
-        /// Which list.
+        /// Selects the access ACL or the default ACL.
         kind: AclKind,
-        /// The list as the value of its extended attribute, at most `POSIX_ACL_MAX_BYTES`. None, and one
-        /// without entries, removes it; if there is none, nothing changes.
+        /// The ACL, encoded as the value of its extended attribute, at most `POSIX_ACL_MAX_BYTES`. None or an ACL
+        /// without entries removes the existing ACL, and changes nothing if there is none.
         acl: Option<Bytes>,
-        /// A new access list clears sgid: the caller is neither in the inode's group nor has CAP_FSETID.
+        /// Clears sgid when an access ACL is set, because the caller is not in the inode's group and lacks CAP_FSETID.
         clear_sgid: bool,
     },
-    /// Allocates a range of a file, or makes it read as zeros: fallocate(2). Result: `Ranged`; `Invalid` if empty.
+    /// Allocates or zeroes a range of a file, as fallocate(2) does. Result: `Ranged`, or `Invalid` if the range is
+    /// empty.
     Allocate {
         /// The file.
         inode: InodeId,
@@ -204,63 +208,65 @@ pub enum Mutation {
         offset: u64,
         /// Its length, in bytes.
         length: u64,
-        /// What becomes of it.
+        /// The operation to perform on the range.
         mode: AllocateMode,
-        /// The file's length stays. What of the range lies behind it is then left alone: nothing can be
-        /// allocated there.
+        /// Keeps the file's size. The part of the range beyond the end of the file is then ignored, because nothing can
+        /// be allocated there.
         keep_size: bool,
         /// As for a commit.
         clear_suid_sgid: bool,
     },
-    /// Makes a range of a file show the bytes of a range of a file: copy_file_range(2). Blocks are shared,
-    /// holes stay holes. Result: `Ranged`; 0 bytes at the end of the source. `Invalid` for ranges of one
-    /// file that overlap.
+    /// Copies a range from one file to another or within a file, as copy_file_range(2) does. The two ranges share their
+    /// blocks, and holes remain holes. Result: `Ranged`, with 0 bytes at the end of the source file. It fails with
+    /// `Invalid` if the ranges overlap within one file.
     CopyRange {
-        /// The file that is copied from.
+        /// The source file.
         source: InodeId,
-        /// Where its range begins, in bytes.
+        /// The offset in the source file, in bytes.
         source_offset: u64,
-        /// The file that is copied to.
+        /// The destination file.
         inode: InodeId,
-        /// Where its range begins, in bytes.
+        /// The offset in the destination file, in bytes.
         offset: u64,
-        /// Length of both, in bytes.
+        /// The number of bytes to copy.
         length: u64,
         /// As for a commit.
         clear_suid_sgid: bool,
     },
-    /// Locks a range of a file for an owner: what that owner has there is replaced, so that a lock is
-    /// upgraded or downgraded. Result: `Done`, or `LockRefused` while somebody else's is in the way; a lock
-    /// of flock(2) that was to become another kind is then lost, as on Linux. Errors: `NoLocks`, `Invalid`.
+    /// Locks a range of a file for an owner. The lock replaces the owner's existing locks in that range, which upgrades
+    /// or downgrades them. Result: `Done`, or `LockRefused` if another owner holds a conflicting lock. As on Linux, an
+    /// owner whose flock(2) lock cannot be converted loses the existing lock. Errors: `NoLocks`, `Invalid`.
     SetLock {
-        /// What is asked for.
+        /// The requested lock.
         lock: LockRequest,
-        /// The wait that this ends, if it does; 0 for a caller that does not wait.
+        /// The ID of the wait that this request completes, if any. It is 0 for a caller that does not wait.
         ticket: u64,
-        /// The leader sets this: another waits, came before, and has a right to it. Result: `LockRefused`.
+        /// The leader sets this flag if an earlier waiter has priority for the lock. The result is then `LockRefused`.
         behind: bool,
     },
-    /// Unlocks a range of a file for owners; what they do not hold is ignored. Result: `Done`, also for a
-    /// file that is gone.
+    /// Unlocks a range of a file for the given owners. Parts of the range that they have not locked are ignored.
+    /// Result: `Done`, even if the file no longer exists.
     Unlock {
         /// The file.
         inode: InodeId,
-        /// Whose.
+        /// The owners whose locks are released.
         owners: Vec<LockOwner>,
-        /// Which bytes.
+        /// The byte range to unlock.
         range: LockRange,
     },
-    /// Programs have read these. Result: `Done`, also for what is gone. Access times become later by Linux's
-    /// rule `relatime` ([`Attributes::access_is_due`]) and never earlier; nothing else changes, and no lease
-    /// is recalled: other mounts may show the old ones for as long as they remember them.
+    /// Records that applications have read these inodes. Access times advance according to Linux's `relatime` rule
+    /// ([`Attributes::access_is_due`]) and never move backwards. Nothing else changes and no lease is recalled, so
+    /// other clients may show the old access times for as long as they cache them. Result: `Done`, even for inodes that
+    /// no longer exist.
     Accessed {
-        /// Which and when, at most `MAX_LEASES_PER_MESSAGE`; times as in `Commit`.
+        /// Up to `MAX_LEASES_PER_MESSAGE` inodes with their access times. The times are capped as in `Commit`.
         accesses: Vec<(InodeId, Timestamp)>,
     },
-    /// Makes a file without a name and opens it: O_TMPFILE. It goes with its last release, unless it has been
-    /// given a name. Result: `Node`. Errors: `NotFound`/`NotDirectory` for the directory.
+    /// Creates and opens a file without a name, as O_TMPFILE does. The file is deleted when its last open is released,
+    /// unless it has been linked by then. Result: `Node`. It fails with `NotFound` or `NotDirectory` if `parent` is
+    /// missing or is not a directory.
     CreateUnnamed {
-        /// The directory whose default access control list and setgid bit count.
+        /// The directory whose default access control list and setgid bit apply.
         parent: InodeId,
         /// As in `Create`.
         mode: u32,
@@ -270,22 +276,22 @@ pub enum Mutation {
         uid: u32,
         /// Group; a setgid directory overrides it.
         gid: u32,
-        /// How it is opened.
+        /// The access mode.
         open: OpenMode,
         /// As in `Create`.
         exclusive_lease: bool,
-        /// `Link` may give it its first name.
+        /// Whether `Link` may give the file a name later.
         may_be_named: bool,
     },
-    // From here on: cairn/2.
-    /// A `Commit` that says how new the replicas of its blocks are. Errors: `PutNewer`, too.
+    // The following variants were added in cairn/2.
+    /// A `Commit` that includes the generations of its blocks' replicas. It can also fail with `PutNewer`.
     CommitStored {
         /// As in `Commit`.
         inode: InodeId,
         /// As in `Commit`.
         extents: Vec<NewExtent>,
-        /// For each extent the oldest generation among the replicas that make its write quorum. Extents without a
-        /// block have one, too.
+        /// For each extent, the oldest generation among the replicas that form its write quorum. The list also has an
+        /// entry for each extent without a block.
         generations: Vec<Generation>,
         /// As in `Commit`.
         append: bool,
@@ -296,44 +302,48 @@ pub enum Mutation {
         /// As in `Commit`.
         clear_suid_sgid: bool,
     },
-    /// Changes that the mount has made already, in their order: all inodes that they touch are its own (the
-    /// directories under the exclusive lease), so each succeeds. Result: `Batch`; its effects name only those inodes
-    /// that the session has no lease on. Refused below the feature level
-    /// that has it.
+    /// Applies, in order, mutations that the client has already performed locally. Each of them is expected to succeed,
+    /// because the client has exclusive use of all affected inodes and holds the exclusive leases on the directories.
+    /// Result: `Batch`. The effects list only the inodes on which the session has no lease. The request is rejected
+    /// below the feature level that introduced batches.
     Batch {
-        /// At most `MAX_OPERATIONS_PER_BATCH`.
+        /// The mutations, at most `MAX_OPERATIONS_PER_BATCH`.
         operations: Vec<LoggedOperation>,
     },
-    /// Numbers for inodes that the session will make in batches. Result: `InodeNumbers`. Refused as above.
+    /// Reserves inode numbers for the inodes that the session will create in batches. Result: `InodeNumbers`. It
+    /// requires the same feature level as `Batch`.
     ReserveInodes {
-        /// How many, at most `MAX_INODES_RESERVED`.
+        /// The number of inode numbers to reserve, at most `MAX_INODES_RESERVED`.
         count: u32,
     },
-    /// Exclusive leases for a session that is about to change names: on directories, and on anything else that has one name
-    /// and that nobody has open. What others hold or use is left out. They stay until they are given up, and are not the
-    /// session's any more when it has opened the file. Result: `Held`. Refused as above.
+    /// Requests exclusive leases for a session that is about to perform namespace operations. The leases can cover
+    /// directories, and other inodes that have exactly one link and are not open. Inodes that other sessions hold or
+    /// use are skipped. Each lease lasts until the session releases it. If the session opens the file, the lease ends
+    /// when the file is closed. Result: `Held`. It requires the same feature level as `Batch`.
     Hold {
-        /// At most `MAX_OPERATIONS_PER_BATCH`.
+        /// The inodes, at most `MAX_OPERATIONS_PER_BATCH`.
         inodes: Vec<InodeId>,
     },
 }
 
-/// A change that a mount has made by itself, because it holds everything exclusively that it touches, and tells of later.
+/// A mutation that a client performed locally and sends to the leader later. The client can do this when it holds all
+/// affected inodes exclusively.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoggedOperation {
-    /// When it was made, as programs have seen it. Cut to the leader's clock.
+    /// The time of the mutation as applications saw it, capped at the leader's clock.
     pub time: Timestamp,
-    /// The number of the inode that it makes, from a range that the session has reserved.
+    /// The number of the inode that the mutation creates, from a range that the session has reserved.
     pub inode: Option<InodeId>,
-    /// For which user, if an audit log may want to know.
+    /// The user who performed the mutation, if the audit log may need it.
     pub user: Option<u32>,
-    /// What was done; no `Batch`.
+    /// The mutation, which must not be a `Batch`.
     #[serde(deserialize_with = "unnested")]
     pub mutation: Mutation,
 }
 
 impl Mutation {
-    /// Whether an audit log tells of it: it takes a name away, or changes what somebody may do.
+    /// Returns whether the audit log records this mutation. It records mutations that remove a directory entry or
+    /// change permissions.
     pub fn is_audited(&self) -> bool {
         match self {
             Self::Batch { operations } => operations.iter().any(|operation| operation.mutation.is_audited()),
@@ -349,7 +359,7 @@ impl Mutation {
         }
     }
 
-    /// The same as metadata servers understand it that speak `cairn/1` only.
+    /// Returns the equivalent mutation for metadata servers that support only `cairn/1`.
     pub fn for_old_servers(self) -> Self {
         match self {
             Self::CommitStored { inode, extents, generations: _, append, minimum_size, mtime, clear_suid_sgid } => {
@@ -376,57 +386,57 @@ impl Versioned for Mutation {
 pub enum OpenMode {
     /// For reading only.
     Read,
-    /// For writing: the mount may hold bytes that only it knows, and is asked to flush them before
-    /// another mount is answered about this inode.
+    /// For writing. The client may have buffered data, and the leader asks it to flush that data before responding to
+    /// another client about this inode.
     Write,
 }
 
-/// What a rename does about an existing new name.
+/// The behavior of a rename if the new name already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RenameMode {
-    /// Replace it.
+    /// Replaces the existing entry.
     Replace,
-    /// RENAME_NOREPLACE: `Exists`.
+    /// RENAME_NOREPLACE: fails with `Exists`.
     NoReplace,
-    /// RENAME_EXCHANGE: both must exist.
+    /// RENAME_EXCHANGE: swaps the two entries, both of which must exist.
     Exchange,
 }
 
-/// What becomes of a range of a file.
+/// The operation that `Allocate` performs on a range of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AllocateMode {
-    /// Holes in it are allocated and read as zeros; bytes stay.
+    /// Allocates the holes in the range, which read as zeros. Existing data is kept.
     Fill,
-    /// All of it is allocated and reads as zeros.
+    /// Allocates the whole range and fills it with zeros.
     Zero,
-    /// It becomes a hole. The file's length stays.
+    /// Turns the range into a hole. The file's size does not change.
     Punch,
 }
 
-/// What setting an extended attribute does about an existing one.
+/// Whether an extended attribute must or must not exist before it is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum XattrMode {
-    /// Create or replace.
+    /// Creates or replaces the attribute.
     Any,
-    /// XATTR_CREATE: `Exists`.
+    /// XATTR_CREATE: fails with `Exists` if the attribute exists.
     Create,
-    /// XATTR_REPLACE: `NoAttribute`.
+    /// XATTR_REPLACE: fails with `NoAttribute` if the attribute does not exist.
     Replace,
-    /// Both, which fails as one or the other.
+    /// Both flags are set, so the call always fails with one of the two errors.
     CreateAndReplace,
 }
 
 /// A time to set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimeChange {
-    /// The command's time.
+    /// The time that the leader recorded in the command.
     Now,
-    /// This time.
+    /// The given time.
     At(Timestamp),
 }
 
 impl TimeChange {
-    /// The time to set, when the command's is `now`.
+    /// Returns the time to set, given that `now` is the command's time.
     pub fn at(self, now: Timestamp) -> Timestamp {
         match self {
             Self::Now => now,
@@ -435,7 +445,7 @@ impl TimeChange {
     }
 }
 
-/// Attributes to change; None leaves one as it is.
+/// The attributes to change. None leaves an attribute unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttributeChanges {
     /// Permission bits (07777).
@@ -444,39 +454,40 @@ pub struct AttributeChanges {
     pub uid: Option<u32>,
     /// Group.
     pub gid: Option<u32>,
-    /// Truncates or extends (with a hole) a regular file; mtime changes, too.
+    /// Truncates a regular file or extends it with a hole. This also updates the mtime.
     pub size: Option<u64>,
     /// Access time.
     pub atime: Option<TimeChange>,
     /// Modification time.
     pub mtime: Option<TimeChange>,
-    /// Clears suid and sgid as a write does (`crate::mode::after_write`), but for directories: the caller lacks
-    /// CAP_FSETID, or gives the file to somebody.
+    /// Clears suid and sgid as a write does (`crate::mode::after_write`), except on directories. The client sets this
+    /// if the caller lacks CAP_FSETID or changes the file's owner.
     pub clear_suid_sgid: bool,
-    /// When the change was made, if a mount has kept it in memory since, which programs have seen as the
-    /// ctime; None: now. Cut to the leader's clock, and always later than the last change.
+    /// The ctime that applications have already seen, if the client made the change locally and sends it only now. None
+    /// means the current time. The value is capped at the leader's clock, and the resulting ctime is always later than
+    /// the previous one.
     pub ctime: Option<Timestamp>,
 }
 
 impl AttributeChanges {
-    /// Whether the sender has made them before, under the exclusive lease, and only tells of them now.
+    /// Returns whether the sender made these changes earlier under the exclusive lease and is only now reporting them.
     pub fn was_kept_in_memory(&self) -> bool {
         self.ctime.is_some()
     }
 }
 
-/// Result of a change.
+/// The result of a mutation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MutationResult {
-    /// Nothing to tell.
+    /// The mutation succeeded and has no result.
     Done,
     /// New attributes.
     Attributes(Attributes),
-    /// What a name stands for now.
+    /// The inode that the name now refers to.
     Node {
         /// Its attributes.
         attributes: Attributes,
-        /// Whether this change made it.
+        /// Whether this mutation created the inode.
         created: bool,
         /// Whether the session has the exclusive lease now.
         exclusive: bool,
@@ -487,44 +498,44 @@ pub enum MutationResult {
         attributes: Attributes,
         /// Whether the session has the exclusive lease now.
         exclusive: bool,
-        /// All of its extents, when they are few and small enough to come along.
+        /// All extents of the file, if they are few and small enough to include in the response.
         extents: Option<Vec<Extent>>,
     },
-    /// Bytes went in.
+    /// The data was committed.
     Committed {
         /// New attributes.
         attributes: Attributes,
-        /// Offset at which an append landed, else 0.
+        /// The offset at which the data was appended, or 0 if the commit was not an append.
         appended_at: u64,
     },
-    /// A range was dealt with, from its beginning on.
+    /// The range, or an initial part of it, was processed.
     Ranged {
         /// New attributes of the file that changed.
         attributes: Attributes,
-        /// How many bytes of it. Fewer than asked for when the range has more than
-        /// `MAX_EXTENTS_PER_MESSAGE` extents: the rest is to be asked for again.
+        /// The number of bytes processed. It is less than requested if the range has more than
+        /// `MAX_EXTENTS_PER_MESSAGE` extents, and the client must then send another request for the rest.
         done: u64,
     },
-    /// A lock of somebody else is in the way.
+    /// Another owner holds a conflicting lock.
     LockRefused,
-    // From here on: cairn/2.
-    /// What became of a batch. Operations are counted from 0.
+    // The following variants were added in cairn/2.
+    /// The results of a batch. Operations are identified by their zero-based index.
     Batch {
-        /// New attributes of files whose bytes or attributes were stored.
+        /// The new attributes of the files whose data or attributes were stored.
         stored: Vec<(u32, Attributes)>,
-        /// Operations that changed nothing.
+        /// The operations that failed and changed nothing.
         refused: Vec<(u32, FsError)>,
     },
-    /// Numbers that are the session's, from `first` on.
+    /// A range of inode numbers that is reserved for the session.
     InodeNumbers {
-        /// The first.
+        /// The first inode number.
         first: InodeId,
-        /// How many.
+        /// The length of the range.
         count: u32,
     },
-    /// What the session holds exclusively now.
+    /// The result of a `Hold`.
     Held {
-        /// Those of the inodes that were asked for.
+        /// The requested inodes on which the session now holds the exclusive lease.
         inodes: Vec<InodeId>,
     },
 }

@@ -1,38 +1,38 @@
-//! Which programs a cluster consists of: they are updated one after another, so an administrator must see how far that
-//! is. Parts of the services `Admin`, `Chunk` and `Metadata`.
+//! Reports the program versions that run in a cluster. Programs are upgraded one at a time, so an administrator needs
+//! to see the progress. These types are part of the `Admin`, `Chunk` and `Metadata` services.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Role, WireVersion};
 use crate::ids::SessionId;
 
-/// Most bytes of a text in a [`Program`].
+/// The maximum length of a string in a [`Program`], in bytes.
 pub const MAX_PROGRAM_TEXT: usize = 64;
 
-/// A program as it describes itself.
+/// The version information that a program reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
-    /// Its version number, without the commit. See [`Program::release_name`].
+    /// The version number, without the commit. See [`Program::release_name`].
     pub release: String,
-    /// The newest wire version that it speaks.
+    /// The newest wire version that the program supports.
     pub wire: String,
-    /// The newest feature level that it can apply; metadata servers only.
+    /// The newest feature level that the program supports. Only metadata servers have one.
     pub feature_level: Option<u32>,
 }
 
 impl Program {
-    /// The program that calls this.
+    /// Returns the description of the running program.
     pub fn own(feature_level: Option<u32>) -> Self {
         Self::speaking(WireVersion::ALL[0], feature_level)
     }
 
-    /// A program that is too old to describe itself.
+    /// Returns the description of a program that is too old to describe itself.
     pub fn first_release(feature_level: Option<u32>) -> Self {
         Self { release: "0.1.0".to_owned(), ..Self::speaking(WireVersion::V1, feature_level) }
     }
 
-    /// Returns the release that the program belongs to. The programs of release 0.2.0 report the version 0.1.0, and
-    /// differ from those of release 0.1.0 by speaking `cairn/2`.
+    /// Returns the release that the program belongs to. The programs of release 0.2.0 report the version 0.1.0, but
+    /// unlike those of release 0.1.0 they support `cairn/2`.
     pub fn release_name(&self) -> &str {
         if self.release == "0.1.0" && self.wire == WireVersion::V2.to_string() { "0.2.0" } else { &self.release }
     }
@@ -42,26 +42,26 @@ impl Program {
     }
 }
 
-/// The file system that has a metadata server's data folder.
+/// The space on the file system that contains a metadata server's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataRoom {
-    /// Its size.
+    /// The size of the file system, in bytes.
     pub capacity_bytes: u64,
-    /// What the server can still write.
+    /// The free space that the server can use, in bytes.
     pub free_bytes: u64,
 }
 
-/// A server or a mount, with its program.
+/// A server or a client, and the program that it runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// What it is.
+    /// The member's role.
     pub role: Role,
-    /// A server's name; a mount's host and mount point.
+    /// The name of a server, or the host and mount point of a client.
     pub name: String,
-    /// A mount's session.
+    /// The session, if the member is a client.
     pub session: Option<SessionId>,
-    /// None: it does not say.
+    /// The program, or None if the member does not report it.
     pub program: Option<Program>,
-    /// Of a metadata server that says it.
+    /// The disk space, if the member is a metadata server that reports it.
     pub room: Option<DataRoom>,
 }

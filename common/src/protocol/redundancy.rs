@@ -1,45 +1,47 @@
-//! How many copies blocks have: what an administrator must know before taking anything else away.
+//! Reports how many replicas blocks have. An administrator needs this before removing a disk or a server.
 
 use serde::{Deserialize, Serialize};
 
 use crate::block::BlockId;
 use crate::ids::InodeId;
 
-/// Copies of the blocks that files refer to, on disks that report and work.
+/// The replica counts of the blocks that files reference. Only replicas on working disks that report to the leader are
+/// counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redundancy {
-    /// Copies that a block should have, unless its folder asks for another number.
+    /// The default replication factor, which applies unless a directory sets another.
     pub replicas: u8,
-    /// Copies of the block that has the fewest; `replicas` if all have all, or if there is no block.
+    /// The lowest replica count of any block. It equals `replicas` if no replica is missing or there are no blocks.
     pub fewest_copies: u8,
-    /// Blocks that have too few, by their copies: first those that have none, then those that have one.
+    /// The number of under-replicated blocks, indexed by replica count: first the blocks with no replica, then those
+    /// with one, and so on.
     pub blocks_by_copies: Vec<u64>,
-    /// False: blocks are being counted, or servers have not reported yet. The numbers may be too small.
+    /// False while blocks are being counted or servers have not reported yet. The numbers may then be too small.
     pub is_complete: bool,
-    /// Some of the blocks without any copy, at most [`MAX_LOST_BLOCKS`].
+    /// Up to [`MAX_LOST_BLOCKS`] of the blocks that have no replica.
     pub lost: Vec<LostBlock>,
-    /// The other numbers that there are.
+    /// The other replication factors that are in use.
     pub folder_replicas: Vec<u8>,
-    /// Some files do not have the number that their folder asks for yet.
+    /// Some files have not been converted to their directory's replication factor yet.
     pub is_converting: bool,
 }
 
-/// A block that no disk has that reports and works.
+/// A block that has no replica on any working disk that reports to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostBlock {
     /// The block.
     pub block: BlockId,
-    /// Files that refer to it, at most [`MAX_LOST_BLOCK_FILES`].
+    /// Up to [`MAX_LOST_BLOCK_FILES`] files that reference the block.
     pub files: Vec<InodeId>,
 }
 
-/// Most blocks in a list of those without a copy.
+/// The maximum number of lost blocks in a report.
 pub const MAX_LOST_BLOCKS: usize = 32;
-/// Most files that are named with such a block.
+/// The maximum number of files listed with a lost block.
 pub const MAX_LOST_BLOCK_FILES: usize = 8;
 
 impl Redundancy {
-    /// Blocks that have too few copies. Zero only if it is known that there is none.
+    /// Returns the number of under-replicated blocks. The result is zero only if the count is complete and found none.
     pub fn under_replicated(&self) -> u64 {
         let counted = self.blocks_by_copies.iter().sum();
         if self.is_complete { counted } else { counted.max(1) }

@@ -1,15 +1,15 @@
-//! What the repair of missing copies waits for. A part of the service `Admin`.
+//! Reports what the repair of missing replicas is waiting for. This is part of the `Admin` service.
 
 use serde::{Deserialize, Serialize};
 
-/// What has to happen before all missing copies can be made.
+/// The conditions that must be met before all missing replicas can be restored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairOutlook {
     /// The chunk servers that are down and still own partitions.
     pub absent: Vec<AbsentServer>,
     /// How many more chunk servers must be up before the absent ones can be replaced.
     pub missing_servers: u32,
-    /// How many more disks must work for the largest number of replicas in use.
+    /// How many more working disks are needed for the largest replication factor in use.
     pub missing_disks: u32,
 }
 

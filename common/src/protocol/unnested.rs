@@ -1,4 +1,4 @@
-//! Messages that hold messages of their own kind, one level deep.
+//! Limits messages that contain messages of their own type to one level of nesting.
 
 use std::cell::Cell;
 
@@ -9,10 +9,10 @@ thread_local! {
     static IS_WITHIN: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Reads an inner message, and refuses one within it before that is read: one of many levels would take the reader's
-/// whole stack. For one field of one type only.
+/// Deserializes an inner message, and rejects a further message nested inside it before reading that message. A deeply
+/// nested message would otherwise overflow the reader's stack. Only one field of one type may use this function.
 pub(super) fn unnested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
-    /// Also after an error or a panic.
+    /// Resets the flag when it is dropped, including after an error or a panic.
     struct Restore;
     impl Drop for Restore {
         fn drop(&mut self) {

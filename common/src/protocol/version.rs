@@ -1,7 +1,9 @@
-//! Wire versions. One connection speaks one version, which TLS negotiates (ALPN): both sides offer all
-//! that they know, the newest common one is taken. Messages only grow: a variant is appended and belongs
-//! to the version of its time, what exists keeps its bytes. So a connection of a newer version carries
-//! every older message, and a sender asks only whether the peer is new enough for this one.
+//! Wire versions. Each connection uses one version, which TLS negotiates through ALPN: both sides offer all versions
+//! that they support, and the newest common one is chosen.
+//!
+//! The protocol is only ever extended. A new message is an appended variant that belongs to the newest version, and
+//! existing messages keep their encoding. A connection with a newer version can therefore carry every older message,
+//! and a sender only has to check that the peer is new enough for the message that it sends.
 
 use std::fmt;
 
@@ -18,10 +20,10 @@ pub enum WireVersion {
 }
 
 impl WireVersion {
-    /// All versions, the newest first: the order in which they are offered.
+    /// All versions, newest first, which is the order in which they are offered.
     pub const ALL: [Self; 3] = [Self::V3, Self::V2, Self::V1];
 
-    /// The name in the TLS handshake.
+    /// Returns the protocol name used in the TLS handshake.
     pub fn alpn(self) -> &'static [u8] {
         match self {
             Self::V1 => b"cairn/1",
@@ -30,12 +32,12 @@ impl WireVersion {
         }
     }
 
-    /// The version of a name in the TLS handshake.
+    /// Returns the version that has this protocol name, if there is one.
     pub fn from_alpn(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|version| version.alpn() == name)
     }
 
-    /// What a program offers: all versions.
+    /// Returns the protocol names of all versions, which a program offers in the handshake.
     pub fn offered() -> Vec<Vec<u8>> {
         Self::ALL.map(|version| version.alpn().to_vec()).into()
     }
@@ -47,9 +49,9 @@ impl fmt::Display for WireVersion {
     }
 }
 
-/// A request that knows which peers understand it.
+/// A request that can report which wire version it requires.
 pub trait Versioned {
-    /// The version that the message came with; a peer that speaks an older one only cannot read it.
+    /// Returns the version that introduced the message. A peer that supports only older versions cannot decode it.
     fn wire_version(&self) -> WireVersion {
         WireVersion::V1
     }

@@ -1,35 +1,35 @@
-//! How much of the capacity of chunk servers and disks counts in the placement of data. Where nothing counts, the data
-//! moves to others: they are drained. A part of the service `Admin`.
+//! Weights, which set how much of the capacity of a chunk server or a disk is used for data placement. A weight of zero
+//! drains the server or disk: its data moves to others. This is part of the `Admin` service.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::DiskId;
 
-/// All of the capacity counts, in percent.
+/// The weight, in percent, at which the whole capacity is used.
 pub const FULL_WEIGHT: u32 = 100;
 
-/// What has a weight.
+/// The server or disk that a weight applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Weighed {
-    /// All disks of the chunk server with this name, those that it gets later among them.
+    /// All disks of the chunk server with this name, including disks that are added later.
     Server(String),
     /// One disk.
     Disk(DiskId),
 }
 
-/// A server or disk that counts for less than it has.
+/// A server or disk whose weight is reduced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WeightStatus {
-    /// Which one.
+    /// The server or disk.
     pub of: Weighed,
-    /// Name of the chunk server; None if a disk is in none.
+    /// The name of the chunk server, or None for a disk that belongs to no server.
     pub server: Option<String>,
-    /// The part of its capacity that counts, in percent; 0: it is drained.
+    /// The percentage of the capacity that is used for placement. 0 drains the server or disk.
     pub percent: u32,
-    /// Partitions that it had when that was said.
+    /// The number of partitions that it owned when the weight was set.
     pub partitions_before: u32,
-    /// Partitions that it has, or that are still on their way from it.
+    /// The number of partitions that it owns now, including those that are still moving away from it.
     pub partitions: u32,
-    /// Why its data cannot move now, and what to do.
+    /// The reason why its data cannot move at present, and the remedy.
     pub waits_for: Option<String>,
 }

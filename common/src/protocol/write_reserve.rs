@@ -1,40 +1,41 @@
-//! The division of the chunk servers' write reserve among mounts, as keep-alives carry it: a mount says
-//! what it holds and wants, the leader how much it may hold from now on.
+//! The parts of keep-alive messages that divide the chunk servers' write reserve among clients. A client reports how
+//! much space it uses and wants, and the leader returns the size of the client's space reservation.
 
 use serde::{Deserialize, Serialize};
 
-/// What a mount says of the write reserve with each keep-alive.
+/// A client's use of the write reserve, which it reports with each keep-alive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReserveReport {
-    /// Ascends with every keep-alive of the session; a repeated attempt repeats it. A copy that comes late
-    /// must not count.
+    /// A number that increases with every keep-alive of the session. A retry uses the same number. It lets the leader
+    /// ignore a duplicate that arrives late.
     pub number: u64,
-    /// Bytes that the mount may have acknowledged and not committed, now or before it hears the answer.
+    /// An upper bound on the bytes that the client has acknowledged but not committed, from now until it receives the
+    /// response.
     pub held: u64,
-    /// Bytes that it could use.
+    /// The number of bytes that the client would like to reserve.
     pub wanted: u64,
-    /// It has met full disks: it buffers nothing until the leader says that there is room.
+    /// The client has encountered full disks. It buffers no writes until the leader reports free space.
     pub full: bool,
 }
 
-/// What a mount may hold of the write reserve.
+/// A client's share of the write reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReserveShare {
-    /// Bytes that it may acknowledge before they are committed.
+    /// The number of bytes that the client may acknowledge before they are committed.
     pub granted: u64,
-    /// So many disks are full that some block may find no quorum outside of the reserve.
+    /// Enough disks are full that some blocks may not reach a write quorum without using the reserve.
     pub full: bool,
 }
 
-/// The write reserve as a whole, for people.
+/// The overall state of the write reserve, for administrators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReserveStatus {
-    /// Bytes that all mounts together may hold; None while the leader has not heard from all disks yet.
+    /// The total number of bytes that clients may reserve. None until all disks have reported to the leader.
     pub budget_bytes: Option<u64>,
-    /// Bytes that they may hold now.
+    /// The total number of bytes currently reserved for clients.
     pub granted_bytes: u64,
-    /// So many disks are full that nothing is given out.
+    /// The leader reserves no space for clients because too many disks are full.
     pub full: bool,
-    /// Mounts that have met full disks.
+    /// The number of clients that have encountered full disks.
     pub full_mounts: u32,
 }

@@ -1,22 +1,22 @@
-//! What attributes tell of extended attributes.
+//! The summary of an inode's extended attributes that is included in its attributes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::posix_acl::AclKind;
 
-/// Which extended attributes an inode has, so that nobody needs to ask for those that it has not.
+/// The kinds of extended attributes that an inode has. A client does not need to query the kinds that are absent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct XattrPresence {
-    /// An access list that says more than the mode.
+    /// The inode has an access ACL that the mode bits alone cannot express.
     pub access_acl: bool,
-    /// A default list.
+    /// The inode has a default ACL.
     pub default_acl: bool,
-    /// Any other.
+    /// The inode has other extended attributes.
     pub others: bool,
 }
 
 impl XattrPresence {
-    /// Whether there may be one of this name.
+    /// Returns whether the inode may have an extended attribute with this name.
     pub fn may_have(&self, name: &[u8]) -> bool {
         match AclKind::of_xattr(name) {
             Some(AclKind::Access) => self.access_acl,
@@ -25,7 +25,7 @@ impl XattrPresence {
         }
     }
 
-    /// Whether there are any.
+    /// Returns whether the inode has any extended attributes.
     pub fn any(&self) -> bool {
         self.access_acl || self.default_acl || self.others
     }

@@ -1,5 +1,5 @@
-//! A block in a file of a chunk server. Its bytes are checked against its name each time that they are read: the file
-//! may have a hole there by now, or rot.
+//! A block in a chunk server's segment file. Every read verifies the data against the block hash, because the server
+//! may have punched a hole there since, or the data may have become corrupt.
 
 use std::io::IoSliceMut;
 use std::num::NonZeroU64;
@@ -16,7 +16,7 @@ use crate::block::BlockId;
 use crate::block_tree::{CHAINING_VALUE_BYTES, covering_groups, group_is_whole, root_of, stored_group_count};
 use crate::limits::VERIFY_GROUP_BYTES;
 
-/// A block that can be read without a server.
+/// A block that the client can read without contacting the chunk server.
 #[derive(Debug)]
 pub struct LocalBlock {
     block: BlockId,
@@ -24,13 +24,14 @@ pub struct LocalBlock {
     replica: Replica,
     file: Arc<OwnedFd>,
     bytes_at: u64,
-    /// What the groups of the block hash to; empty if it has one only. None if they are damaged.
+    /// The hashes of the block's verification groups. The list is empty if the block has only one group, and None if
+    /// the stored hashes are damaged.
     groups: Option<Vec<ChainingValue>>,
     is_expected: AtomicBool,
 }
 
 impl LocalBlock {
-    /// The block of so many bytes at this place of a file. Blocks on IO.
+    /// Opens the block of length `bytes` at the position that `record` gives in `file`. Blocks on I/O.
     pub(super) fn open(block: BlockId, bytes: u32, replica: Replica, record: &Record, file: Arc<OwnedFd>) -> Self {
         let mut groups = vec![[0; CHAINING_VALUE_BYTES]; stored_group_count(bytes) as usize];
         let is_read = read_all(&file, record.groups_at, groups.as_flattened_mut(), ReadWriteFlags::empty());
@@ -39,13 +40,13 @@ impl LocalBlock {
         Self { block, bytes, replica, file, bytes_at: record.bytes_at, groups, is_expected }
     }
 
-    /// The replica that it is.
+    /// Returns the replica that is being read.
     pub fn replica(&self) -> Replica {
         self.replica
     }
 
-    /// Fills `target` from this place in the block. False: the bytes are not there, or not as they were written. Waits
-    /// for the disk only if it `may_wait`.
+    /// Fills `target` with the block's data, starting at `offset`. Returns false if the data is unavailable or fails
+    /// verification. Waits for the disk only if `may_wait` is true.
     pub fn read(&self, offset: u32, target: &mut [u8], may_wait: bool) -> bool {
         let flags = if may_wait { ReadWriteFlags::empty() } else { ReadWriteFlags::NOWAIT };
         let Some(range) = covering_groups(self.bytes, offset, target.len() as u32) else { return target.is_empty() };
@@ -63,21 +64,22 @@ impl LocalBlock {
         true
     }
 
-    /// Whether that was said.
+    /// Returns whether [`Self::expect`] has been called.
     pub fn is_expected(&self) -> bool {
         self.is_expected.load(Ordering::Relaxed)
     }
 
-    /// Says once that the whole block will be read soon. Blocks for as long as that takes to say.
+    /// Advises the kernel that the whole block will be read soon. Only the first call has an effect, and it blocks for
+    /// the duration of the system call.
     pub fn expect(&self) {
         if !self.is_expected.swap(true, Ordering::Relaxed) {
-            // Without it reads are slower, and as good.
+            // If the advice fails, reads are slower but still correct.
             let length = NonZeroU64::new(self.bytes.into());
             let _ = rustix::fs::fadvise(&*self.file, self.bytes_at, length, Advice::WillNeed);
         }
     }
 
-    /// Whether whole groups from this place on are the block's.
+    /// Returns whether `bytes`, which consists of complete groups starting at `offset`, matches the block's hashes.
     fn is_whole(&self, offset: u32, bytes: &[u8]) -> bool {
         let Some(hashes) = &self.groups else { return false };
         let mut groups = (offset..).step_by(VERIFY_GROUP_BYTES).zip(bytes.chunks(VERIFY_GROUP_BYTES));
@@ -85,7 +87,7 @@ impl LocalBlock {
     }
 }
 
-/// Fills `target`; false if it cannot.
+/// Fills `target` from the file. Returns false if that fails.
 fn read_all(file: &OwnedFd, at: u64, target: &mut [u8], flags: ReadWriteFlags) -> bool {
     let mut done = 0;
     while done < target.len() {

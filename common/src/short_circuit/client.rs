@@ -1,5 +1,6 @@
-//! The mount's end: asks chunk servers of this machine for files, and keeps them for a moment. It keeps no longer what
-//! a server might want to be rid of: a file that was removed takes its space until nobody has it open.
+//! The client side of short-circuit reads. It requests file descriptors from the chunk servers on this machine and
+//! keeps them only briefly, because a file that a server has deleted occupies space until its last descriptor is
+//! closed.
 
 use std::collections::HashMap;
 use std::io;
@@ -21,19 +22,19 @@ use crate::ids::DiskId;
 use crate::transport::Transport;
 use crate::transport::local::{Connector, ServerCheck, Socket};
 
-/// A file is open for so long after it was asked for, and at most as long again.
+/// How long a block's file descriptor is reused after it was requested. It is closed within one further such period.
 pub(super) const KEPT: Duration = Duration::from_secs(1);
-/// Blocks that are known at once: 8 KiB each, if they are large.
+/// The maximum number of cached block locations. The entry for a large block takes 8 KiB.
 const BLOCKS_MAX: usize = 2048;
-/// Files that are open at once.
+/// The maximum number of open files.
 const FILES_MAX: usize = 256;
-/// After so long without an answer a server may hang, and is asked over the network. The unit tests have no
-/// network to fall back on, so they wait for the server's thread however slow the machine is.
+/// If a server does not respond within this time, it may be hung, and the client reads over the network instead. The
+/// unit tests have no network to fall back on, so they wait for the server's thread even on a slow machine.
 const TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
-/// A server that was not on this machine is looked for again after so long.
+/// The delay before the client tries again to connect to a server that it did not find on this machine.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-/// Blocks on this machine.
+/// Provides access to the blocks that are stored on this machine.
 pub struct LocalBlocks {
     connector: Connector,
     servers: Mutex<HashMap<SocketAddr, Arc<Server>>>,
@@ -49,13 +50,13 @@ struct Known {
 /// A chunk server, which may be on this machine.
 #[derive(Debug, Default)]
 struct Server {
-    /// One question at a time.
+    /// The connection, which carries one request at a time.
     socket: Mutex<Option<(UnixStream, ServerCheck)>>,
-    /// Whether there is a socket. Tasks read this, because the socket's lock is held during IO.
+    /// Whether `socket` holds a connection. Async tasks read this flag, because the socket's lock is held during I/O.
     is_connected: AtomicBool,
-    /// Held by the task that connects.
+    /// A lock that the connecting task holds.
     connecting: tokio::sync::Mutex<()>,
-    /// Not before then is it looked for again.
+    /// The client does not try to connect again before this time.
     absent_until: Mutex<Option<Instant>>,
 }
 
@@ -64,8 +65,8 @@ impl LocalBlocks {
         Self { connector, servers: Mutex::default(), known: Mutex::default() }
     }
 
-    /// None are known yet. Servers confirm local connections over `network`. Must be called inside a tokio runtime, which
-    /// closes files in time.
+    /// Creates an empty instance. Servers confirm local connections over `network`. Must be called inside a tokio
+    /// runtime, because it spawns a task that closes expired files.
     pub fn start(network: Arc<dyn Transport>) -> Arc<Self> {
         let blocks = Arc::new(Self::new(Connector::new(network)));
         let watched = Arc::downgrade(&blocks);
@@ -79,25 +80,25 @@ impl LocalBlocks {
         blocks
     }
 
-    /// A block that was found a moment ago.
+    /// Returns the block if it was found within the last `KEPT`.
     pub fn known(&self, block: &BlockId) -> Option<Arc<LocalBlock>> {
         let known = self.known.lock();
         let (block, since) = known.blocks.get(block)?;
         (since.elapsed() < KEPT).then(|| block.clone())
     }
 
-    /// Whether a server may be here: it was, or was not looked for lately.
+    /// Returns whether the server may be on this machine, which is assumed unless a recent attempt to reach it failed.
     pub fn may_be_here(&self, server: SocketAddr) -> bool {
         self.server(server).may_be_here()
     }
 
-    /// Connects to those servers of the replicas that are on this machine, unless that was done before.
+    /// Connects to the replicas' servers that are on this machine, unless they are already connected.
     pub async fn connect(&self, replicas: &[Replica]) {
         let connect = |address| async move { self.server(address).connect(&self.connector, address).await };
         join_all(replicas.iter().map(|(_, address)| connect(*address))).await;
     }
 
-    /// Asks the servers that are connected for a block of so many bytes. Blocks on IO.
+    /// Requests a block of length `bytes` from the connected servers. Blocks on I/O.
     pub fn find(&self, block: BlockId, bytes: u32, replicas: &[Replica]) -> Option<Arc<LocalBlock>> {
         if let Some(known) = self.known(&block) {
             return Some(known);
@@ -106,19 +107,19 @@ impl LocalBlocks {
             let (disk, address) = replica;
             let (record, file) = self.server(address).ask(address, Wanted { disk, block })?;
             let file = self.known.lock().share(disk, &record, file);
-            // The length of the block is the mount's, never the server's.
+            // The client uses the block length that it already knows, and never trusts the server's.
             let found = Arc::new(LocalBlock::open(block, bytes, replica, &record, file));
             self.known.lock().add(block, found.clone());
             Some(found)
         })
     }
 
-    /// What was known of a block is not so.
+    /// Removes a block whose cached location has turned out to be invalid, and returns it.
     pub fn forget(&self, block: &BlockId) -> Option<Arc<LocalBlock>> {
         self.known.lock().blocks.remove(block).map(|(block, _)| block)
     }
 
-    /// Closes files that are older than a moment.
+    /// Drops the blocks that are older than `KEPT`, which closes the files that are no longer in use.
     pub(super) fn close_old(&self) {
         let mut known = self.known.lock();
         known.blocks.retain(|_, (_, since)| since.elapsed() < KEPT);
@@ -136,7 +137,7 @@ impl LocalBlocks {
 }
 
 impl Known {
-    /// The file, or the same one if it is open already.
+    /// Returns the existing descriptor of the segment if it is already open. Otherwise registers and returns `file`.
     fn share(&mut self, disk: DiskId, record: &Record, file: OwnedFd) -> Arc<OwnedFd> {
         if let Some(open) = self.files.get(&(disk, record.segment)).and_then(Weak::upgrade) {
             return open;
@@ -195,7 +196,7 @@ impl Server {
         }
     }
 
-    /// Asks for a block. None: it is not here, or the server is not connected.
+    /// Requests a block. Returns None if the server does not have it or is not connected.
     fn ask(&self, address: SocketAddr, wanted: Wanted) -> Option<(Record, OwnedFd)> {
         let mut socket = self.socket.lock();
         let (stream, check) = socket.as_ref()?;
@@ -205,7 +206,8 @@ impl Server {
         };
         answer.unwrap_or_else(|error| {
             tracing::trace!(%address, %error, "a local connection has ended");
-            // After a timeout the server may hang. One that has closed the connection may have restarted.
+            // A timeout means that the server may be hung, so the client backs off. A server that closed the connection
+            // may only have restarted.
             if error.kind() == io::ErrorKind::WouldBlock {
                 self.remember_absent();
             }
@@ -220,7 +222,7 @@ fn exchange(socket: &UnixStream, wanted: Wanted) -> io::Result<Option<(Record, O
     send(socket.as_fd(), &wanted, None)?;
     match receive::<Option<Record>>(socket)? {
         Some((Some(record), Some(file))) => Ok(Some((record, file))),
-        // Without a descriptor to spare the file does not arrive.
+        // The file descriptor does not arrive if this process has reached its limit of open files.
         Some(_) => Ok(None),
         None => Err(io::ErrorKind::UnexpectedEof.into()),
     }

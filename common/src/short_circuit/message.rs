@@ -1,5 +1,5 @@
-//! The two messages. Each is sent as a length byte, its encoding, and zeros up to a fixed size. An answer that names a
-//! record comes with its file.
+//! The request and the response of short-circuit reads. Each is sent as a length byte, the encoded message, and zero
+//! padding up to a fixed size. A response that contains a record also carries the file descriptor of its segment.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -20,30 +20,30 @@ use crate::ids::DiskId;
 /// The size of every message on the socket.
 const MESSAGE_BYTES: usize = 128;
 
-/// A replica of a block: its disk, and the server that has it.
+/// A replica of a block, identified by its disk and the address of its server.
 pub type Replica = (DiskId, SocketAddr);
 
-/// Asks for a block.
+/// A request for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Wanted {
     pub disk: DiskId,
     pub block: BlockId,
 }
 
-/// Where a block is in a file.
+/// The location of a block in a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Number of the file on its disk.
+    /// The number of the segment file on its disk.
     pub segment: u64,
-    /// Where the chaining values of the block's groups begin; there are none of a block of one group.
+    /// The file offset of the chaining values of the block's groups. A block with only one group has none.
     pub groups_at: u64,
-    /// Where its bytes begin.
+    /// The file offset of the block's data.
     pub bytes_at: u64,
-    /// How many they are.
+    /// The length of the block's data, in bytes.
     pub bytes: u32,
 }
 
-/// Sends a message, with a file or without.
+/// Sends a message, optionally with a file descriptor.
 pub(super) fn send(socket: BorrowedFd<'_>, message: &impl Serialize, file: Option<BorrowedFd<'_>>) -> io::Result<()> {
     let encoded = codec::encode(message).map_err(io::Error::other)?;
     let mut bytes = [0; MESSAGE_BYTES];
@@ -59,7 +59,7 @@ pub(super) fn send(socket: BorrowedFd<'_>, message: &impl Serialize, file: Optio
     if sent == MESSAGE_BYTES { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
 }
 
-/// Waits for a message; None when the other end has closed.
+/// Waits for a message. Returns None if the peer has closed the connection.
 pub(super) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Option<(T, Option<OwnedFd>)>> {
     let (mut bytes, mut space) = ([0; MESSAGE_BYTES], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
@@ -84,7 +84,7 @@ mod tests {
     use crate::block::BlockHash;
     use crate::ids::PoolId;
 
-    /// Mounts of one release talk to chunk servers of another.
+    /// The encoding must not change, because clients and chunk servers of different releases communicate.
     #[test]
     fn golden_bytes() {
         let block = BlockId { pool: PoolId(1), hash: BlockHash([0xab; 32]) };

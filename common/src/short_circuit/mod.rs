@@ -1,8 +1,10 @@
-//! Short-circuit reads: a chunk server hands the file that has a block to a mount on the same machine, which reads it
-//! there, without network, encryption and copies. The mount checks the bytes as it does all others.
+//! Short-circuit reads. A chunk server passes the descriptor of the file that contains a block to a client on the same
+//! machine. The client reads the file directly, which avoids the network, encryption and copying. It verifies the data
+//! as it does for any other read.
 //!
-//! Both talk over a local connection that is authenticated as in [`crate::transport::local`]. A file holds the blocks of
-//! all users, so the server attaches such a connection only for a mount whose grant has no restriction.
+//! The two processes communicate over a local connection that is authenticated as in [`crate::transport::local`]. A
+//! file contains blocks of all users, so the server accepts such a connection only from a client whose grant has no
+//! restrictions.
 
 mod block;
 mod client;

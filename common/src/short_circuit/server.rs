@@ -1,4 +1,5 @@
-//! The chunk server's end: a thread for each mount on the machine. They are few, and wait for the disk's index at most.
+//! The chunk server side of short-circuit reads. It uses one thread per client, because a machine has few clients and a
+//! thread blocks on nothing slower than the disk's index.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -15,22 +16,23 @@ use crate::block::BlockId;
 use crate::ids::DiskId;
 use crate::transport::local::{LocalServer, PendingConnections, Socket};
 
-/// Mounts of one machine that are served at once; the others read over the network.
+/// The maximum number of local clients that are served at once. Further clients read over the network.
 const MOUNTS_MAX: usize = 64;
-/// A mount that takes no answer for so long is disconnected.
+/// The server disconnects a client that does not accept a response within this time.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where a server has its blocks.
+/// Locates blocks in a chunk server's storage.
 pub trait Shelf: Send + Sync + 'static {
-    /// A whole replica of the block on this disk, and its file, opened for reading. Blocks on IO of the index.
+    /// Returns the location of an intact replica of the block on this disk, and its file opened for reading. Blocks on
+    /// I/O of the index.
     fn find(&self, disk: DiskId, block: &BlockId) -> Option<(Record, OwnedFd)>;
 }
 
-/// Hands files of `shelf` to mounts on this machine, as the server with this address. Must be called inside a tokio
-/// runtime.
+/// Passes the files of `shelf` to clients on this machine, on behalf of the chunk server with the address `server`.
+/// Must be called inside a tokio runtime.
 ///
 /// # Errors
-/// The machine's, or that another process has the socket's name.
+/// Fails if a system call fails, for example because another process has bound the socket's name.
 pub fn serve(server: SocketAddr, pending: Arc<PendingConnections>, shelf: Arc<dyn Shelf>) -> io::Result<LocalServer> {
     LocalServer::listen((server, Socket::Files), MOUNTS_MAX, pending, move |mount, _| serve_mount(mount, shelf.clone()))
 }
@@ -40,7 +42,7 @@ struct Open(Arc<UnixStream>);
 
 impl Drop for Open {
     fn drop(&mut self) {
-        // It fails only if the connection has ended already.
+        // The call fails only if the connection is already closed.
         let _ = self.0.shutdown(Shutdown::Both);
     }
 }

@@ -1,4 +1,4 @@
-//! What every transport does with requests and answers, whatever carries them.
+//! The handling of requests and responses that all transports share.
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -12,25 +12,25 @@ use super::{Answer, Incoming, PeerIdentity, RequestHandler, TransportError};
 use crate::codec;
 use crate::protocol::ServiceError;
 
-/// Size of a payload in pieces.
+/// Returns the total size of a payload that consists of several buffers.
 pub(super) fn payload_bytes(payload: &[Bytes]) -> usize {
     payload.iter().map(Bytes::len).sum()
 }
 
-/// Has a request answered.
+/// Passes a request to the handler and returns its response.
 pub(super) async fn handle(
     handler: &dyn RequestHandler,
     peer: Arc<PeerIdentity>,
     incoming: Incoming,
 ) -> Result<Answer, ServiceError> {
-    // A panic is one request's failure; the panic hook has logged where.
+    // A panic fails only this request. The panic hook has already logged its location.
     AssertUnwindSafe(handler.handle(peer, incoming)).catch_unwind().await.unwrap_or_else(|_| {
         tracing::error!("the handler panicked");
         Err(ServiceError::Internal { reason: "the handler panicked; the server's log says where".to_owned() })
     })
 }
 
-/// What goes to the caller. None: an error that cannot be encoded, which is a defect.
+/// Converts a handler's result into the response to send. Returns None if an error cannot be encoded, which is a bug.
 pub(super) fn outgoing(result: Result<Answer, ServiceError>) -> Option<(Status, Answer)> {
     let error = match result {
         Ok(answer) => return Some((Status::Answer, answer)),
@@ -45,7 +45,7 @@ pub(super) fn outgoing(result: Result<Answer, ServiceError>) -> Option<(Status, 
     }
 }
 
-/// What came from the server.
+/// Converts a response from a server into the result of the call.
 pub(super) fn received(
     address: SocketAddr,
     status: Status,
@@ -61,7 +61,7 @@ pub(super) fn received(
     }
 }
 
-/// The outcome of a call, for metrics.
+/// Returns the metric label for the outcome of a call.
 pub(super) fn outcome(result: &Result<Answer, TransportError>) -> &'static str {
     match result {
         Ok(_) => "ok",

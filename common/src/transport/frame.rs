@@ -1,13 +1,15 @@
-//! Frames: what is on a stream before the message and the raw data. Pure: bytes in, values out.
+//! Encodes and decodes the fixed headers that precede the message and the raw payload on a stream. This module performs
+//! no I/O.
 //!
-//! A request is a fixed header, `header_bytes` of message, `payload_bytes` of data, end of stream:
+//! A request consists of a fixed header, the message (`header_bytes`), the payload (`payload_bytes`) and the end of the
+//! stream:
 //! ```text
 //! 0  u8   service            8  u32  payload bytes
 //! 1  u8   frame version      12 u32  timeout in ms
 //! 2  u16  zero               16 u64  request id
 //! 4  u32  message bytes      24 message, then payload
 //! ```
-//! An answer likewise:
+//! A response has the same structure, with this header:
 //! ```text
 //! 0  u8   status (0 answer, 1 the message is a ServiceError)
 //! 1  u8   frame version      8  u32  payload bytes
@@ -22,17 +24,17 @@ use crate::ids::RequestId;
 use crate::limits::{MAX_HEADER_BYTES, MAX_PAYLOAD_BYTES};
 use crate::protocol::Service;
 
-/// The layout above.
+/// The version of the frame layout that the module documentation describes.
 pub const FRAME_VERSION: u8 = 1;
 /// Size of a request's fixed header, in bytes.
 pub const REQUEST_BYTES: usize = 24;
-/// Size of an answer's fixed header, in bytes.
+/// Size of a response's fixed header, in bytes.
 pub const ANSWER_BYTES: usize = 12;
 
-/// A frame that is none. The stream is refused; nothing was carried out.
+/// An invalid frame. The receiver rejects the stream, and does not execute an invalid request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// From a peer with another frame layout.
+    /// The peer uses another frame layout.
     #[error("frame version {0} is not {FRAME_VERSION}: upgrade the older of the two programs")]
     Version(u8),
     /// No service has this number.
@@ -44,22 +46,22 @@ pub enum FrameError {
     /// Bytes that must be zero are not.
     #[error("reserved bytes are not zero")]
     Reserved,
-    /// A part is larger than its limit, in bytes.
+    /// The message or the payload exceeds its size limit.
     #[error("the {part} has {bytes} bytes, at most {limit} are allowed")]
     TooLarge {
-        /// Which part.
+        /// The name of the oversized part.
         part: &'static str,
-        /// Its size.
+        /// Its size in bytes.
         bytes: usize,
-        /// The limit.
+        /// The limit in bytes.
         limit: usize,
     },
     /// The stream ended too early or too late.
     #[error("the stream has {have} bytes, the frame says {want}")]
     Length {
-        /// Bytes received (at least).
+        /// A lower bound on the number of bytes received.
         have: usize,
-        /// Bytes announced.
+        /// The number of bytes that the header announced.
         want: usize,
     },
 }
@@ -67,31 +69,31 @@ pub enum FrameError {
 /// Fixed header of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestFrame {
-    /// To whom.
+    /// The service that the request is addressed to.
     pub service: Service,
     /// Size of the message, in bytes.
     pub header_bytes: usize,
     /// Size of the raw data, in bytes.
     pub payload_bytes: usize,
-    /// How long the caller waits; millisecond resolution, at most 49 days.
+    /// The caller's timeout. It has millisecond resolution and is at most 49 days.
     pub timeout: Duration,
-    /// Traces the FUSE call that caused it.
+    /// The ID that traces the request back to the FUSE call that caused it.
     pub request: RequestId,
 }
 
-/// What an answer is.
+/// Whether a response carries a result or an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// The message is the service's answer.
+    /// The message is the service's response.
     Answer,
     /// The message is a `ServiceError`.
     Error,
 }
 
-/// Fixed header of an answer.
+/// Fixed header of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnswerFrame {
-    /// What the message is.
+    /// Whether the message is a result or an error.
     pub status: Status,
     /// Size of the message, in bytes.
     pub header_bytes: usize,
@@ -100,10 +102,10 @@ pub struct AnswerFrame {
 }
 
 impl RequestFrame {
-    /// The fixed header. Errors: a part is too large.
+    /// Encodes the fixed header. Fails if the message or the payload is too large.
     pub fn encode(&self) -> Result<[u8; REQUEST_BYTES], FrameError> {
         let (header, payload) = checked_lengths(self.header_bytes, self.payload_bytes)?;
-        // Rounded up, so that a wait of less than a millisecond does not become none.
+        // Round up, so that a timeout below one millisecond does not become zero.
         let timeout_ms = self.timeout.as_nanos().div_ceil(1_000_000);
         let timeout_ms = u32::try_from(timeout_ms).unwrap_or(u32::MAX);
         let mut bytes = [0; REQUEST_BYTES];
@@ -132,7 +134,7 @@ impl RequestFrame {
 }
 
 impl AnswerFrame {
-    /// The fixed header. Errors: a part is too large.
+    /// Encodes the fixed header. Fails if the message or the payload is too large.
     pub fn encode(&self) -> Result<[u8; ANSWER_BYTES], FrameError> {
         let (header, payload) = checked_lengths(self.header_bytes, self.payload_bytes)?;
         let mut bytes = [0; ANSWER_BYTES];

@@ -1,5 +1,6 @@
-//! Request and answer between processes. [`Transport`] is the seam for the simulation; [`quic`] is
-//! the real one, and [`local`] a short cut for data on one machine. Data travels raw behind the message.
+//! Requests and responses between processes. The simulation provides its own implementation of the [`Transport`] trait.
+//! [`quic`] is the network implementation, and [`local`] is a faster path for data between processes on one machine.
+//! Block data follows the message as a raw payload.
 
 mod answering;
 pub mod frame;
@@ -21,55 +22,57 @@ use crate::identity::{Gate, ShownCertificate};
 use crate::ids::{ClusterId, RequestId};
 use crate::protocol::{Role, Service, ServiceError, Versioned, WireVersion};
 
-/// A request on its way out.
+/// An outgoing request.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// What it is addressed to.
+    /// The service that the request is addressed to.
     pub service: Service,
-    /// Traces the FUSE call that caused it.
+    /// The ID that traces the request back to the FUSE call that caused it.
     pub request: RequestId,
-    /// The caller waits no longer than this while nothing moves ([`patience`]); the server may give up then, too.
+    /// The timeout, which is extended while data is being transferred ([`patience`]). The server may also abandon the
+    /// request after this time.
     pub timeout: Duration,
     /// The encoded message.
     pub header: Bytes,
-    /// Raw bytes, sent one after another.
+    /// The raw payload. The buffers are sent in order.
     pub payload: Vec<Bytes>,
-    /// The version that the message came with: older peers cannot read it, and are not sent it.
+    /// The wire version that introduced the message. The transport does not send it to older peers, which could not
+    /// decode it.
     pub version: WireVersion,
 }
 
-/// A request as a server sees it.
+/// A request that a server has received.
 #[derive(Clone, Debug)]
 pub struct Incoming {
-    /// What it is addressed to; the peer's role is already checked against it.
+    /// The service that the request is addressed to. The transport has checked that the peer's role may use it.
     pub service: Service,
-    /// Traces the FUSE call that caused it.
+    /// The ID that traces the request back to the FUSE call that caused it.
     pub request: RequestId,
-    /// How long the caller waits.
+    /// The caller's timeout.
     pub timeout: Duration,
-    /// Where the caller is; None if that is not known.
+    /// The caller's address, or None if it is unknown.
     pub from: Option<SocketAddr>,
     /// The certificate of the connection. A guest and a simulated peer have none.
     pub certificate: Option<Arc<ShownCertificate>>,
     /// The encoded message.
     pub header: Bytes,
-    /// Raw bytes.
+    /// The raw payload.
     pub payload: Bytes,
 }
 
-/// An answer.
+/// A response.
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
     /// The encoded message.
     pub header: Bytes,
-    /// Raw bytes, in pieces (a received answer has at most one piece).
+    /// The raw payload, as a list of buffers. A received response has at most one buffer.
     pub payload: Vec<Bytes>,
 }
 
-/// The other end of a connection, as its certificate says.
+/// The identity of a connection's peer, taken from its certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PeerIdentity {
-    /// Its cluster; always ours, or the handshake had failed.
+    /// The peer's cluster. It is always this process's cluster, because the handshake would have failed otherwise.
     pub cluster: ClusterId,
     /// Its role.
     pub role: Role,
@@ -85,61 +88,61 @@ pub struct AdmittedServer {
 }
 
 impl AdmittedServer {
-    /// Returns whether the certificate has been revoked since, or has lost its record.
+    /// Returns whether the certificate has been revoked since it was admitted, or its key record has been removed.
     pub fn is_revoked(&self) -> bool {
         self.gate.list().admit(&self.certificate).is_err()
     }
 }
 
-/// Why there is no answer. Everything but `Refused` may have been carried out by the server.
+/// The reason why a call failed. Unless the error is `Refused` or `TooOld`, the server may have executed the request.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
-    /// No connection: nobody listens, or the network is cut.
+    /// No connection could be established, because no server is listening or the network is down.
     #[error("cannot reach {address}: {reason}")]
     Unreachable {
-        /// Whom.
+        /// The server's address.
         address: SocketAddr,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// The certificates do not fit (another cluster, a wrong role, none at all).
+    /// One side's certificate is missing, or belongs to another cluster or the wrong role.
     #[error("{address} refuses this certificate, or shows a wrong one: {reason}")]
     Identity {
-        /// Whom.
+        /// The server's address.
         address: SocketAddr,
-        /// Why, and what to do.
+        /// The cause and the remedy.
         reason: String,
     },
-    /// The connection broke, or the time was over, while waiting for the answer.
+    /// The connection failed or the timeout expired while the caller was waiting for the response.
     #[error("no answer from {address}: {reason}")]
     NoAnswer {
-        /// Whom.
+        /// The server's address.
         address: SocketAddr,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// The answer is not a valid frame or message.
+    /// The response is not a valid frame or message.
     #[error("invalid answer from {address}: {reason}")]
     Invalid {
-        /// Whom.
+        /// The server's address.
         address: SocketAddr,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// The server speaks no version that has this message. It was not sent.
+    /// The server supports no wire version that includes this message, so the message was not sent.
     #[error("{address} speaks {speaks}, this needs {needs}: update the program there first")]
     TooOld {
-        /// Whom.
+        /// The server's address.
         address: SocketAddr,
-        /// The newest version of both.
+        /// The newest version that both sides support.
         speaks: WireVersion,
-        /// The version that the message came with.
+        /// The version that introduced the message.
         needs: WireVersion,
     },
-    /// The server answered with an error.
+    /// The server responded with an error.
     #[error("{address}: {error}")]
     Refused {
-        /// Who.
+        /// The server's address.
         address: SocketAddr,
         /// The error.
         error: ServiceError,
@@ -149,55 +152,57 @@ pub enum TransportError {
 /// Sends requests.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
-    /// Sends one request and waits for its answer, at most `call.timeout`.
+    /// Sends one request and waits for its response, subject to `call.timeout`.
     async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError>;
 
-    /// How long a packet to a server and its answer take. None if that is not known.
+    /// Returns the round-trip time to a server, or None if it is unknown.
     fn round_trip(&self, _server: SocketAddr) -> Option<Duration> {
         None
     }
 
-    /// How far a server is: the shortest round trip of the last seconds. Load makes the others longer.
+    /// Returns the shortest round-trip time to a server in the last few seconds. This reflects the network latency,
+    /// whereas load inflates the other samples.
     fn shortest_round_trip(&self, server: SocketAddr) -> Option<Duration> {
         self.round_trip(server)
     }
 
-    /// For how long file data has moved between this process and a server, or any, in all. Zero if that is not known.
+    /// Returns the total time during which data has been transferred between this process and `server`, or any server
+    /// if `server` is None. Returns zero if the transport does not measure this.
     fn moving(&self, _server: Option<SocketAddr>) -> Duration {
         Duration::ZERO
     }
 
-    /// Returns the server of the newest connection to this address. None if there was none, or if servers have no
-    /// certificates.
+    /// Returns the server of the newest connection to this address. Returns None if there has been no connection, or if
+    /// the transport does not use certificates.
     fn admitted(&self, _server: SocketAddr) -> Option<AdmittedServer> {
         None
     }
 }
 
-/// Answers requests. A dropped future must leave nothing half done that a retry would not mend.
+/// Handles requests. If the future is dropped, it must not leave partial work that a retry would not repair.
 #[async_trait]
 pub trait RequestHandler: Send + Sync + 'static {
-    /// Answers one request.
+    /// Handles one request.
     async fn handle(&self, peer: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError>;
 
-    /// How many bytes of payload the answer may have: the server makes room for them first.
+    /// Returns the maximum payload size of the response. The server reserves that much memory before it calls `handle`.
     fn answer_bytes(&self, _incoming: &Incoming) -> usize {
         0
     }
 
-    /// Whether peers without a certificate get in, as [`Role::Guest`].
+    /// Returns whether peers without a certificate are admitted, as [`Role::Guest`].
     fn admits_guests(&self) -> bool {
         false
     }
 }
 
 impl Answer {
-    /// An answer without payload.
+    /// Creates a response without a payload.
     pub fn message<T: Serialize>(message: &T) -> Result<Self, ServiceError> {
         Self::with_payload(message, Vec::new())
     }
 
-    /// An answer with payload.
+    /// Creates a response with a payload.
     pub fn with_payload<T: Serialize>(message: &T, payload: Vec<Bytes>) -> Result<Self, ServiceError> {
         let header = codec::encode(message).map_err(|e| ServiceError::Internal { reason: e.to_string() })?;
         Ok(Self { header: header.into(), payload })
@@ -211,7 +216,8 @@ impl Incoming {
     }
 }
 
-/// Encodes, sends, waits, decodes: one typed request. Returns the message and the raw payload.
+/// Encodes and sends one typed request, then waits for the response and decodes it. Returns the message and the raw
+/// payload.
 pub async fn request<Q, R>(
     transport: &dyn Transport,
     address: SocketAddr,

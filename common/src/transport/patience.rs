@@ -1,5 +1,5 @@
-//! Time limits that silence uses up, and not size: while bytes move to or from a server, its time stands still. A thin link
-//! is slow and not dead.
+//! Timeouts that measure inactivity. A timeout does not advance while data is being transferred to or from the server,
+//! so that a low-bandwidth link is not mistaken for a failed one.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::Transport;
 
-/// Whatever moves, nobody waits longer than so many times the limit.
+/// The total wait never exceeds this multiple of the timeout, even if data is still being transferred.
 const AT_MOST: u32 = 10;
 
-/// A limit, and what has moved since it began.
+/// A timeout that is extended by the time spent transferring data since it started.
 pub struct Patience<'a> {
     transport: &'a dyn Transport,
     server: Option<SocketAddr>,
@@ -25,23 +25,23 @@ pub struct Patience<'a> {
 }
 
 impl<'a> Patience<'a> {
-    /// Begins now. None: with whichever server bytes are exchanged.
+    /// Starts the timeout now. If `server` is None, transfers with any server extend it.
     pub fn new(transport: &'a dyn Transport, server: Option<SocketAddr>, limit: Duration) -> Self {
         Self { transport, server, limit, begun: Instant::now(), moved: transport.moving(server) }
     }
 
-    /// What is left if nothing moves from here on.
+    /// Returns the time that remains if no more data is transferred.
     pub fn left(&self) -> Duration {
         let moved = self.transport.moving(self.server).saturating_sub(self.moved);
         let limit = self.limit.saturating_add(moved).min(self.limit.saturating_mul(AT_MOST));
         limit.saturating_sub(self.begun.elapsed())
     }
 
-    /// Waits for something. None: the limit is over.
+    /// Waits for `work`. Returns None if the timeout expires first.
     pub async fn wait<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         loop {
-            // Also work that is done already counts when nothing is left.
+            // If the work is already complete, its result is returned even when no time remains.
             let left = self.left();
             if let Ok(done) = tokio::time::timeout(left, &mut work).await {
                 return Some(done);
@@ -53,19 +53,19 @@ impl<'a> Patience<'a> {
     }
 }
 
-/// For how long bytes have moved, by server and in all.
+/// The time spent transferring data, per server and in total.
 #[derive(Debug, Default)]
 pub struct MovingTime(Mutex<HashMap<Option<SocketAddr>, Clock>>);
 
 #[derive(Debug)]
 struct Clock {
     total: Duration,
-    /// Counted up to here: several connections may move bytes at once.
+    /// The time up to which transfers have been counted. This avoids counting concurrent connections twice.
     until: Instant,
 }
 
 impl MovingTime {
-    /// Bytes have moved within the last `span`.
+    /// Records that data was transferred during the last `span`.
     pub fn note(&self, server: SocketAddr, span: Duration) {
         let now = Instant::now();
         let mut clocks = self.0.lock();
@@ -76,7 +76,7 @@ impl MovingTime {
         }
     }
 
-    /// The time so far.
+    /// Returns the accumulated time for `server`, or for all servers if it is None.
     pub fn read(&self, server: Option<SocketAddr>) -> Duration {
         self.0.lock().get(&server).map_or(Duration::ZERO, |clock| clock.total)
     }
@@ -91,7 +91,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Nothing but its clock.
+    /// A transport that only reports transfer times.
     #[derive(Default)]
     struct Clocks(MovingTime);
 
@@ -117,7 +117,7 @@ mod tests {
         let moves = async {
             for _ in 0..10 {
                 tokio::time::sleep(SECOND / 2).await;
-                // On two connections.
+                // Two connections report the same interval.
                 clocks.0.note(server(1), SECOND / 2);
                 clocks.0.note(server(1), SECOND / 2);
             }

@@ -1,5 +1,6 @@
-//! The sending side: a transport that takes the short way for requests with much data whose server is on this machine,
-//! and the network for all else. What fails on the short way is sent over the network.
+//! The client side of the local transport. It sends a request with a large payload over a Unix socket if the server is
+//! on this machine, and all other requests over the network. If the local connection fails, it sends the request over
+//! the network instead.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,33 +23,35 @@ use crate::transport::answering::{outcome, payload_bytes, received};
 use crate::transport::frame::{ANSWER_BYTES, AnswerFrame, RequestFrame, Status};
 use crate::transport::{AdmittedServer, Answer, Call, Transport, TransportError};
 
-/// With less data the network is as good, and its connections are there.
+/// The minimum payload size for the local socket. For smaller payloads the network is just as fast, and its connections
+/// are already open.
 const LEAST_BYTES: usize = 64 << 10;
-/// Connections to a server that are kept for the next request.
+/// The maximum number of idle connections that are kept per server.
 const IDLE_MAX: usize = 8;
-/// A server that was not on this machine, or did not answer here, is looked for again after so long.
+/// The delay before the client tries again to connect to a server that was not on this machine or did not respond
+/// locally.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-/// Sends to chunk servers on this machine without the network.
+/// A transport that bypasses the network for chunk servers on this machine.
 pub struct LocalTransport {
     network: Arc<dyn Transport>,
     servers: Mutex<HashMap<SocketAddr, Server>>,
     connector: Connector,
 }
 
-/// An attached connection.
+/// A connection that the server has confirmed (attached).
 type Connection = (UnixStream, ServerCheck);
 
 /// A server, which may be on this machine.
 #[derive(Default)]
 struct Server {
     idle: Vec<Connection>,
-    /// Not before then is it looked for again.
+    /// The client does not try to connect again before this time.
     absent_until: Option<Instant>,
 }
 
 impl LocalTransport {
-    /// All that does not stay on this machine goes over `network`.
+    /// Creates a transport that uses `network` for all requests that it does not send locally.
     pub fn new(network: Arc<dyn Transport>) -> Self {
         Self::with_connector(network.clone(), Connector::new(network))
     }
@@ -57,7 +60,8 @@ impl LocalTransport {
         Self { network, servers: Mutex::default(), connector }
     }
 
-    /// None: the server is not here, or the connection to it broke.
+    /// Sends a request over the local socket. Returns None if the server is not on this machine or the connection
+    /// failed.
     async fn call_here(
         &self,
         address: SocketAddr,
@@ -72,7 +76,7 @@ impl LocalTransport {
                 received(address, status, header, payload)
             }
             Ok(Err(error)) => {
-                // The server closes the connection when this certificate loses its rights.
+                // One cause is that the server closes the connection when this client's certificate loses its rights.
                 tracing::debug!(%address, %error, "a connection on this machine broke: the network is taken");
                 self.remember_absent(address);
                 return None;
@@ -87,7 +91,7 @@ impl LocalTransport {
         {
             let mut servers = self.servers.lock();
             let server = servers.entry(address).or_default();
-            // One that its server has closed shows it before anything is sent.
+            // A non-blocking read detects a connection that the server has closed before anything is sent on it.
             while let Some((stream, check)) = server.idle.pop() {
                 let closed = stream.try_read(&mut [0]);
                 if closed.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) && !check.is_revoked() {

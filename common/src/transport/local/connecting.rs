@@ -1,8 +1,9 @@
-//! Opens a connection to a local socket of a chunk server, and makes sure that this server is at its other end.
+//! Opens a connection to a local socket of a chunk server, and verifies that the intended server is at the other end.
 //!
-//! The client sends nothing on the socket for that. It reads the listener's challenge and asks the server over QUIC whether
-//! it has accepted a connection with this challenge, from the client's socket name, in the client's network namespace. A
-//! process that relays between the two cannot meet that condition: in the same namespace the client's name is taken.
+//! The client sends nothing on the socket for this check. It reads the listener's challenge. It then asks the server
+//! over QUIC whether the server has accepted a connection with this challenge, from the client's socket name, in the
+//! client's network namespace. A process that relays between the two cannot meet that condition, because the client has
+//! already bound that name in that namespace.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,9 +20,10 @@ use crate::protocol::Service;
 use crate::protocol::chunk::{ChunkReply, ChunkRequest};
 use crate::transport::{AdmittedServer, Transport, request};
 
-/// The time for the listener's challenge. The kernel also connects to a server that is stopped or out of descriptors.
+/// The timeout for the listener's challenge. It is needed because the kernel completes a connection even if the server
+/// is stopped or has run out of file descriptors.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_millis(100);
-/// The time for the server's confirmation, which may include a TLS handshake.
+/// The timeout for the server's confirmation, which may include a TLS handshake.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Opens authenticated local connections.
@@ -31,7 +33,7 @@ pub(crate) struct Connector {
     attach_timeout: Duration,
 }
 
-/// Tells whether the server of a local connection may still be used.
+/// Checks whether the server of a local connection may still be used.
 #[derive(Debug)]
 pub(crate) struct ServerCheck(Option<AdmittedServer>);
 
@@ -43,18 +45,19 @@ impl ServerCheck {
 }
 
 impl Connector {
-    /// Servers confirm connections over `network`.
+    /// Creates a connector that asks servers over `network` to confirm its connections.
     pub(crate) fn new(network: Arc<dyn Transport>) -> Self {
         Self { network, challenge_timeout: CHALLENGE_TIMEOUT, attach_timeout: ATTACH_TIMEOUT }
     }
 
-    /// The same, with timeouts that a busy machine does not reach.
+    /// Like `new`, but with timeouts that are long enough for a busy machine.
     #[cfg(test)]
     pub(crate) fn unhurried(network: Arc<dyn Transport>) -> Self {
         Self { network, challenge_timeout: Duration::from_secs(60), attach_timeout: Duration::from_secs(60) }
     }
 
-    /// Fails if the server is elsewhere, does not serve this client locally, or does not confirm the connection.
+    /// Opens a connection. Fails if the server is on another machine, does not serve this client locally, or does not
+    /// confirm the connection.
     pub(crate) async fn connect(&self, server: SocketAddr, socket: Socket) -> io::Result<(UnixStream, ServerCheck)> {
         let name = format!("cairn-mount/{:032x}", rand::random::<u128>());
         let greeted = async {

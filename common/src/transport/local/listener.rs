@@ -1,5 +1,5 @@
-//! Accepts connections at a local socket. A connection is served only after a request over QUIC has attached a certificate
-//! to it (`connecting` explains the check), and only while that certificate keeps its rights.
+//! Accepts connections on a local socket. A connection is served only after a request over QUIC has attached a
+//! certificate to it, and only while that certificate keeps its rights. The `connecting` module explains the check.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,7 +22,7 @@ use crate::transport::PeerIdentity;
 
 /// A connection that is not attached within this time is closed.
 pub(super) const PENDING_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause after a connection could not be accepted, for lack of descriptors for instance.
+/// The delay after a failed `accept`, which can be caused by a lack of file descriptors, for example.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// What a server knows about the client of a local connection.
@@ -33,7 +33,7 @@ pub struct Attachment {
     pub withdrawn: BoxFuture<'static, ()>,
 }
 
-/// The local connections of one server that wait for their attachment.
+/// The local connections of one server that are waiting for a client to attach its certificate.
 #[derive(Default)]
 pub struct PendingConnections(Mutex<HashMap<LocalConnection, oneshot::Sender<Attachment>>>);
 
@@ -122,7 +122,8 @@ async fn accept_all<F: Future<Output = io::Result<()>> + Send + 'static>(
     }
 }
 
-/// Only root and the server's own user are served, so that other users cannot occupy the connections.
+/// Returns whether the peer runs as root or as the server's own user. Other users are not served, so that they cannot
+/// exhaust the connection limit.
 fn is_privileged(stream: &UnixStream) -> bool {
     stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == geteuid().as_raw())
 }
@@ -142,7 +143,8 @@ async fn attachment(
     pending.0.lock().insert(connection, sender);
     let _pending = Pending(pending, connection);
     stream.write_u128(connection.challenge).await?;
-    // A client sends nothing before the attachment, and closes the connection if that is refused.
+    // A client sends nothing until the connection is attached, and closes the connection if the server rejects the
+    // attachment.
     let is_readable = stream.async_io(Interest::READABLE, || Ok(recv(&*stream, &mut [0; 1], RecvFlags::PEEK)?.1));
     let attachment = tokio::select! {
         attachment = &mut receiver => attachment.ok(),

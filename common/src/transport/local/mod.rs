@@ -1,8 +1,9 @@
-//! Requests with much data between processes of one machine: over a Unix socket, without the encryption, the packets and
-//! the acknowledgements of the network, which cost more processor time than all else that is done with the data.
+//! Sends requests with large payloads between processes on one machine over a Unix socket. This avoids the encryption,
+//! packets and acknowledgements of QUIC, which use more CPU time than all other processing of the data.
 //!
-//! The socket is in Linux's abstract namespace, of which each network namespace has one of its own. Any process can bind
-//! such a name, so each connection is first attached to an authenticated QUIC connection (`connecting`, `listener`).
+//! The socket is in Linux's abstract socket namespace, which is separate for each network namespace. Any process can
+//! bind an abstract name, so each connection is first attached to an authenticated QUIC connection (see `connecting`
+//! and `listener`).
 
 mod client;
 mod connecting;

@@ -1,4 +1,4 @@
-//! The answering side. Each connection has one request after another.
+//! The server side of the local transport. Each connection carries one request at a time.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,24 +18,26 @@ use crate::transport::answering::{handle, outgoing, payload_bytes};
 use crate::transport::frame::{AnswerFrame, REQUEST_BYTES, RequestFrame};
 use crate::transport::{Incoming, PeerIdentity, RequestHandler};
 
-/// Connections at once; whoever finds no place takes the network.
+/// The maximum number of concurrent connections. Further clients use the network.
 const CONNECTIONS_MAX: usize = 256;
-/// Requests that are in memory together, in units of 4 KiB; the others wait in their senders.
+/// The memory budget for all requests, in units of 4 KiB. When it is exhausted, further requests are not read and their
+/// senders wait.
 const ROOM: u32 = 32 << 10;
 const UNIT_BYTES: usize = 4 << 10;
-/// A sender that was stopped gives its room back after this.
+/// The timeout for receiving a request's body. It ensures that a stopped sender does not hold memory forever.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
 
-/// What the connections of a server share.
+/// The state that all connections of a server share.
 struct Shared {
     handler: Arc<dyn RequestHandler>,
     room: Semaphore,
 }
 
-/// Answers mounts on this machine as the server with this address. Must be called inside a tokio runtime.
+/// Serves clients on this machine, on behalf of the chunk server with the address `server`. Must be called inside a
+/// tokio runtime.
 ///
 /// # Errors
-/// The machine's, or that another process has the socket's name.
+/// Fails if a system call fails, for example because another process has bound the socket's name.
 pub fn serve(
     server: SocketAddr,
     pending: Arc<PendingConnections>,
@@ -56,7 +58,7 @@ async fn answer_all(mut stream: UnixStream, peer: Arc<PeerIdentity>, shared: Arc
         let began = Instant::now();
         let frame = RequestFrame::decode(&fixed).map_err(invalid)?;
         let units = ((frame.header_bytes + frame.payload_bytes).div_ceil(UNIT_BYTES) as u32).min(ROOM);
-        // Fails only for a closed semaphore, and nobody closes this one.
+        // This fails only if the semaphore is closed, and it is never closed.
         let _room = shared.room.acquire_many(units).await;
         let body = read_body(&mut stream, frame.header_bytes, frame.payload_bytes);
         let (header, payload) = tokio::time::timeout(ARRIVES_WITHIN, body).await??;

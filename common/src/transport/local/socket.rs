@@ -7,7 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use crate::protocol::WireVersion;
 use crate::protocol::chunk::LocalConnection;
 
-/// The version of the messages at [`Socket::Requests`]. A server that learns a newer one listens at both names.
+/// The wire version of the messages on [`Socket::Requests`]. A server that supports a newer version must listen on the
+/// socket names of both versions.
 pub(super) const VERSION: WireVersion = WireVersion::V3;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -16,14 +17,15 @@ const NETWORK_NAMESPACE: &str = "/proc/thread-self/ns/net";
 /// One of the two local sockets of a chunk server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Socket {
-    /// It takes requests of the chunk service.
+    /// The socket that accepts requests of the `Chunk` service.
     Requests,
-    /// It passes descriptors of segments ([`crate::short_circuit`]).
+    /// The socket that passes file descriptors of segments ([`crate::short_circuit`]).
     Files,
 }
 
 impl Socket {
-    /// Returns the abstract name for the server with this address. Another protocol gets another number.
+    /// Returns the abstract socket name for the server with this address. The number in the name must change whenever
+    /// the protocol changes.
     pub(super) fn name(self, server: SocketAddr) -> String {
         match self {
             Self::Requests => format!("\0cairn-requests/3/{server}"),
@@ -39,7 +41,8 @@ impl Socket {
     }
 }
 
-/// Identifies a network namespace among those of all machines. Within one, only one socket can have a given name.
+/// Identifies a network namespace uniquely across all machines. Within a namespace, only one socket can have a given
+/// name.
 #[derive(Clone, Debug)]
 pub(super) struct Namespace(pub(super) [u8; 32]);
 

@@ -1,4 +1,4 @@
-//! Frames on a Unix socket, one behind another.
+//! Reads and writes consecutive frames on a Unix socket.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 
 use crate::transport::frame::FrameError;
 
-/// A message and its data, of lengths that a frame has said and that were checked with it.
+/// Reads a message and its payload. The lengths come from a frame header and were validated when it was decoded.
 pub(super) async fn read_body(stream: &mut UnixStream, header: usize, payload: usize) -> io::Result<(Bytes, Bytes)> {
     Ok((take(stream, header).await?, take(stream, payload).await?))
 }
@@ -24,7 +24,7 @@ async fn take(stream: &mut UnixStream, bytes: usize) -> io::Result<Bytes> {
     Ok(out.freeze())
 }
 
-/// A frame's fixed header, its message and its data.
+/// Writes a frame's fixed header, its message and its payload.
 pub(super) async fn write(stream: &mut UnixStream, fixed: &[u8], header: &[u8], payload: &[Bytes]) -> io::Result<()> {
     stream.write_all(&[fixed, header].concat()).await?;
     for piece in payload {
@@ -33,7 +33,7 @@ pub(super) async fn write(stream: &mut UnixStream, fixed: &[u8], header: &[u8], 
     Ok(())
 }
 
-/// What came is no frame.
+/// Converts the error of an invalid frame into an I/O error.
 pub(super) fn invalid(error: FrameError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }

@@ -37,7 +37,7 @@ impl Network {
         (self.attached.load(Ordering::Relaxed), self.others.load(Ordering::Relaxed))
     }
 
-    /// Revokes the certificate of the client (a mount) or of the server (a chunk server).
+    /// Revokes the certificate of the client (`Role::Mount`) or of the server (`Role::Chunk`).
     pub(crate) fn revoke(&self, role: Role) {
         let revocation = AccessEntry::Revocation(Revocation { role, name: NAME.into(), valid_from_s: 0 });
         self.gate.install(Arc::new(AccessList::new(1, RecordPolicy::Required, vec![revocation])));
@@ -66,7 +66,7 @@ impl Transport for Network {
     }
 }
 
-/// Returns an address of its own. The sockets of all tests share one namespace, also with other processes.
+/// Returns a unique address. The sockets of all tests share one namespace, including tests in other processes.
 pub(crate) fn address() -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(1);
     let [_, top, high, low] = std::process::id().to_be_bytes();

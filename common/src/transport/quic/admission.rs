@@ -1,4 +1,4 @@
-//! Applies the access list to a connection. The side that connects and the side that accepts do the same.
+//! Applies the access list to a connection. The connecting side and the accepting side perform the same check.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_REVOKED};
 use crate::identity::{Closed, Gate, Identity, IdentityError, NotAdmitted, PeerCertificates, ShownCertificate};
 use crate::transport::AdmittedServer;
 
-/// Decides about the connections of one identity. The default admits every peer that TLS has verified.
+/// Decides which peers may use the connections of one identity. The default admits every peer that TLS has verified.
 #[derive(Clone, Default)]
 pub(super) struct Admission {
     gate: Arc<Gate>,
@@ -21,7 +21,8 @@ impl Admission {
         Self { gate: identity.gate().clone(), peers: identity.peers().clone() }
     }
 
-    /// Closes the connection and tells the peer why, unless the peer is admitted.
+    /// Checks the peer against the access list. If the peer is not admitted, closes the connection and sends the
+    /// reason.
     pub(super) async fn admit(&self, connection: &Connection, shown: &ShownCertificate) -> Result<(), Closed> {
         let decision = self.gate.admit(shown).await;
         match decision {
@@ -31,12 +32,12 @@ impl Admission {
         decision
     }
 
-    /// Returns a handle that tells whether a server with this certificate is revoked later.
+    /// Returns a handle for checking later whether the server's certificate has been revoked.
     pub(super) fn server(&self, shown: &ShownCertificate) -> AdmittedServer {
         AdmittedServer { gate: self.gate.clone(), certificate: Arc::new(shown.clone()) }
     }
 
-    /// Closes the connection and completes as soon as the peer's certificate is revoked.
+    /// Waits until the peer's certificate is revoked, and then closes the connection.
     pub(super) async fn close_when_revoked(&self, connection: &Connection, shown: Option<&ShownCertificate>) {
         let Some(shown) = shown else { return std::future::pending().await };
         self.gate.revoked(shown).await;

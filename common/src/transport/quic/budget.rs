@@ -1,6 +1,7 @@
-//! Room in a server's memory for requests that arrive and answers that are not taken yet. Each peer has a share, and
-//! waits when that is used up: however many requests it sends halfway, others go on. What waits is left in the network:
-//! the peer may send no more than a connection's window.
+//! Limits the memory that a server uses for incoming requests and for responses that peers have not received yet. Each
+//! peer has its own budget and waits when that is exhausted, so a peer with many partially sent requests does not block
+//! other peers. The server does not read a waiting request, and flow control limits the peer to one receive window per
+//! connection.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -14,25 +15,25 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::protocol::Role;
 use crate::transport::PeerIdentity;
 
-/// Smaller messages are not counted: connections have few enough of them, and requests that wait for others would keep
-/// those from coming.
+/// Messages up to this size are not counted. A connection can have only a limited number of them, and counting them
+/// could let requests that wait for other requests block the arrival of those requests.
 const SMALL_BYTES: usize = 16 << 10;
-/// What is counted.
+/// The unit in which memory is counted.
 const UNIT_BYTES: usize = 1 << 10;
-/// Room of one peer in each direction: six of the largest requests.
+/// The budget of one peer in each direction, which is enough for six requests of the maximum size.
 const PEER_BYTES: usize = 128 << 20;
-/// Room of all together in each direction: this part of the machine's memory, within these bounds.
+/// The total budget in each direction is the machine's memory divided by this number, clamped to `ALL_BYTES`.
 const PART_OF_MEMORY: u64 = 8;
 const ALL_BYTES: (u64, u64) = (256 << 20, 4 << 30);
-/// Connections of one peer from one address: programs with one certificate may run side by side.
+/// The maximum number of connections of one peer from one address. Several processes may use the same certificate.
 const PEER_CONNECTIONS: usize = 256;
-/// Of which so many may fill their window, and the others this one.
+/// The number of those connections that get the full receive window. The others get `NARROW_WINDOW_BYTES`.
 const WIDE_CONNECTIONS: usize = 6;
 const NARROW_WINDOW_BYTES: u32 = 1 << 20;
-/// Connections of all peers.
+/// The maximum number of connections of all peers together.
 const ALL_CONNECTIONS: usize = 50_000;
 
-/// Who shares: a certificate on a machine.
+/// The owner of a budget, which is one certificate on one machine.
 type Sharer = (Role, String, IpAddr);
 
 /// The budgets of a server.
@@ -42,7 +43,7 @@ pub(super) struct Budgets {
     accounts: Mutex<HashMap<Sharer, Arc<Account>>>,
 }
 
-/// What one sharer uses.
+/// The resources that one `Sharer` uses.
 struct Account {
     room: Room,
     connections: AtomicUsize,
@@ -53,14 +54,14 @@ struct Room {
     answers: Arc<Semaphore>,
 }
 
-/// One connection's part in it; ends when dropped.
+/// One connection's registration with its peer's account. Dropping it removes the registration.
 pub(super) struct Member {
     budgets: Arc<Budgets>,
     sharer: Sharer,
     account: Arc<Account>,
 }
 
-/// Room that is taken; given back when dropped.
+/// A memory reservation, which is released when it is dropped.
 pub(super) struct Taken {
     _permits: Option<[OwnedSemaphorePermit; 2]>,
 }
@@ -80,7 +81,7 @@ impl Budgets {
         Arc::new(Self { room: Room::new(all as usize), connections: AtomicUsize::new(0), accounts: Mutex::default() })
     }
 
-    /// Takes a connection in. None: there are too many.
+    /// Registers a connection. Returns None if there are too many connections.
     pub(super) fn join(self: &Arc<Self>, peer: &PeerIdentity, connection: &Connection) -> Option<Member> {
         let member = self.admit((peer.role, peer.name.clone(), connection.remote_address().ip()))?;
         if member.account.connections.load(Ordering::Relaxed) > WIDE_CONNECTIONS {
@@ -116,24 +117,25 @@ impl Drop for Member {
 }
 
 impl Member {
-    /// Waits for room for a request.
+    /// Waits until memory for a request is available, and reserves it.
     pub(super) async fn request(&self, bytes: usize) -> Taken {
         take(&self.account.room.requests, &self.budgets.room.requests, bytes).await
     }
 
-    /// Waits for room for an answer.
+    /// Waits until memory for a response is available, and reserves it.
     pub(super) async fn answer(&self, bytes: usize) -> Taken {
         take(&self.account.room.answers, &self.budgets.room.answers, bytes).await
     }
 }
 
-/// Of the own room first: who has used that up takes nobody else's place in the queue for the common one.
+/// Reserves memory from the peer's budget first and then from the total budget. A peer that has exhausted its own
+/// budget therefore does not delay other peers in the queue for the total budget.
 async fn take(own: &Arc<Semaphore>, common: &Arc<Semaphore>, bytes: usize) -> Taken {
     if bytes <= SMALL_BYTES {
         return Taken { _permits: None };
     }
     let units = bytes.min(PEER_BYTES).div_ceil(UNIT_BYTES) as u32;
-    // Fails only for a closed semaphore, and nobody closes these.
+    // This fails only if a semaphore is closed, and these are never closed.
     let own = own.clone().acquire_many_owned(units).await;
     let common = common.clone().acquire_many_owned(units).await;
     Taken { _permits: own.ok().zip(common.ok()).map(|(own, common)| [own, common]) }

@@ -1,6 +1,6 @@
-//! The sending side. A call takes one stream of a pooled connection; its timeout bounds everything,
-//! the connecting included. A call is tried a second time only when the connection turned out to be
-//! dead before the first byte.
+//! The client side of the QUIC transport. Each call uses one stream of a pooled connection. The timeout covers the
+//! whole call, including connection setup. A call is retried once, and only if the connection turns out to be dead
+//! before the first byte is sent.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -39,17 +39,18 @@ pub struct QuicTransport {
 }
 
 impl QuicTransport {
-    /// A transport that shows this identity.
+    /// Creates a transport that authenticates with this identity.
     pub fn new(identity: &Identity) -> Result<Self, QuicError> {
         Self::with_tuning(identity, Tuning::default())
     }
 
-    /// The same, with other network parameters.
+    /// Like `new`, but with the given network parameters.
     pub fn with_tuning(identity: &Identity, tuning: Tuning) -> Result<Self, QuicError> {
         Self::build(identity.peer().cluster, client_config(identity)?, tuning, Admission::of(identity))
     }
 
-    /// A transport with a TLS configuration of the caller's, who may be a stranger (tests of P8).
+    /// Creates a transport with the caller's own TLS configuration. The tests of guarantee P8 use this to connect as a
+    /// peer from outside the cluster.
     pub fn with_tls(cluster: ClusterId, tls: rustls::ClientConfig, tuning: Tuning) -> Result<Self, QuicError> {
         Self::build(cluster, tls, tuning, Admission::default())
     }
@@ -65,7 +66,7 @@ impl QuicTransport {
         let tuning = tuning.settled(granted);
         let crypto = QuicClientConfig::try_from(tls).map_err(|e| QuicError::Tls { reason: e.to_string() })?;
         let crypto = Arc::new(crypto);
-        // Of the peer's address, only matters whether it is a loopback.
+        // The configuration depends only on whether the peer's address is a loopback address.
         let config = |peer: Ipv4Addr| {
             let mut config = ClientConfig::new(crypto.clone());
             config.transport_config(Arc::new(tuning.transport(peer.into(), true)));
@@ -88,7 +89,7 @@ impl QuicTransport {
         })
     }
 
-    /// Closes all connections; what is under way fails. Calls after it connect anew.
+    /// Closes all connections. Calls in progress fail, and later calls connect again.
     pub fn close(&self) {
         self.pool.close();
     }
@@ -132,7 +133,7 @@ impl Transport for QuicTransport {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let key = Key {
             address,
-            // Administration is offered by metadata servers.
+            // Metadata servers provide the `Admin` service.
             role: call.service.server_role().unwrap_or(Role::Metadata),
             lane: Lane::of(call.service, payload_bytes(&call.payload), self.bulk_connections, turn),
         };
@@ -170,7 +171,7 @@ impl Transport for QuicTransport {
     }
 }
 
-/// Sends the request and reads the answer. From here on, the server may have acted.
+/// Sends the request and reads the response. Once this function is called, the server may have executed the request.
 async fn exchange(
     link: &Link,
     address: SocketAddr,
@@ -188,12 +189,12 @@ async fn exchange(
     };
     match write_request(&mut send, &frame, &call.header, &call.payload).await {
         Ok(()) => {}
-        // The server has read enough; its answer says why.
+        // The server has stopped reading the request. Its response gives the reason.
         Err(WriteFrameError::Stream(WriteError::Stopped(_))) => {}
         Err(WriteFrameError::Stream(WriteError::ConnectionLost(error))) => return Err(link.sent(&error)),
         Err(error) => return Err(invalid(format!("the request cannot be sent: {error}"))),
     }
-    // The caller bounds the wait.
+    // The caller enforces the timeout.
     let mut reader = FrameReader::new(recv, Duration::MAX);
     let answer = async {
         let frame = reader.answer().await?;

@@ -1,8 +1,10 @@
-//! Congestion control on networks: CUBIC, told only of losses that speak of congestion. A radio link loses packets that no
-//! queue has dropped; CUBIC by itself takes each for a full queue and sends at a fraction of what the link carries.
+//! Congestion control for network connections: CUBIC, which is notified only of losses that indicate congestion. A
+//! wireless link loses packets even when no queue overflows. Plain CUBIC treats each such loss as a full queue and then
+//! uses only a fraction of the link's bandwidth.
 //!
-//! A loss is congestion if the way has become longer than it was (packets wait in a queue), or if more is lost than noise
-//! explains: queues that are too short to be noticed overflow by more than that.
+//! A loss indicates congestion if the round-trip time has increased, which means that packets are waiting in a queue.
+//! It also indicates congestion if the loss rate is higher than random loss explains. That second rule detects the
+//! overflow of queues that are too short to affect the round-trip time.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -11,24 +13,25 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
-/// The round trip until the first is measured.
+/// The round-trip time that is assumed until the first measurement.
 pub(super) const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(2);
-/// Of all bytes, this part may be lost without a reason: one in so many.
+/// Losing up to one in this many bytes counts as random loss.
 const NOISE: u64 = 40;
-/// Lost bytes are compared with so many bytes, at least: less is chance.
+/// The minimum number of bytes over which the loss rate is computed, because a smaller sample is unreliable.
 const ENOUGH_BYTES: u64 = 1 << 20;
-/// A round trip that is longer than the shortest by half of it and this has waited in a queue.
+/// A round-trip time indicates queueing if it exceeds 1.5 times the shortest one by more than this margin.
 const QUEUED: Duration = Duration::from_millis(2);
-/// The shortest round trip is of the last one or two of these periods: the way may have changed.
+/// The shortest round-trip time is taken from the current and the previous period of this length, because the network
+/// path may change.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// What the acknowledgements and losses of a connection say about its way.
+/// Statistics about a connection's network path, derived from acknowledgements and losses.
 #[derive(Clone, Debug, Default)]
 struct Way {
     acked: u64,
     lost: u64,
     round_trip: Duration,
-    /// The shortest of the last period, and of this one.
+    /// The shortest round-trip times of the previous period and of the current period.
     shortest: (Option<Duration>, Option<Duration>),
     since: Option<Instant>,
 }
@@ -51,7 +54,7 @@ impl Way {
         }
     }
 
-    /// Whether a loss speaks of congestion.
+    /// Records a loss and returns whether it indicates congestion.
     fn is_congested(&mut self, lost_bytes: u64) -> bool {
         self.lost += lost_bytes;
         let shortest = [self.shortest.0, self.shortest.1].into_iter().flatten().min();
@@ -106,7 +109,7 @@ impl Controller for NoiseTolerantCubic {
     }
 }
 
-/// Makes controllers for connections over networks.
+/// Creates the controllers for connections that do not use the loopback interface.
 #[derive(Debug)]
 pub(super) struct NoiseTolerant(pub(super) Arc<CubicConfig>);
 
@@ -123,7 +126,7 @@ mod tests {
     const PACKET: u64 = 1200;
     const NEAR: Duration = Duration::from_millis(20);
 
-    /// Packets that arrive, each after this time.
+    /// Acknowledges `packets` packets, each with the given round-trip time.
     fn arrive(way: &mut Way, now: Instant, packets: u64, round_trip: Duration) {
         for _ in 0..packets {
             way.acked(now, PACKET, round_trip);
@@ -153,7 +156,7 @@ mod tests {
         assert!(!way.is_congested(PACKET));
         arrive(&mut way, now, 10, NEAR * 2);
         assert!(way.is_congested(PACKET));
-        // A longer way is no queue, once that is known.
+        // After a few periods, a permanently longer round-trip time no longer counts as queueing.
         for period in 1..4 {
             arrive(&mut way, now + PERIOD * period, 1000, NEAR * 2);
         }

@@ -1,4 +1,4 @@
-//! Requests that a peer sends halfway, many at once, against a real server.
+//! Tests a real server against a peer that sends many incomplete requests at once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,13 +16,13 @@ use crate::protocol::{Role, Service, ServiceError};
 use crate::transport::frame::RequestFrame;
 use crate::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport};
 
-/// So many would be 750 MiB.
+/// Without a budget, this many requests would occupy about 750 MiB.
 const REQUESTS: usize = 48;
-/// A peer's room, a connection's window, and what is on its way.
+/// The upper bound on the bytes sent: the peer's budget, one connection window, and the data in flight.
 const MOST_TAKEN: usize = 220 << 20;
-/// What the peer may send in any case.
+/// The number of bytes that the peer must always be able to send.
 const LEAST_TAKEN: usize = 64 << 20;
-/// This only turns a hang into a failure.
+/// This timeout only turns a hang into a test failure.
 const LIMIT: Duration = Duration::from_secs(60);
 
 struct Echo;

@@ -1,31 +1,31 @@
-//! Which connection to a server a request takes. Pure.
+//! Chooses which of the connections to a server carries a request. This module performs no I/O.
 
 use crate::protocol::Service;
 
-/// Raft messages with more data than this, in bytes, leave the lane of the heartbeats.
+/// Raft messages with a larger payload than this, in bytes, do not share a connection with heartbeats.
 const RAFT_BULK_BYTES: usize = 256 << 10;
 
-/// A connection of its own to the same server: what is in one lane does not wait for another.
+/// A lane is a separate connection to the same server. Requests in one lane do not wait for requests in another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Lane {
     /// Heartbeats, votes and log entries.
     Raft,
-    /// Snapshots and the like.
+    /// Large Raft messages, such as snapshots.
     RaftBulk,
-    /// Metadata, chunk control, administration.
+    /// Requests of the `Metadata`, `ChunkControl`, `Admin` and `Joining` services.
     Metadata,
-    /// File data; one of several connections.
+    /// One of several connections for file data.
     Bulk(u8),
 }
 
 impl Lane {
-    /// The lane of a request; `turn` spreads file data over `bulk` connections.
+    /// Returns the lane of a request. The counter `turn` distributes file data over `bulk` connections.
     pub(super) fn of(service: Service, payload_bytes: usize, bulk: u8, turn: usize) -> Self {
         match service {
             Service::Raft if payload_bytes > RAFT_BULK_BYTES => Self::RaftBulk,
             Service::Raft => Self::Raft,
             Service::Metadata | Service::ChunkControl | Service::Admin | Service::Joining => Self::Metadata,
-            // The remainder is less than a u8.
+            // The remainder always fits into a u8.
             Service::Chunk => Self::Bulk((turn % usize::from(bulk.max(1))) as u8),
         }
     }

@@ -1,6 +1,6 @@
-//! One connection to one server, with its socket. A task watches it: it closes the connection when
-//! the server's port turns out to be closed, or when nobody has used it for a while; and it takes the connection along
-//! when this machine gets another address.
+//! A link is one connection to one server, together with its socket. A background task closes the connection if the
+//! server's port is unreachable or the connection has been idle for some time. The task also migrates the connection
+//! when this machine's address changes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::protocol::WireVersion;
 use crate::telemetry::metric_names as names;
 use crate::transport::TransportError;
 
-/// What every link of a transport is made with.
+/// The configuration and shared state from which a transport creates its links.
 pub(super) struct LinkMaker {
     pub(super) tuning: Tuning,
     pub(super) endpoint: EndpointConfig,
@@ -33,10 +33,11 @@ pub(super) struct LinkMaker {
     pub(super) observed: Arc<Observed>,
 }
 
-/// So many bytes between two looks at a connection, in both directions, are more than signs of life.
+/// A connection counts as transferring data if it sends and receives at least this many bytes in total between two
+/// polls. Keep-alive packets alone stay below this threshold.
 const MOVING_BYTES: u64 = 16 << 10;
 
-/// Where the packets of a connection leave this machine.
+/// The local endpoint and source address of a connection.
 struct Path {
     endpoint: Endpoint,
     tuning: Tuning,
@@ -46,10 +47,10 @@ struct Path {
 }
 
 impl Path {
-    /// Goes over to another address, if packets to the server leave from another one by now (a cable instead of
-    /// Wi-Fi). The connection and the requests on it go on.
+    /// Migrates the connection if the source address of the route to the server has changed, for example from Wi-Fi to
+    /// Ethernet. The connection and its requests continue.
     fn follow(&mut self, server: SocketAddr) {
-        // None: there is no way to the server now.
+        // An error means that there is currently no route to the server.
         let Ok(from) = address_towards(server) else { return };
         if self.from.replace(from).is_none_or(|before| before == from) {
             return;
@@ -69,7 +70,7 @@ pub(super) struct Link {
     version: WireVersion,
     unreachable: AtomicBool,
     born: Instant,
-    /// When the last request ended, counted from `born`.
+    /// The time at which the last request ended, in milliseconds since `born`.
     used_ms: AtomicU64,
     requests_in_progress: AtomicUsize,
 }
@@ -78,7 +79,7 @@ pub(super) struct Link {
 pub(super) struct LinkInUse<'a>(&'a Link);
 
 impl LinkInUse<'_> {
-    /// The connection, for streams.
+    /// Returns the connection, on which the caller opens streams.
     pub(super) fn connection(&self) -> &Connection {
         &self.0.connection
     }
@@ -86,14 +87,15 @@ impl LinkInUse<'_> {
 
 impl Drop for LinkInUse<'_> {
     fn drop(&mut self) {
-        // Never more than 584 million years.
+        // The cast cannot overflow, because a u64 of milliseconds covers 584 million years.
         self.0.used_ms.store(self.0.born.elapsed().as_millis() as u64, Ordering::Relaxed);
         self.0.requests_in_progress.fetch_sub(1, Ordering::Release);
     }
 }
 
 impl LinkMaker {
-    /// Connects, within the connect timeout. `server_name` says which cluster and role it must be.
+    /// Connects to a server within the connect timeout. `server_name` specifies the cluster and the role that the
+    /// server must have.
     pub(super) async fn connect(
         &self,
         address: SocketAddr,
@@ -136,12 +138,13 @@ impl LinkMaker {
         Ok(link)
     }
 
-    /// Refuses a server that the access list does not admit, before anything is sent to it.
+    /// Rejects a server that the access list does not admit, before anything is sent to it.
     async fn admit(&self, address: SocketAddr, connection: &Connection) -> Result<ShownCertificate, TransportError> {
         let identity = |reason: String| TransportError::Identity { address, reason };
         let shown = shown_by(connection).map_err(|error| identity(error.to_string()))?;
         let shown = shown.ok_or_else(|| identity("it presented no certificate".to_owned()))?;
-        // To its callers such a server is down: their own certificate is fine, and they use the other servers.
+        // Report such a server as unreachable. The caller's own certificate is valid, so it should use the other
+        // servers.
         let reason = match self.admission.admit(connection, &shown).await {
             Ok(()) => return Ok(shown),
             Err(Closed::Refused(why)) => format!("the certificate of {} is refused: {why}", shown.key.name),
@@ -153,7 +156,7 @@ impl LinkMaker {
 
 const NOBODY: &str = "nobody listens there (port unreachable); is the server running?";
 
-/// The error of a request of which nothing was sent.
+/// Returns the error for a request that was not sent.
 pub(super) fn unsent(address: SocketAddr, error: &ConnectionError) -> TransportError {
     match explain(error) {
         Refusal::Identity(reason) => TransportError::Identity { address, reason },
@@ -168,17 +171,17 @@ impl Link {
         LinkInUse(self)
     }
 
-    /// The newest wire version of both ends.
+    /// Returns the newest wire version that both ends support.
     pub(super) fn version(&self) -> WireVersion {
         self.version
     }
 
-    /// Whether new streams are worth trying.
+    /// Returns whether the connection is still open, as far as this side knows.
     pub(super) fn is_open(&self) -> bool {
         self.connection.close_reason().is_none()
     }
 
-    /// The error of a request that may have arrived.
+    /// Returns the error for a request that may have reached the server.
     pub(super) fn sent(&self, error: &ConnectionError) -> TransportError {
         let address = self.address;
         match explain(error) {
@@ -190,7 +193,7 @@ impl Link {
         }
     }
 
-    /// The error with which the connection ended because certificates do not fit, if so.
+    /// Returns the error if the connection was closed because a certificate was rejected.
     pub(super) fn identity_error(&self) -> Option<TransportError> {
         match explain(&self.connection.close_reason()?) {
             Refusal::Identity(reason) => Some(TransportError::Identity { address: self.address, reason }),

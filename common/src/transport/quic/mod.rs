@@ -1,9 +1,10 @@
-//! The real transport: QUIC over UDP with TLS 1.3 on both sides. One bidirectional stream a request.
+//! The network transport: QUIC over UDP, with mutual TLS 1.3 authentication. Each request uses one bidirectional
+//! stream.
 //!
-//! [`QuicTransport`] sends, [`QuicServer`] answers. Raft, metadata and bulk data to the same server
-//! travel on connections of their own ([`lane::Lane`]), because a connection has one lock and one
-//! driver task. It retries a request only if not one byte of it was sent; whether anything else may
-//! be repeated is the caller's knowledge. It stores nothing.
+//! [`QuicTransport`] sends requests, and [`QuicServer`] serves them. Raft, metadata and bulk data traffic to the same
+//! server use separate connections ([`lane::Lane`]), because each connection has a single lock and a single driver
+//! task. The transport retries a request only if none of it was sent, since only the caller knows whether a request is
+//! safe to repeat. The transport keeps no persistent state.
 
 mod admission;
 mod budget;
@@ -32,44 +33,44 @@ use quinn::{Connection, VarInt};
 use crate::identity::IdentityError;
 use crate::protocol::WireVersion;
 
-/// An endpoint that could not be set up.
+/// An error in setting up an endpoint.
 #[derive(Debug, thiserror::Error)]
 pub enum QuicError {
-    /// The UDP socket.
+    /// The UDP socket could not be opened.
     #[error("cannot open UDP socket {address}: {source}; is the address this machine's, and free?")]
     Socket {
-        /// Where.
+        /// The address of the socket.
         address: std::net::SocketAddr,
-        /// Why not.
+        /// The cause.
         source: std::io::Error,
     },
-    /// Certificates and keys.
+    /// A certificate or a key is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The TLS configuration does not fit QUIC.
+    /// The TLS configuration cannot be used with QUIC.
     #[error("TLS cannot be used for QUIC: {reason}")]
     Tls {
-        /// Why not.
+        /// The cause.
         reason: String,
     },
 }
 
-/// Closes a connection that is not needed any more.
+/// The close code for a connection that is no longer needed.
 const CLOSE_DONE: VarInt = VarInt::from_u32(0);
-/// Closes a connection whose peer's port is unreachable (seen only on this side).
+/// The close code for a connection whose peer's port is unreachable. Only the local side sees it.
 const CLOSE_UNREACHABLE: VarInt = VarInt::from_u32(1);
-/// Closes a connection whose peer's certificate names nobody, or has no record in the cluster.
+/// The close code for a peer whose certificate has no valid identity or is not recorded in the cluster.
 const CLOSE_NOBODY: VarInt = VarInt::from_u32(2);
-/// Closes a connection whose peer's certificate was revoked.
+/// The close code for a peer whose certificate was revoked.
 const CLOSE_REVOKED: VarInt = VarInt::from_u32(3);
-/// Closes a connection of a peer that has too many.
+/// The close code for a connection that exceeds a connection limit.
 const CLOSE_TOO_MANY: VarInt = VarInt::from_u32(4);
-/// Ends a stream whose request was not looked at, because the server is ending.
+/// The stream error code for a request that the server did not process because it is shutting down.
 const STREAM_NOT_ACCEPTED: VarInt = VarInt::from_u32(16);
-/// Ends a stream that is no valid frame, or whose answer comes too late.
+/// The stream error code for an invalid frame, or for a response that would arrive too late.
 const STREAM_GIVEN_UP: VarInt = VarInt::from_u32(17);
 
-/// The wire version that the handshake agreed on. Without a common one there would be no connection.
+/// Returns the wire version that the handshake negotiated. The handshake fails if there is no common version.
 fn negotiated(connection: &Connection) -> WireVersion {
     let handshake = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
     let name = handshake.and_then(|data| data.protocol);

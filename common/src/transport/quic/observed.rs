@@ -1,4 +1,4 @@
-//! What connections have shown of the way to each server.
+//! The measurements that connections have made of the network path to each server.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -10,26 +10,26 @@ use tokio::time::Instant;
 use crate::transport::AdmittedServer;
 use crate::transport::patience::MovingTime;
 
-/// A round trip counts for so long before the newest: the way may have changed.
+/// Round-trip samples that are this much older than the newest sample are discarded, because the path may have changed.
 const MEMORY: Duration = Duration::from_secs(10);
 
-/// Shared by all connections of a transport.
+/// The observations that all connections of a transport share.
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     pub(super) moving: MovingTime,
     /// The server of the newest connection to each address.
     pub(super) admitted: Mutex<HashMap<SocketAddr, AdmittedServer>>,
-    /// The newest is last.
+    /// The recent round-trip samples for each server, oldest first.
     round_trips: Mutex<HashMap<SocketAddr, VecDeque<(Instant, Duration)>>>,
 }
 
 impl Observed {
-    /// A connection measures so long for a packet and its answer.
+    /// Records a round-trip time that a connection has measured.
     pub(super) fn note_round_trip(&self, server: SocketAddr, took: Duration) {
         let now = Instant::now();
         let mut all = self.round_trips.lock();
         let recent = all.entry(server).or_default();
-        // What is older and no shorter can never be the shortest again.
+        // An older sample that is not shorter than the new one can never be the minimum again.
         recent.retain(|(when, earlier)| *earlier < took && now.duration_since(*when) < MEMORY);
         recent.push_back((now, took));
     }

@@ -1,6 +1,6 @@
-//! The connections of a transport. Callers that want the same one share one attempt, and after a
-//! failed attempt calls fail at once for a short while, so that a dead server costs its callers
-//! microseconds and not timeouts.
+//! The connection pool of a transport. Callers that need the same connection share one connection attempt. After a
+//! failed attempt, calls fail immediately for a short time, so that a dead server delays its callers by microseconds
+//! instead of a full timeout.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use crate::protocol::Role;
 use crate::telemetry::metric_names as names;
 use crate::transport::TransportError;
 
-/// Which connection.
+/// Identifies a connection in the pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Key {
     pub(super) address: SocketAddr,
@@ -47,7 +47,8 @@ impl Pool {
         Arc::new(Self { cluster, maker: Arc::new(maker), states: Mutex::new(HashMap::new()) })
     }
 
-    /// An open link: one that is there, or a new one. The attempt goes on if the caller gives up.
+    /// Returns an open link, and connects if there is none. The connection attempt continues even if the caller is
+    /// cancelled.
     pub(super) async fn link(self: &Arc<Self>, key: Key) -> Result<Arc<Link>, TransportError> {
         let attempt = {
             let mut states = self.states.lock();
@@ -56,7 +57,7 @@ impl Pool {
                 Some(State::Failed { until, error }) if Instant::now() < *until => return Err(error.clone()),
                 Some(State::Connecting(attempt)) => attempt.clone(),
                 Some(State::Ready(link)) if let Some(error) = link.identity_error() => {
-                    // The server threw this process out after the handshake; it will again.
+                    // The server rejected this process's certificate after the handshake, and would reject it again.
                     let until = Instant::now() + self.maker.tuning.back_off;
                     states.insert(key, State::Failed { until, error: error.clone() });
                     return Err(error);
@@ -94,7 +95,7 @@ impl Pool {
             }
         };
         let mut states = self.states.lock();
-        // Addresses come and go; what has failed or ended long ago is forgotten here.
+        // Server addresses change over time, so remove closed connections and expired failures here.
         states.retain(|_, state| match state {
             State::Connecting(_) => true,
             State::Ready(link) => link.is_open(),

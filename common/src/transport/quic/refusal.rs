@@ -1,28 +1,28 @@
-//! Why a connection failed, in words that say what to do. Certificates that do not fit show up as
-//! TLS alerts (RFC 8446, section 6): 0x100 plus the alert in QUIC's error codes. In TLS 1.3 a server's
-//! refusal of the client's certificate arrives after the client believes to be connected.
+//! Explains why a connection failed, with a message that tells the user what to do. A rejected certificate causes a TLS
+//! alert (RFC 8446, section 6), which QUIC reports as the error code 0x100 plus the alert number. In TLS 1.3, the
+//! server's rejection of the client's certificate arrives after the client considers the connection established.
 
 use quinn::ConnectionError;
 
-/// What a broken connection means to a caller.
+/// The kind of connection failure, from the caller's point of view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// Certificates do not fit: retrying does not help.
+    /// A certificate was rejected, so retrying does not help.
     Identity(String),
-    /// Anything else.
+    /// Any other failure.
     Broken(String),
 }
 
 const CRYPTO: std::ops::Range<u64> = 0x100..0x200;
 
-/// Explains a connection's end.
+/// Explains why a connection was closed.
 pub(super) fn explain(error: &ConnectionError) -> Refusal {
     match error {
-        // Found by this side.
+        // This side detected the problem.
         ConnectionError::TransportError(e) if CRYPTO.contains(&u64::from(e.code)) => {
             Refusal::Identity(local(u64::from(e.code) - CRYPTO.start, &e.reason))
         }
-        // Found by the other side.
+        // The peer detected the problem.
         ConnectionError::ConnectionClosed(close) if CRYPTO.contains(&u64::from(close.error_code)) => {
             let text = String::from_utf8_lossy(&close.reason);
             Refusal::Identity(remote(u64::from(close.error_code) - CRYPTO.start, &text))

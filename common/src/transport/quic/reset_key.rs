@@ -1,9 +1,10 @@
-//! The key of stateless resets (RFC 9000, section 10.3), made of the server's identity so that it
-//! outlives the process: a server that was killed and started again answers packets of connections
-//! that it no longer knows with a reset that the client believes, and the client reconnects at once
-//! instead of waiting for its idle timeout. BLAKE3 keyed hash as the MAC. For the same reason
-//! connection ids are plain random numbers: quinn's own are signed with a key of one life, and the
-//! next one would ignore packets that carry them.
+//! The key for stateless resets (RFC 9000, section 10.3). It is derived from the server's identity, so it stays the
+//! same across restarts. A restarted server responds to packets of its former connections with a reset that the client
+//! can verify. The client then reconnects immediately instead of waiting for its idle timeout. The MAC is a keyed
+//! BLAKE3 hash.
+//!
+//! For the same reason, connection IDs are plain random numbers. The default IDs of quinn are signed with a key that
+//! changes at each start, so a restarted server would ignore packets that carry the old IDs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,15 +30,15 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// A key of a secret that the server has in every life.
+/// Creates a reset key from `secret`. A server passes a secret that stays the same across restarts.
 pub(super) fn reset_key(secret: [u8; 32]) -> Arc<dyn HmacKey> {
     Arc::new(ResetKey(secret))
 }
 
-/// Size of a connection id, in bytes: no collisions among any number of connections of one server.
+/// The size of a connection ID in bytes, which is large enough to avoid collisions among a server's connections.
 const CONNECTION_ID_BYTES: usize = 8;
 
-/// Makes random connection ids.
+/// Generates random connection IDs.
 pub(super) struct RandomConnectionIds;
 
 impl ConnectionIdGenerator for RandomConnectionIds {

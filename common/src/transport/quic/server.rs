@@ -1,6 +1,6 @@
-//! The answering side. Every connection shows a certificate of the cluster; every request is checked
-//! against the role in it before the handler sees it (P8). A handler that was started runs to its
-//! end, whatever becomes of the caller: only the answer is dropped.
+//! The server side of the QUIC transport. Every peer must present a certificate of the cluster, unless the handler
+//! admits guests. Every request is checked against the peer's role before it reaches the handler (guarantee P8). Once
+//! started, a handler runs to completion even if the caller disconnects or times out, and only the response is dropped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,19 +27,20 @@ use crate::transport::answering::{handle, outgoing};
 use crate::transport::frame::RequestFrame;
 use crate::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 
-/// A request of which nothing more arrives for so long is given up.
+/// The server abandons a request if no more of it arrives for this long.
 const SILENCE: Duration = Duration::from_secs(30);
-/// A request must have arrived whole, and its answer be taken, within this: on a thin link that takes its time.
+/// The timeout for receiving a complete request, and for sending its response. It is long enough for low-bandwidth
+/// links.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(300);
-/// Answers handed to the network just before the end get this long to leave.
+/// The time allowed at shutdown for the last responses to be transmitted.
 const LEAVE_TIME: Duration = Duration::from_millis(50);
-/// The last words of an endpoint get this long.
+/// The time allowed at shutdown for the endpoint to notify its peers that their connections are closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Serves requests on a UDP address.
 pub struct QuicServer;
 
-/// A running server. Dropping it ends the server at once; [`Self::shutdown`] ends it in order.
+/// A running server. Dropping it stops the server immediately, and [`Self::shutdown`] stops it gracefully.
 pub struct QuicServerHandle {
     endpoint: Endpoint,
     local_address: SocketAddr,
@@ -55,11 +56,11 @@ struct Shared {
     connect_timeout: Duration,
     admission: Admission,
     budgets: Arc<Budgets>,
-    /// Requests whose handlers run or whose answers are being sent.
+    /// The number of requests that are being received, handled or responded to.
     active: watch::Sender<usize>,
 }
 
-/// Counts a request as active while it lives.
+/// Counts a request as active until it is dropped.
 struct Active<'a>(&'a watch::Sender<usize>);
 
 impl<'a> Active<'a> {
@@ -76,7 +77,7 @@ impl Drop for Active<'_> {
 }
 
 impl QuicServer {
-    /// Binds and serves; must be called inside a tokio runtime.
+    /// Binds the address and starts serving requests. Must be called inside a tokio runtime.
     pub fn serve(
         address: SocketAddr,
         identity: &Identity,
@@ -85,7 +86,7 @@ impl QuicServer {
         Self::serve_with(address, identity, handler, Tuning::default())
     }
 
-    /// The same, with other network parameters.
+    /// Like `serve`, but with the given network parameters.
     pub fn serve_with(
         address: SocketAddr,
         identity: &Identity,
@@ -131,13 +132,13 @@ impl QuicServer {
 }
 
 impl QuicServerHandle {
-    /// The bound address, with the real port.
+    /// Returns the bound address, including the port that was actually assigned.
     pub fn local_address(&self) -> SocketAddr {
         self.local_address
     }
 
-    /// Takes no more requests, waits for those under way (at most `grace`), closes the connections.
-    /// Requests that come meanwhile are refused in a way that tells the caller that nobody looked.
+    /// Stops accepting requests, waits up to `grace` for the requests in progress, and closes the connections. Requests
+    /// that arrive in the meantime are rejected with a code that tells the caller that they were not processed.
     pub async fn shutdown(&self, grace: Duration) {
         self.draining.send_replace(true);
         let mut active = self.shared.active.subscribe();
@@ -239,13 +240,14 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
         lost = path.lost_packets, congestion = path.congestion_events, window = path.cwnd, "connection ended"
     );
     match explain(&ended) {
-        // The client threw this server out.
+        // The client rejected this server's certificate.
         Refusal::Identity(reason) => tracing::warn!(%from, peer = %peer.name, "connection ended: {reason}"),
         Refusal::Broken(reason) => tracing::debug!(%from, peer = %peer.name, "connection ended: {reason}"),
     }
 }
 
-/// Who the peer is, from the certificate that TLS has verified. Without one: a guest, where these get in.
+/// Returns the peer's identity from the certificate that TLS has verified. A peer without a certificate is a guest if
+/// the handler admits guests.
 fn identify(connection: &Connection, shared: &Shared) -> Result<(PeerIdentity, Option<ShownCertificate>), String> {
     let cluster = shared.cluster;
     let Some(certificate) = shown_by(connection).map_err(|error| error.to_string())? else {
@@ -261,7 +263,7 @@ fn identify(connection: &Connection, shared: &Shared) -> Result<(PeerIdentity, O
     Ok((peer, Some(certificate)))
 }
 
-/// Whose request it is.
+/// The sender of a request.
 struct Caller {
     peer: Arc<PeerIdentity>,
     certificate: Option<Arc<ShownCertificate>>,
@@ -280,7 +282,7 @@ async fn serve_stream(
     let peer = &caller.peer;
     let mut reader = FrameReader::new(recv, SILENCE);
     let read = tokio::time::timeout(STREAM_TIMEOUT, read_request(&mut reader, &caller)).await;
-    // Held until the answer is taken.
+    // The memory reservation is held until the response has been sent.
     let _room = match &read {
         Ok(Ok((_, Ok((incoming, _))))) => Some(caller.member.answer(shared.handler.answer_bytes(incoming)).await),
         _ => None,
@@ -307,7 +309,7 @@ async fn serve_stream(
             let error = ServiceError::Invalid { reason: error.to_string() };
             return answer(&mut send, Err(error), STREAM_TIMEOUT).await;
         }
-        // The caller gave up, or its connection is gone.
+        // The caller cancelled the request, the request timed out, or the connection was lost.
         Ok(Err(ReadFrameError::Stream(_))) | Err(_) => {
             let _ = reader.stream().stop(STREAM_GIVEN_UP);
             let _ = send.reset(STREAM_GIVEN_UP);
@@ -323,12 +325,12 @@ async fn serve_stream(
     }
     answer(&mut send, result, STREAM_TIMEOUT).await;
     if *drain.borrow() {
-        // Closing the connection would drop what the peer has not acknowledged.
+        // Closing the connection would discard the data that the peer has not acknowledged yet.
         let _ = tokio::time::timeout(STREAM_TIMEOUT, send.stopped()).await;
     }
 }
 
-/// A request, or the refusal of one whose peer may not make it (its data is not read).
+/// Reads a request. If the peer's role may not use the service, returns the rejection without reading the body.
 async fn read_request(
     reader: &mut FrameReader,
     caller: &Caller,

@@ -1,6 +1,6 @@
-//! The UDP socket below an endpoint: large buffers, batches that Linux really sends, and, on a
-//! client's connected socket, notice of "port unreachable", so that a killed server is noticed in a
-//! round trip instead of an idle timeout. It decides nothing: the link that owns the socket does.
+//! The UDP socket of an endpoint. It uses large buffers and limits batches to a size that Linux accepts. A client's
+//! connected socket also reports "port unreachable" errors, so that a killed server is detected within one round trip
+//! instead of an idle timeout. The link that owns the socket decides how to react.
 
 use std::fmt;
 use std::future::Future;
@@ -28,15 +28,15 @@ pub(super) struct TunedSocket {
 }
 
 impl TunedSocket {
-    /// A server's socket.
+    /// Creates a server's socket.
     pub(super) fn bind(address: SocketAddr, tuning: &Tuning) -> io::Result<Arc<Self>> {
         let socket = open(address, tuning)?;
         socket.bind(&address.into())?;
         Self::wrap(socket, tuning, Arc::default())
     }
 
-    /// A client's socket, which receives from `server` only and learns when its port is closed: `unreachable` is
-    /// notified (with a permit kept) when the peer's machine says that nobody listens.
+    /// Creates a client's socket, which receives packets only from `server`. When the server's machine reports that the
+    /// port is closed, the socket notifies `unreachable`. The notification is stored if no task is waiting for it.
     pub(super) fn connect(server: SocketAddr, tuning: &Tuning, unreachable: Arc<Notify>) -> io::Result<Arc<Self>> {
         let socket = open(server, tuning)?;
         socket.bind(&any_address(server).into())?;
@@ -48,7 +48,7 @@ impl TunedSocket {
         let socket: std::net::UdpSocket = socket.into();
         socket.set_nonblocking(true)?;
         let state = UdpSocketState::new((&socket).into())?;
-        // quinn sizes its receive buffers by this.
+        // quinn uses this value to size its receive buffers.
         let receive_segments = tuning.receive_segments().min(state.gro_segments());
         Ok(Arc::new(Self {
             io: tokio::net::UdpSocket::from_std(socket)?,
@@ -73,14 +73,14 @@ fn any_address(server: SocketAddr) -> SocketAddr {
     }
 }
 
-/// The address of this machine from which packets to a server leave now. Sends none.
+/// Returns the source address of the current route to a server. No packet is sent.
 pub(super) fn address_towards(server: SocketAddr) -> io::Result<IpAddr> {
     let socket = std::net::UdpSocket::bind(any_address(server))?;
     socket.connect(server)?;
     Ok(socket.local_addr()?.ip())
 }
 
-/// Bytes of receive buffer that a socket of this process gets, of those wished for.
+/// Returns the size of the receive buffer that the kernel grants when this process requests the configured size.
 pub(super) fn granted_buffer_bytes(tuning: &Tuning) -> io::Result<usize> {
     let socket = open((Ipv4Addr::LOCALHOST, 0).into(), tuning)?;
     // Linux doubles the size for its own bookkeeping, and reports that.
@@ -92,7 +92,7 @@ fn open(address: SocketAddr, tuning: &Tuning) -> io::Result<Socket> {
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
     }
-    // Beyond net.core.[rw]mem_max only root may go; the kernel cuts what others ask for.
+    // Only root may exceed net.core.[rw]mem_max. For other users, the kernel caps the requested size.
     let bytes = tuning.socket_buffer_bytes;
     if rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, bytes).is_err() {
         socket.set_recv_buffer_size(bytes)?;
@@ -112,7 +112,7 @@ impl AsyncUdpSocket for TunedSocket {
         self.io.try_io(Interest::WRITABLE, || match self.state.try_send((&self.io).into(), transmit) {
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(e),
             Err(e) => {
-                // The packet is lost, which QUIC repairs. EMSGSIZE answers a probe of the MTU.
+                // The packet is lost, and QUIC recovers from that. EMSGSIZE is the result of an oversized MTU probe.
                 self.note(&e);
                 tracing::trace!(destination = %transmit.destination, error = %e, "UDP send failed");
                 Ok(())
@@ -131,7 +131,7 @@ impl AsyncUdpSocket for TunedSocket {
             ready!(self.io.poll_recv_ready(cx))?;
             match self.io.try_io(Interest::READABLE, || self.state.recv((&self.io).into(), bufs, meta)) {
                 Ok(received) => return Poll::Ready(Ok(received)),
-                // An error of the socket is one packet's fate, never the endpoint's end.
+                // A socket error affects only one packet and must never shut down the endpoint.
                 Err(e) => self.note(&e),
             }
         }
@@ -162,7 +162,7 @@ impl fmt::Debug for TunedSocket {
 
 type Writable = Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>;
 
-/// Waits until the socket takes packets again; each waiting task has its own.
+/// Waits until the socket is writable again. Each waiting task has its own poller.
 struct Poller {
     socket: Arc<TunedSocket>,
     waiting: Option<Writable>,

@@ -1,6 +1,6 @@
-//! Frames on a QUIC stream: writing whole ones, reading whole ones. Data is copied once on the way
-//! in (from packets into one buffer) and not at all on the way out. It bounds sizes and silence; the callers bound
-//! time.
+//! Reads and writes complete frames on a QUIC stream. Incoming data is copied once, from the packets into one buffer,
+//! and outgoing payloads are not copied. This module limits sizes and periods of inactivity, and its callers limit the
+//! total time.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use quinn::{ReadError, RecvStream, SendStream, WriteError};
 use crate::transport::answering::payload_bytes;
 use crate::transport::frame::{ANSWER_BYTES, AnswerFrame, FrameError, REQUEST_BYTES, RequestFrame, Status};
 
-/// Packets taken from the connection under one lock.
+/// The maximum number of chunks that are read from the connection per acquisition of its lock.
 const CHUNKS: usize = 32;
-/// A message up to this size, in bytes, is copied behind the fixed header to be sent as one piece.
+/// A message up to this size, in bytes, is appended to the fixed header so that both are sent as one buffer.
 const JOIN_BYTES: usize = 4 << 10;
 
-/// Why no frame could be read.
+/// The reason why a frame could not be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadFrameError {
-    /// The stream or connection broke.
+    /// The stream or the connection failed.
     #[error(transparent)]
     Stream(#[from] ReadError),
-    /// What came is no frame.
+    /// The received data is not a valid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
 }
@@ -33,7 +33,7 @@ pub(super) struct FrameReader {
     next: usize,
     filled: usize,
     received: usize,
-    /// Longest wait for the next bytes.
+    /// The maximum time to wait for the next bytes.
     silence: Duration,
 }
 
@@ -42,7 +42,7 @@ impl FrameReader {
         Self { stream, chunks: std::array::from_fn(|_| Bytes::new()), next: 0, filled: 0, received: 0, silence }
     }
 
-    /// The stream, to stop it.
+    /// Returns the underlying stream, so that the caller can stop it.
     pub(super) fn stream(&mut self) -> &mut RecvStream {
         &mut self.stream
     }
@@ -59,7 +59,7 @@ impl FrameReader {
         Ok(AnswerFrame::decode(&fixed)?)
     }
 
-    /// Message and payload, after which the stream must end.
+    /// Reads the message and the payload. Fails if the stream does not end after them.
     pub(super) async fn body(&mut self, header: usize, payload: usize) -> Result<(Bytes, Bytes), ReadFrameError> {
         let header = self.take(header).await?;
         let payload = self.take(payload).await?;
@@ -71,7 +71,8 @@ impl FrameReader {
     }
 
     async fn take(&mut self, bytes: usize) -> Result<Bytes, ReadFrameError> {
-        // The frame's limits were checked; untouched pages of a large buffer cost nothing.
+        // The size was checked against the frame limits. The pages of a large buffer use no memory until they are
+        // written.
         let mut out = BytesMut::with_capacity(bytes);
         while out.len() < bytes {
             let piece = self.piece(bytes - out.len()).await?;
@@ -90,7 +91,7 @@ impl FrameReader {
         Ok(())
     }
 
-    /// Between 1 and `most` bytes.
+    /// Reads at least one byte and at most `most` bytes.
     async fn piece(&mut self, most: usize) -> Result<Bytes, ReadFrameError> {
         if !self.more().await? {
             return Err(FrameError::Length { have: self.received, want: self.received + most }.into());
@@ -101,7 +102,7 @@ impl FrameReader {
         Ok(piece)
     }
 
-    /// Waits until there is a byte; false at the end of the stream.
+    /// Waits until at least one byte is available. Returns false at the end of the stream.
     async fn more(&mut self) -> Result<bool, ReadError> {
         loop {
             while self.next < self.filled {
@@ -112,7 +113,7 @@ impl FrameReader {
                 self.next += 1;
             }
             let chunks = tokio::time::timeout(self.silence, self.stream.read_chunks(&mut self.chunks)).await;
-            // A stream that is silent for too long counts as closed.
+            // A stream that is inactive for too long is treated as closed.
             match chunks.unwrap_or(Err(ReadError::ClosedStream))? {
                 None => return Ok(false),
                 Some(filled) => (self.next, self.filled) = (0, filled),
@@ -121,13 +122,13 @@ impl FrameReader {
     }
 }
 
-/// Why a frame was not written.
+/// The reason why a frame could not be written.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteFrameError {
-    /// The stream or connection broke.
+    /// The stream or the connection failed.
     #[error(transparent)]
     Stream(#[from] WriteError),
-    /// It is too large.
+    /// The frame is too large.
     #[error(transparent)]
     Frame(#[from] FrameError),
 }
@@ -142,7 +143,7 @@ pub(super) async fn write_request(
     write(stream, &frame.encode()?, header, payload).await
 }
 
-/// Writes an answer and ends the stream.
+/// Writes a response and ends the stream.
 pub(super) async fn write_answer(
     stream: &mut SendStream,
     status: Status,
@@ -171,7 +172,7 @@ async fn write(
     }
     pieces.extend(payload.iter().filter(|piece| !piece.is_empty()).cloned());
     stream.write_all_chunks(&mut pieces).await?;
-    // Fails only if the stream was finished or reset before, and it was not.
+    // This fails only if the stream has already been finished or reset, which is not the case here.
     let _ = stream.finish();
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Settings of QUIC for the network that it runs on: a data centre or a loopback, not the internet.
-//! Figures and the measurements behind them: `docs/design/transport.md`.
+//! QUIC settings, tuned for data center networks and the loopback interface rather than the internet.
+//! `docs/design/transport.md` lists the values and the measurements that justify them.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,51 +11,51 @@ use quinn::congestion::CubicConfig;
 use quinn::crypto::HmacKey;
 use quinn::{AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 
-/// Largest UDP payload over IPv4, in bytes; Linux refuses a larger GSO batch as well.
+/// The largest UDP payload over IPv4, in bytes. Linux also rejects a GSO batch that is larger than this.
 pub(super) const MAX_BATCH_BYTES: usize = 65_507;
 /// The smallest packet size that QUIC allows, in bytes; every network carries it.
 const SMALLEST_MTU_BYTES: u16 = 1200;
-/// Socket buffers below this, in bytes, hold too few packets of the largest size.
+/// Socket buffers smaller than this, in bytes, hold too few packets of the maximum size.
 const LARGE_PACKETS_NEED_BYTES: usize = 1 << 20;
-/// Packets on a loopback with small socket buffers, in bytes.
+/// The packet size on the loopback interface when socket buffers are small, in bytes.
 const MODEST_LOOPBACK_MTU_BYTES: u16 = 6500;
-/// Requests that a peer may have under way on one connection.
+/// The maximum number of concurrent requests on one connection.
 const MAX_STREAMS: u32 = 4096;
-/// Unacknowledged bytes of one stream: a whole largest payload and its message.
+/// The flow control window of one stream, in bytes. It equals the maximum payload size.
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
-/// Unacknowledged bytes of one connection.
+/// The flow control window of one connection, in bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
-/// Bytes in flight before the first acknowledgement on a loopback: at most this, and half a socket buffer.
+/// The initial congestion window on the loopback interface, in bytes. It is also limited to half a socket buffer.
 const LOOPBACK_INITIAL_WINDOW_BYTES: usize = 1 << 20;
-/// The same on a network. It doubles with each round trip; several connections begin at once, and a thin link drops what
-/// its queue does not hold.
+/// The initial congestion window on a network, in bytes. It is small because it doubles with each round trip, several
+/// connections start at once, and a low-bandwidth link drops the packets that do not fit into its queue.
 const NETWORK_INITIAL_WINDOW_BYTES: usize = 64 << 10;
 
-/// What may be chosen; the default is what was measured best.
+/// The configurable QUIC parameters. The defaults are the values that performed best in measurements.
 #[derive(Clone, Debug)]
 pub struct Tuning {
-    /// UDP payload of a packet over a loopback, in bytes; used from the first packet on. Less if the
-    /// kernel grants small socket buffers only.
+    /// The UDP payload size on the loopback interface, in bytes, which is used from the first packet on. It is reduced
+    /// if the kernel grants only small socket buffers.
     pub loopback_mtu_bytes: u16,
-    /// Largest UDP payload over a network, in bytes. It is searched for upwards from 1200 (RFC 8899),
-    /// so a smaller path MTU costs a few lost probes only.
+    /// The maximum UDP payload size on a network, in bytes. MTU discovery probes upwards from 1200 bytes (RFC 8899), so
+    /// a smaller path MTU costs only a few lost probes.
     pub network_mtu_bytes: u16,
-    /// Give the kernel batches of packets (UDP GSO). A batch is kept below 64 KiB, because Linux
-    /// refuses a larger one and quinn-udp takes that for sent.
+    /// Whether to pass packets to the kernel in batches (UDP GSO). A batch is kept below 64 KiB, because Linux rejects
+    /// a larger batch and quinn-udp treats the rejected batch as sent.
     pub segmentation_offload: bool,
-    /// Bound of a handshake, both sides.
+    /// The timeout of a handshake, on both the client and the server.
     pub connect_timeout: Duration,
-    /// After a failed connect, calls to the same server fail at once for this long.
+    /// After a failed connection attempt, calls to the same server fail immediately for this long.
     pub back_off: Duration,
     /// A connection is dead after this long without a packet from the peer.
     pub idle_timeout: Duration,
-    /// The client asks for a sign of life this often.
+    /// The interval at which the connecting side sends keep-alive packets.
     pub keep_alive: Duration,
     /// A connection without requests is closed after this long.
     pub unused_timeout: Duration,
-    /// Connections to one server for file data.
+    /// The number of connections per server for file data.
     pub bulk_connections: u8,
-    /// Bytes of socket buffers, each direction; less if the kernel allows less.
+    /// The size of the socket's send buffer and of its receive buffer, in bytes. The kernel may grant less.
     pub socket_buffer_bytes: usize,
 }
 
@@ -71,7 +71,7 @@ impl Default for Tuning {
             idle_timeout: Duration::from_secs(2),
             keep_alive: Duration::from_millis(400),
             unused_timeout: Duration::from_secs(60),
-            // At most four.
+            // The value is at most four, so the cast is safe.
             bulk_connections: (cores / 2).clamp(1, 4) as u8,
             socket_buffer_bytes: 4 << 20,
         }
@@ -79,7 +79,7 @@ impl Default for Tuning {
 }
 
 impl Tuning {
-    /// These wishes, cut down to what the kernel grants.
+    /// Returns these settings, reduced to fit the socket buffer size that the kernel grants.
     pub(super) fn settled(mut self, granted_buffer_bytes: usize) -> Self {
         self.socket_buffer_bytes = self.socket_buffer_bytes.min(granted_buffer_bytes);
         if self.socket_buffer_bytes < LARGE_PACKETS_NEED_BYTES {
@@ -94,26 +94,26 @@ impl Tuning {
         self.loopback_mtu_bytes.max(self.network_mtu_bytes)
     }
 
-    /// Packets in one system call, for connections that use batches (see [`Self::batches`]).
+    /// Returns the maximum number of packets per system call, for connections that use batches (see [`Self::batches`]).
     pub(super) fn max_segments(&self) -> usize {
         let batched = [self.loopback_mtu_bytes, self.network_mtu_bytes].into_iter().filter(|mtu| self.batches(*mtu));
         batched.map(|mtu| MAX_BATCH_BYTES / usize::from(mtu)).min().unwrap_or(1)
     }
 
-    /// Whether packets of this size are worth batches: at least two must fit.
+    /// Returns whether packets of this size are sent in batches, which requires that at least two fit into a batch.
     fn batches(&self, mtu: u16) -> bool {
         self.segmentation_offload && usize::from(mtu) <= MAX_BATCH_BYTES / 2
     }
 
-    /// Packets that the kernel may hand over as one; a batch never has more than 64 KiB.
+    /// Returns the maximum number of packets that the kernel may deliver in one batch. A batch never exceeds 64 KiB.
     pub(super) fn receive_segments(&self) -> usize {
         MAX_BATCH_BYTES.div_ceil(usize::from(self.largest_mtu())) + 1
     }
 
     pub(super) fn endpoint(&self, reset_key: Arc<dyn HmacKey>) -> EndpointConfig {
         let mut config = EndpointConfig::new(reset_key);
-        // Without this, the peer may not send more than 1472 bytes a packet. Cannot fail: the
-        // smallest valid value is 1200.
+        // Without this setting, the peer may not send more than 1472 bytes per packet. The call cannot fail, because
+        // the value is at least the minimum of 1200.
         let _ = config.max_udp_payload_size(self.largest_mtu());
         config.cid_generator(|| Box::new(RandomConnectionIds));
         config.min_reset_interval(Duration::from_millis(5));
@@ -152,7 +152,7 @@ impl Tuning {
             .datagram_receive_buffer_size(None)
             .max_idle_timeout(IdleTimeout::try_from(self.idle_timeout).ok())
             .keep_alive_interval(client.then_some(self.keep_alive));
-        // The loss of a packet between programs of one machine is a full buffer.
+        // Between processes on one machine, a lost packet always means that a buffer is full.
         if peer.is_loopback() {
             config.congestion_controller_factory(Arc::new(congestion));
         } else {

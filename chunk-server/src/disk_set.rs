@@ -137,7 +137,10 @@ impl DiskSet {
     pub fn close(&self) {
         for store in self.slots.iter().filter_map(DiskSlot::store).filter(|store| store.failure().is_none()) {
             if let Err(error) = store.flush_index() {
-                tracing::warn!(disk = %store.uuid(), %error, "cannot make the index durable; the next start reads more");
+                tracing::warn!(
+                    disk = %store.uuid(), %error,
+                    "cannot make the index durable; the next start will have to scan more data"
+                );
             }
         }
     }
@@ -180,7 +183,7 @@ impl DiskSlot {
         *self.state.write() = match opened {
             Ok(store) => SlotState::Open { store, folder },
             Err(reason) => {
-                tracing::error!(disk = %self.uuid, %reason, "disk cannot be opened; the server goes on without it");
+                tracing::error!(disk = %self.uuid, %reason, "disk cannot be opened; the server continues without it");
                 SlotState::Failed { reason, folder }
             }
         };
@@ -197,7 +200,7 @@ impl DiskSlot {
             // This process holds no locked directory for the disk, so it cannot reopen it.
             other => return *self.state.write() = other,
         };
-        tracing::info!(disk = %self.uuid, "a disk that has failed is opened again");
+        tracing::info!(disk = %self.uuid, "reopening a failed disk");
         self.open(DiskState::Present(folder), options, &Progress::default());
     }
 
@@ -245,7 +248,9 @@ impl DiskSlot {
         }
         let failure = match &*self.state.read() {
             SlotState::Failed { reason, .. } => reason.clone(),
-            _ => "its index is being built anew, which takes a long time; it serves afterwards".to_owned(),
+            _ =>
+                "the disk's index is being rebuilt, which takes a long time; the disk serves requests \
+                 afterwards".to_owned(),
         };
         StoreReport {
             capacity_bytes: self.capacity_bytes,

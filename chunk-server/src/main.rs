@@ -77,8 +77,8 @@ fn start() -> anyhow::Result<()> {
 
 async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     // Install the signal handlers before any slow step, so that no signal is lost.
-    let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?;
+    let mut terminate = signal(SignalKind::terminate()).context("cannot install the handler for SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the handler for SIGINT")?;
     let stop = async {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -99,7 +99,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     anyhow::ensure!(
         peer.role == Role::Chunk && peer.name == config.name,
         Misconfigured(format!(
-            "the certificate is for {} {}, not for chunk {}: give this server its own with `cairnctl`",
+            "the certificate is for {} {}, not for chunk {}: issue a certificate for this server with `cairnctl`",
             peer.role.as_str(),
             peer.name,
             config.name
@@ -123,7 +123,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     let known = folder.take_disks();
     let mut opening = Opening::begin(known, options).await.context("cannot open the disks")?;
     let Some(disks) = opening.serving(&mut stop).await.context("cannot open the disks")? else {
-        tracing::info!("stopped before the disks were open; the next start goes on from here");
+        tracing::info!("stopped before the disks were open; recovery resumes at the next start");
         return Ok(());
     };
     let transport = Arc::new(QuicTransport::new(&identity)?);
@@ -151,7 +151,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     reopening.abort();
     server.stop().await;
     transport.close();
-    opening.stop().await.context("cannot end the opening of disks")?;
+    opening.stop().await.context("cannot stop opening the disks")?;
     // Repair tasks may still hold references to stores. A store also flushes its index when its last reference is
     // dropped.
     tokio::task::spawn_blocking(move || disks.close()).await.context("cannot close the disks")?;

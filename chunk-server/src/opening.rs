@@ -60,7 +60,9 @@ impl Opening {
                 () = &mut stop, if !progress.is_stopped() => progress.stop(),
                 _ = look.tick() => {
                     if !progress.is_stopped() && suffice(disks.slots(), begun.elapsed()) {
-                        tracing::warn!("not all disks are open yet: the others serve meanwhile");
+                        tracing::warn!(
+                            "not all disks are open yet; serving requests from the open disks in the meantime"
+                        );
                         return Ok(Some(disks));
                     }
                 }
@@ -109,7 +111,7 @@ impl Notice {
             return None;
         }
         let percent = (done * 100).checked_div(total).unwrap_or(0).min(100);
-        Some(format!("Opening disks: {percent} % of {} MiB that the indexes do not know are read", total >> 20))
+        Some(format!("Opening disks: scanned {percent} % of {} MiB of unindexed data", total >> 20))
     }
 }
 

@@ -46,7 +46,7 @@ pub enum ServerError {
     #[error(transparent)]
     Leader(#[from] LeaderError),
     /// Other machines could not reach the server at its listen address.
-    #[error("`listen` is {0}, where no other server can reach this one: write the address of this machine")]
+    #[error("`listen` is {0}, where no other server can reach this one: set it to the address of this machine")]
     Unreachable(SocketAddr),
 }
 
@@ -92,7 +92,10 @@ impl ChunkServer {
             Ok((reading, writing))
         });
         let local_mounts = local_mounts.inspect_err(|error| {
-            tracing::warn!(%address, %error, "mounts of this machine read and write over the network, too");
+            tracing::warn!(
+                %address, %error,
+                "cannot set up local access; clients on this machine will read and write over the network"
+            );
         });
         let introduction = Introduction {
             incarnation: settings.incarnation,
@@ -127,11 +130,12 @@ impl ChunkServer {
         let (registered, disks) = (self.registered.clone(), self.disks.clone());
         move || {
             if !disks.slots().iter().filter_map(DiskSlot::store).any(|store| store.failure().is_none()) {
-                return Err("no disk is usable: each has failed or is being opened".to_owned());
+                return Err("no disk is usable: every disk has failed or is still being opened".to_owned());
             }
             if !*registered.borrow() {
                 return Err(
-                    "this server is not registered: no metadata leader answers, or it refuses the server".to_owned()
+                    "this server is not registered: no metadata leader responds, or the leader refuses this \
+                     server".to_owned()
                 );
             }
             Ok(())

@@ -275,5 +275,5 @@ impl Backend for Cluster {
 
 /// Returns the error for a response whose type does not match its request.
 pub(crate) fn unexpected(what: &str) -> ClientError {
-    ClientError::Protocol { reason: format!("the metadata server answered {what} with something else") }
+    ClientError::Protocol { reason: format!("the metadata server sent an unexpected response to {what}") }
 }

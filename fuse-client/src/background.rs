@@ -29,7 +29,7 @@ pub fn start(mut command: Command, log: OwnedFd, shown_log: &str) -> Result<u32,
         None if said.is_empty() => {
             let ended = child.wait().map_or_else(|error| error.to_string(), |status| status.to_string());
             let more = read.and_then(Result::err).map(|error| format!(" ({error})")).unwrap_or_default();
-            Err(format!("cairn-mount has ended without a word, {ended}{more}: see its log, {shown_log}"))
+            Err(format!("cairn-mount exited without an error message ({ended}){more}; see its log: {shown_log}"))
         }
         None => Err(said.trim_end().to_owned()),
     }

@@ -14,13 +14,17 @@ use cairn_common::protocol::metadata::{NodeKind, Query, QueryResult};
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
     /// The directory does not exist.
-    #[error("the cluster has no folder {}: make it on a mount of the whole cluster, or mount another one", path.display())]
+    #[error(
+        "the cluster has no directory {}: create it through a mount of the whole file system, or mount another \
+         directory", path.display())]
     Absent {
         /// The path up to the component that is missing.
         path: PathBuf,
     },
     /// A component of the path is not a directory.
-    #[error("{} is {is} in the cluster: only a folder can be the root of a mount, and symlinks are not followed", path.display())]
+    #[error(
+        "{} is {is} in the cluster: only a directory can be the root of a mount, and symlinks are not \
+         followed", path.display())]
     NoFolder {
         /// The path up to that component.
         path: PathBuf,
@@ -48,13 +52,13 @@ pub(crate) async fn find(metadata: &MetadataClient, folder: &Path) -> Result<Ino
         found = match metadata.query(RequestId::random(), query, false).await?.result {
             Ok(QueryResult::Attributes(there)) if there.kind == NodeKind::Directory => there.inode,
             Ok(QueryResult::Attributes(there)) => {
-                let is = if there.kind == NodeKind::Symlink { "a symlink" } else { "no folder" };
+                let is = if there.kind == NodeKind::Symlink { "a symlink" } else { "not a directory" };
                 return Err(FolderError::NoFolder { path, is });
             }
             Err(FsError::NotFound) => return Err(FolderError::Absent { path }),
             Err(error) => return Err(ClientError::Fs(error).into()),
             Ok(other) => {
-                let reason = format!("a lookup was answered with {other:?}");
+                let reason = format!("unexpected response to a lookup: {other:?}");
                 return Err(ClientError::Protocol { reason }.into());
             }
         };

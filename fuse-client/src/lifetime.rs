@@ -71,7 +71,7 @@ impl Lifetime {
 
     fn say(&mut self, text: &str) {
         if let Err(error) = self.file.write_all(text.as_bytes()) {
-            tracing::debug!(%error, "whoever unmounts does not hear how it ends");
+            tracing::debug!(%error, "cannot report the shutdown status to the unmount helper");
         }
     }
 
@@ -148,7 +148,7 @@ impl Server {
         }
         match self.said().trim_start_matches(ENDS) {
             STORED => Ended::Stored,
-            "" => Ended::Lost("its process was gone before it had stored everything".to_owned()),
+            "" => Ended::Lost("the client exited before it had stored all changes".to_owned()),
             lost => Ended::Lost(lost.to_owned()),
         }
     }
@@ -181,7 +181,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (lifetime, server) = pair(&folder);
         drop(lifetime);
-        assert!(matches!(server.wait(LOOK), Ended::Lost(why) if why.contains("was gone")));
+        assert!(matches!(server.wait(LOOK), Ended::Lost(why) if why.contains("exited before")));
     }
 
     #[test]

@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     let mut waiting = match Waiting::for_this_program(arguments.in_background) {
         Ok(waiting) => waiting,
         Err(error) => {
-            telemetry::print_error(format!("cairn-mount: it cannot go into the background: {error}"));
+            telemetry::print_error(format!("cairn-mount: cannot run in the background: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => {
             telemetry::init("cairn-mount", "?");
-            tracing::error!(%error, "no threads");
+            tracing::error!(%error, "cannot start threads");
             return ExitCode::FAILURE;
         }
     };
@@ -154,7 +154,10 @@ async fn run(
     tracing::info!(path = %mount_point.display(), "mounted");
     match mounted.device().map(Lifetime::begin).transpose() {
         Ok(begun) => *lifetime = begun,
-        Err(error) => tracing::debug!(%error, "umount will not wait until everything is stored"),
+        Err(error) => tracing::debug!(
+            %error,
+            "cannot create the status file for umount; umount will not wait until all changes are stored"
+        ),
     }
     let remounts = tokio::spawn(remounts::follow(mount_point.clone(), serving.clone()));
     service_notify::ready();
@@ -167,7 +170,7 @@ async fn run(
     let end = match waiting.serves() {
         Ok(()) => wait_for_the_end(&mounted).await?,
         Err(error) => {
-            tracing::warn!(%error, "whoever has started it does not wait any more");
+            tracing::warn!(%error, "the process that started the client is no longer waiting; unmounting");
             End::Signal
         }
     };
@@ -185,7 +188,7 @@ async fn run(
     if let Some(reason) = fault {
         let shown = mount_point.display();
         return Err(anyhow!(
-            "the mount at {shown} has ended by a fault: {reason}; to mount again by hand, run 'umount -l {shown}' first"
+            "the mount at {shown} has failed: {reason}; to mount it again manually, run 'umount -l {shown}' first"
         ));
     }
     let lost_bytes = stored.err().map_or(0, |unstored| unstored.bytes);
@@ -246,7 +249,7 @@ async fn end_mount(mounted: Mounted, end: End) -> Option<String> {
             // The unmount may itself wait until the client has accepted the kernel's dirty pages.
             let unmount = tokio::task::spawn_blocking(move || mounted.unmount());
             if tokio::time::timeout(UNMOUNT_TIMEOUT, unmount).await.is_err() {
-                tracing::warn!("the kernel has not unmounted it yet");
+                tracing::warn!("the kernel has not completed the unmount yet");
             }
             None
         }

@@ -354,7 +354,7 @@ impl Drop for Sending<'_> {
             self.log.progress.send_replace(state.progress);
             self.batch.len() + state.waiting.drain(..).count()
         };
-        tracing::error!(operations = lost, "changes that programs have made could not be stored and are lost");
+        tracing::error!(operations = lost, "changes that applications have made could not be stored and are lost");
     }
 }
 

@@ -91,7 +91,7 @@ pub async fn outlive<T: Send + 'static, U: Future<Output = ()> + Send + 'static>
 ) -> Result<T, ClientError> {
     let (answer_to, answer) = oneshot::channel();
     begin_here(what, answer_within(bound.into(), what, call, |result| answer_to.send(result), undo));
-    answer.await.unwrap_or_else(|_| Err(ClientError::Protocol { reason: format!("{what}: the call has panicked") }))
+    answer.await.unwrap_or_else(|_| Err(ClientError::Protocol { reason: format!("{what}: the call panicked") }))
 }
 
 /// Runs a task on this thread until it first has to wait, and then moves it to the current runtime. Switching to the
@@ -133,7 +133,7 @@ pub async fn end_within<T>(bound: Bound, what: &'static str, call: impl Future<O
 }
 
 fn timed_out(what: &'static str, waited: Duration) -> ClientError {
-    ClientError::TimedOut { what, waited, tried: "the bound of the call is over".to_owned() }
+    ClientError::TimedOut { what, waited, tried: "the call's timeout expired".to_owned() }
 }
 
 /// Does nothing. This is the `undo` function for calls whose result does not need to be undone.

@@ -159,7 +159,10 @@ impl Connector {
             let (successor, leftovers) = loop {
                 match self.succeed(&lost).await {
                     Ok(successor) => break successor,
-                    Err(error) => tracing::error!(%error, again_in = ?pause, "no new session yet: every call waits"),
+                    Err(error) => tracing::error!(
+                        %error, again_in = ?pause,
+                        "no new session yet; all calls wait until the client has opened one"
+                    ),
                 }
                 tokio::time::sleep(pause).await;
                 pause = (2 * pause).min(PAUSES.1);

@@ -304,7 +304,7 @@ impl Committer {
         self.shared.sync_times.add(now, took);
         metrics::histogram!(metric_names::CHUNK_FDATASYNC_SECONDS).record(took.as_secs_f64());
         if self.folder_is_dirty {
-            self.shared.segments.disk().sync_folder().map_err(|error| disk("fsync of the folder", &error))?;
+            self.shared.segments.disk().sync_folder().map_err(|error| disk("fsync of the segment directory", &error))?;
             self.folder_is_dirty = false;
         }
         active.end += bytes;
@@ -337,7 +337,10 @@ impl Committer {
             if let Some(full) = self.active.take() {
                 // This only releases the unused space after the last record, so a failure is harmless.
                 if let Err(error) = full.file.truncate(full.end) {
-                    tracing::warn!(segment = %full.segment, %error, "cannot give reserved space back");
+                    tracing::warn!(
+                        segment = %full.segment, %error,
+                        "cannot release the preallocated space of a segment"
+                    );
                 }
             }
             let segment = SegmentId(self.last_segment.0 + 1);
@@ -358,7 +361,7 @@ impl Committer {
             let step = want.min(limit);
             // Preallocation is optional. It fails on nearly full disks and on file systems that do not support it.
             if let Err(error) = active.file.reserve(active.end, step) {
-                tracing::debug!(segment = %active.segment, %error, "cannot reserve space");
+                tracing::debug!(segment = %active.segment, %error, "cannot preallocate space for a segment");
             }
             active.reserved = active.end + step;
         }
@@ -374,7 +377,7 @@ impl Committer {
                     active.written = active.end;
                     Failure::Full
                 }
-                Err(error) => disk("cut of a segment after a full disk", &error),
+                Err(error) => disk("truncation of a segment on a full disk", &error),
             }
         } else {
             disk("write to a segment", error)

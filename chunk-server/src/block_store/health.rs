@@ -13,7 +13,7 @@ impl Health {
     /// Marks the disk as failed. Only the first reason is kept.
     pub fn fail(&self, reason: String) {
         if self.failure.set(reason.clone()).is_ok() {
-            tracing::error!(%reason, "disk failed: it takes nothing more until it is opened again");
+            tracing::error!(%reason, "disk failed; it accepts no more writes until it is reopened");
             metrics::counter!(cairn_common::telemetry::metric_names::CHUNK_DISK_FAILURES).increment(1);
         }
     }

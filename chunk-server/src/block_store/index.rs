@@ -59,19 +59,19 @@ impl Index {
             None => db.write(vec![(KEY_FORMAT.to_vec(), Some(format.to_vec()))])?,
             Some(found) if found[..] == format => {}
             Some(found) if found.first() == Some(&FORMAT_VERSION) => {
-                return Err(IndexError::Foreign("the index of another disk"));
+                return Err(IndexError::Foreign("belongs to another disk"));
             }
-            Some(_) => return Err(IndexError::Foreign("of an unknown version")),
+            Some(_) => return Err(IndexError::Foreign("has an unknown format version")),
         }
         let mut state = State::default();
         let bytes = db.get(&KEY_STATE)?;
         if let Some(bytes) = &bytes {
             (state.position, state.counters) =
-                decode_state(bytes).ok_or(IndexError::Foreign("without a readable position"))?;
+                decode_state(bytes).ok_or(IndexError::Foreign("has an unreadable position record"))?;
         }
         state.base = match db.get(&KEY_BASE)? {
             None => 0,
-            Some(bytes) => decode_base(&bytes).ok_or(IndexError::Foreign("without a readable generation"))?,
+            Some(bytes) => decode_base(&bytes).ok_or(IndexError::Foreign("has an unreadable generation record"))?,
         };
         // The state that was just read has survived a process restart, but might not yet survive a power failure.
         state.durable = Position::default();
@@ -228,7 +228,7 @@ impl Index {
             };
             ControlFlow::Continue(())
         })?;
-        if is_readable { Ok(all) } else { Err(IndexError::Foreign("without a readable usage of segments")) }
+        if is_readable { Ok(all) } else { Err(IndexError::Foreign("has an unreadable segment usage record")) }
     }
 
     /// Recomputes the segment usage from all entries. This is needed if the last release that wrote to the index did

@@ -80,7 +80,10 @@ impl RocksIndex {
         if let IndexError::Damaged(what) = &error {
             self.marked.call_once(|| {
                 if let Err(error) = durable_file::write(&self.folder.join(DAMAGE_MARK), what.as_bytes()) {
-                    tracing::warn!(%error, "cannot mark the index as damaged; delete its folder before the next start");
+                    tracing::warn!(
+                        %error,
+                        "cannot mark the index as damaged; delete the index directory before the next start"
+                    );
                 }
             });
         }

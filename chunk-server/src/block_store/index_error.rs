@@ -10,13 +10,16 @@ pub enum IndexError {
     #[error("the index cannot be used: {0}")]
     Database(String),
     /// The disk has no free space for the index.
-    #[error("there is no room for the index: {0}. Free space on this disk: it is opened again within 10 minutes")]
+    #[error(
+        "the disk has no free space for the index: {0}. Free some space on this disk; the server reopens the disk \
+         within 10 minutes"
+    )]
     Full(String),
     /// The contents of the database are corrupt.
     #[error("the index is damaged: {0}")]
     Damaged(String),
     /// The index belongs to another disk or has an unknown version.
-    #[error("the index is {0}")]
+    #[error("the index {0}")]
     Foreign(&'static str),
     /// A block's entry has a value that no release could have written.
     #[error("the index entry of {0} is unreadable")]

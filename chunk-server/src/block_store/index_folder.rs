@@ -33,8 +33,8 @@ impl IndexFolder {
                 Index::open(&self.path, disk)
             }
             Err(IndexError::Database(reason)) => Err(IndexError::Database(format!(
-                "{reason}. It may be whole, so it is kept: mend that, and it is opened again by itself. To have the index \
-                 built anew from the blocks, delete {}",
+                "{reason}. The index may be intact, so it was kept. Fix the cause, and the server reopens the disk \
+                 automatically. To rebuild the index from the blocks, delete {}",
                 self.path.display()
             ))),
             opened => opened,
@@ -50,7 +50,10 @@ impl IndexFolder {
         }
         let has_room_to_make = matches!(error, IndexError::Full(_)) && self.damaged.exists();
         if has_room_to_make {
-            tracing::warn!(folder = %self.damaged.display(), "deleting the damaged index to have room for the new one");
+            tracing::warn!(
+                folder = %self.damaged.display(),
+                "deleting the damaged index to free space for the new one"
+            );
             self.remove(&self.damaged)?;
         }
         Ok(has_room_to_make)
@@ -64,7 +67,7 @@ impl IndexFolder {
     }
 
     fn set_aside(&self, error: &IndexError) -> Result<(), IndexError> {
-        tracing::error!(%error, folder = %self.path.display(), "the index is built anew from the segments");
+        tracing::error!(%error, folder = %self.path.display(), "rebuilding the index from the segments");
         if self.damaged.exists() {
             // The failed index was itself an unfinished replacement, so delete it and keep the original.
             return self.remove(&self.path);

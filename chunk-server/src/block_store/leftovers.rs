@@ -24,7 +24,10 @@ impl Leftovers {
     pub(super) fn next(&mut self, shared: &Shared) -> Option<Vec<DeadRecord>> {
         let segment = self.segments.get_or_insert_with(|| suspects(shared)).pop()?;
         let found = walk(shared, segment).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot look for dead records; they take space until their segment is rewritten");
+            tracing::warn!(
+                %error,
+                "cannot scan a segment for dead records; they use space until the segment is rewritten"
+            );
             Vec::new()
         });
         // A recent deletion may not be durable yet, so flush the index first.

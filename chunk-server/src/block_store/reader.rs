@@ -57,7 +57,10 @@ pub(super) fn read(shared: &Shared, block: &BlockId, offset: u32, length: u32) -
             Ok(Some(found)) => return found,
             Ok(None) => None,
             Err(error) if is_shortage(&error) => {
-                tracing::error!(%block, %error, "cannot read; the block is not taken for damaged");
+                tracing::error!(
+                    %block, %error,
+                    "cannot read a block because of a resource shortage; the block is not marked as damaged"
+                );
                 return ReadOutcome::Failed;
             }
             Err(error) => Some(error),
@@ -68,7 +71,7 @@ pub(super) fn read(shared: &Shared, block: &BlockId, offset: u32, length: u32) -
             continue;
         }
         if let Some(error) = error {
-            tracing::error!(%block, segment = %entry.segment, offset = entry.offset, %error, "cannot read");
+            tracing::error!(%block, segment = %entry.segment, offset = entry.offset, %error, "cannot read a block");
         }
         shared.record_damage(*block, entry);
         return ReadOutcome::Damaged;

@@ -99,9 +99,9 @@ impl Reclaimer {
             Ok(()) => {}
             // A later call retries the work.
             Err(error) if is_shortage(&error) || error.kind() == io::ErrorKind::StorageFull => {
-                tracing::warn!(%error, "cannot give space back yet");
+                tracing::warn!(%error, "cannot reclaim space yet; will retry");
             }
-            Err(error) => shared.health.fail(format!("giving space back failed: {error}")),
+            Err(error) => shared.health.fail(format!("reclaiming space failed: {error}")),
         }
     }
 
@@ -152,7 +152,10 @@ impl Reclaimer {
         for (start, end) in ranges(&records) {
             match file.punch_hole(start, end - start) {
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                    tracing::info!("the file system knows no holes: space comes back with whole segments");
+                    tracing::info!(
+                        "the file system does not support hole punching; space is reclaimed only by removing whole \
+                         segments"
+                    );
                     self.has_no_holes = true;
                     return erase(&*file, &records);
                 }
@@ -228,7 +231,7 @@ fn remove(shared: &Shared, segment: SegmentId) -> io::Result<()> {
     }
     let returned = shared.occupancy.remove(segment);
     metrics::counter!(metric_names::CHUNK_RETURNED_BYTES).increment(returned);
-    tracing::debug!(%segment, returned, "a segment without live records is removed");
+    tracing::debug!(%segment, returned, "removed a segment that had no live records");
     Ok(())
 }
 

@@ -63,10 +63,10 @@ pub enum HeaderError {
     #[error("not a record header")]
     NotAHeader,
     /// The header is intact but has another version, so a newer release wrote it. This does not count as damage.
-    #[error("record version {0} is newer than this program")]
+    #[error("record version {0} is newer than this release supports")]
     Version(u8),
     /// The checksum matches, but a field has an invalid value.
-    #[error("record header with an impossible {0}")]
+    #[error("the record header has an invalid {0}")]
     Field(&'static str),
 }
 

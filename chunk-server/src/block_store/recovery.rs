@@ -57,12 +57,12 @@ pub enum RecoveryError {
     },
     /// The segment that contains the index's position is missing.
     #[error(
-        "segment {0} is missing, the last that the index knows: files of this disk were deleted. Give them back, or \
-         configure a new folder in place of this disk"
+        "segment {0} is missing, although it is the last segment in the index: files were deleted from this disk. \
+         Restore them, or configure a new directory in place of this disk"
     )]
     Gone(SegmentId),
     /// The server was asked to stop.
-    #[error("recovery was interrupted; it goes on at the next start")]
+    #[error("recovery was interrupted; it resumes at the next start")]
     Stopped,
 }
 
@@ -93,14 +93,16 @@ pub fn recover(
     let io = |action| move |error| RecoveryError::Io { action, error };
     let known = index.position();
     // If the previous process was killed just after creating a segment, the directory entry may not be durable yet.
-    segments.disk().sync_folder().map_err(io("cannot sync the folder"))?;
+    segments.disk().sync_folder().map_err(io("cannot sync the segment directory"))?;
     let mut all = segments.disk().list().map_err(io("cannot list segments"))?;
     let mut result = Recovered { position: known, ..Recovered::default() };
     result.damaged += blame_missing(segments, index, &all)?;
     all.retain(|segment| *segment >= known.segment);
     let mut bytes = 0;
     for segment in &all {
-        bytes += segments.file(*segment).and_then(|file| file.length()).map_err(io("cannot measure a segment"))?;
+        bytes += segments.file(*segment).and_then(|file| file.length()).map_err(io(
+            "cannot get the size of a segment"
+        ))?;
     }
     let from = if all.first() == Some(&known.segment) { known.offset } else { 0 };
     let pace = Pace::new(progress, disk, bytes.saturating_sub(from), flush_interval);
@@ -133,16 +135,19 @@ impl Recovery<'_> {
     ) -> Result<(), RecoveryError> {
         let io = |action| move |error| RecoveryError::Io { action, error };
         let file = segments.file(segment).map_err(io("cannot open a segment"))?;
-        let length = file.length().map_err(io("cannot measure a segment"))?;
+        let length = file.length().map_err(io("cannot get the size of a segment"))?;
         self.result.needs_new_segment = false;
         if length < from {
-            tracing::error!(%segment, length, known = from, "segment is shorter than the index knows");
+            tracing::error!(
+                %segment, length, known = from,
+                "a segment is shorter than the length recorded in the index"
+            );
             self.result.needs_new_segment = true;
             return Ok(());
         }
         // Settle the file before anything in it counts as durable. This also covers a truncation by an earlier recovery
         // that was killed.
-        file.settle().map_err(io("cannot read a segment anew"))?;
+        file.settle().map_err(io("cannot sync a segment and drop its cached pages"))?;
         self.result.position.segment = segment;
         self.result.position.offset = from;
         let scan = Scan { file: &*file, disk, segment };
@@ -167,11 +172,14 @@ impl Recovery<'_> {
         if is_last && length != end {
             if length > end && !is_blank(&*file, end, length).map_err(io("cannot read a segment"))? {
                 self.result.torn += 1;
-                tracing::warn!(%segment, from = end, bytes = length - end, "cutting what was never acknowledged");
+                tracing::warn!(
+                    %segment, from = end, bytes = length - end,
+                    "truncating data that was never acknowledged"
+                );
             }
             // The file is shorter than `end` if only padding is missing. It is then extended, because the next record
             // must be aligned.
-            file.truncate(end).map_err(io("cannot cut a segment"))?;
+            file.truncate(end).map_err(io("cannot truncate a segment"))?;
             file.sync_data().map_err(io("cannot sync a segment"))?;
         }
         Ok(())
@@ -271,7 +279,7 @@ impl<'a> Pace<'a> {
                 of_mib = self.total_bytes >> 20,
                 mib_per_second = (bytes_per_second / f64::from(1 << 20)) as u64,
                 seconds_left = left as u64,
-                "reading what the index does not know"
+                "scanning records that are not in the index yet"
             );
         }
         if self.progress.is_stopped() { Err(RecoveryError::Stopped) } else { Ok(()) }
@@ -296,7 +304,7 @@ fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Resul
     let missing: HashSet<SegmentId> =
         index.usage().into_keys().filter(|segment| *segment < last && all.binary_search(segment).is_err()).collect();
     let length = segments.file(last).and_then(|file| file.length());
-    let length = length.map_err(|error| RecoveryError::Io { action: "cannot measure a segment", error })?;
+    let length = length.map_err(|error| RecoveryError::Io { action: "cannot get the size of a segment", error })?;
     if missing.is_empty() && length >= end {
         return Ok(0);
     }
@@ -307,7 +315,10 @@ fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Resul
         }
         true
     })?;
-    tracing::error!(missing = missing.len(), blocks = lost.len(), "segments are missing or cut: blocks are damaged");
+    tracing::error!(
+        missing = missing.len(), blocks = lost.len(),
+        "segments are missing or truncated; marking their lost blocks as damaged"
+    );
     for changes in lost.chunks(CHANGES_AT_ONCE) {
         index.apply(changes, None)?;
     }

@@ -56,7 +56,7 @@ impl Rewriter {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot rewrite a segment; it stays");
+                    tracing::warn!(%error, "cannot rewrite a segment; keeping it");
                     self.at = None;
                     self.stuck.insert(segment, shared.index.usage_of(segment).records);
                 }

@@ -52,7 +52,7 @@ impl Found {
 #[derive(Debug, thiserror::Error)]
 pub enum ScanError {
     /// The disk failed.
-    #[error("segment {segment} cannot be read at {offset}: {error}")]
+    #[error("cannot read segment {segment} at offset {offset}: {error}")]
     Io {
         /// The segment.
         segment: SegmentId,
@@ -62,7 +62,7 @@ pub enum ScanError {
         error: io::Error,
     },
     /// A newer release, or a build with different limits, wrote the record. Nothing may be truncated or rewritten.
-    #[error("segment {segment} at {offset}: {error}; start the version of cairn-chunk that wrote it")]
+    #[error("segment {segment} at offset {offset}: {error}; start the version of cairn-chunk that wrote it")]
     Format {
         /// The segment.
         segment: SegmentId,

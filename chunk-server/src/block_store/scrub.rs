@@ -41,7 +41,7 @@ impl Scrub {
                 Ok(None) => break,
                 Err(error) => {
                     // Skip to the next segment. Any damage in this segment is detected when its blocks are read.
-                    tracing::error!(%error, "scrub cannot read");
+                    tracing::error!(%error, "the scrub cannot read a segment; skipping to the next segment");
                     self.go_to(SegmentId(self.segment.0 + 1));
                     break;
                 }
@@ -53,7 +53,7 @@ impl Scrub {
         if before != (self.segment, self.offset)
             && let Err(error) = shared.index.set_scrub_position(self.segment, self.offset)
         {
-            tracing::warn!(%error, "cannot keep the position of the scrub");
+            tracing::warn!(%error, "cannot save the position of the scrub");
         }
     }
 
@@ -95,7 +95,7 @@ impl Scrub {
             Found::Record(header, condition) => {
                 let entry = IndexEntry::of(&header, false);
                 if self.is_current(shared, &header.block, &entry) {
-                    tracing::warn!(block = %header.block, ?condition, "scrub found damage");
+                    tracing::warn!(block = %header.block, ?condition, "the scrub found damage in a block");
                     shared.record_damage(header.block, entry);
                 }
             }
@@ -133,7 +133,7 @@ impl Scrub {
             true
         });
         if let Err(error) = walk {
-            tracing::error!(%error, "scrub cannot walk the index");
+            tracing::error!(%error, "the scrub cannot read the index");
         }
         for (block, entry) in here {
             if scan.header(entry.offset)?.is_none() && self.is_current(shared, &block, &entry) {

@@ -172,7 +172,7 @@ impl DiskStore {
         let segments = Segments::new(disk);
         let recovered = recover(&segments, &index, uuid, options.index_flush_interval, progress)?;
         tracing::info!(disk = %uuid, ?recovered, blocks = index.counters().blocks, "disk is open");
-        let unmeasured = |error| StoreError::Io { action: "cannot measure", error };
+        let unmeasured = |error| StoreError::Io { action: "cannot determine the disk's space usage", error };
         let total_bytes = segments.disk().space().map_err(unmeasured)?.total_bytes;
         let options =
             if segments.disk().holes_free_space() { options } else { options.with_small_segments(total_bytes) };
@@ -180,12 +180,12 @@ impl DiskStore {
         let shared = Arc::new(Shared::new(uuid, options, segments, index, occupancy));
         let reclaimer = Arc::new(Mutex::new(Reclaimer::default()));
         let writer = start_writer(&shared, uuid, &recovered)
-            .map_err(|error| StoreError::Io { action: "cannot start the writer", error })?;
+            .map_err(|error| StoreError::Io { action: "cannot start the writer thread", error })?;
         let store = Self {
             maintenance: match options.threads {
                 Threads::Own => Some(
                     Maintenance::start(shared.clone(), reclaimer.clone(), writer.handle().clone())
-                        .map_err(|error| StoreError::Io { action: "cannot start maintenance", error })?,
+                        .map_err(|error| StoreError::Io { action: "cannot start the maintenance thread", error })?,
                 ),
                 Threads::Callers => None,
             },
@@ -258,7 +258,7 @@ impl DiskStore {
             Ok(held)
         });
         held.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot say which blocks are here");
+            tracing::error!(%error, "cannot determine which blocks this disk stores");
             nothing
         })
     }
@@ -437,7 +437,7 @@ impl Drop for DiskStore {
         if self.failure().is_none()
             && let Err(error) = self.shared.index.flush()
         {
-            tracing::error!(%error, "cannot make the index durable; the next start reads more");
+            tracing::error!(%error, "cannot make the index durable; the next start will have to scan more data");
         }
     }
 }

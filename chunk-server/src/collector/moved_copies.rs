@@ -113,7 +113,7 @@ impl MovedCopies {
             });
             match deleted {
                 Some(Ok(count)) if count > 0 => {
-                    tracing::debug!(%disk, count, "deleted copies that were moved to other disks");
+                    tracing::debug!(%disk, count, "deleted replicas that have moved to other disks");
                     store.make_deletes_durable()
                 }
                 Some(Err(error)) => Err(error),
@@ -121,7 +121,7 @@ impl MovedCopies {
             }
         };
         if let Ok(Err(error)) = blocking::run(delete).await {
-            tracing::warn!(%disk, %error, "cannot delete copies that were moved away");
+            tracing::warn!(%disk, %error, "cannot delete replicas that have moved to other disks");
         }
     }
 
@@ -160,7 +160,10 @@ impl MovedCopies {
             }
             Ok(_) => Vec::new(),
             Err(error) => {
-                tracing::debug!(%owner, %error, "an owner does not say what it has; copies stay");
+                tracing::debug!(
+                    %owner, %error,
+                    "cannot ask an owner which blocks it stores; keeping the local replicas"
+                );
                 Vec::new()
             }
         }

@@ -102,7 +102,7 @@ impl DataFolder {
             tracing::warn!(
                 disk = %line.uuid,
                 last_at = %line.path.display(),
-                "a disk is in no configured folder: the cluster makes its copies elsewhere"
+                "a known disk is not in any configured directory; the cluster recreates its replicas on other disks"
             );
         }
         if changed {
@@ -128,7 +128,7 @@ impl DataFolder {
             }
         }
         let incarnation = Incarnation::random();
-        tracing::info!(data = %data.display(), %incarnation, "formatting an empty data folder");
+        tracing::info!(data = %data.display(), %incarnation, "formatting an empty data directory");
         Ok(IdentityFile { cluster, name: name.to_owned(), incarnation, disks: Vec::new() })
     }
 
@@ -157,8 +157,8 @@ impl DataFolder {
         } else if let Some(line) = identity.disks.iter().find(|line| line.path == path) {
             // The disk is unmounted or was wiped. It is never reformatted automatically.
             let reason = format!(
-                "{} was disk {} and is not formatted: mount the disk. If it is lost, configure a new folder for its \
-                 replacement",
+                "{} used to contain disk {} but is not formatted now: mount the disk. If the disk is lost, configure a \
+                 new directory for its replacement",
                 path.display(),
                 line.uuid
             );
@@ -176,7 +176,7 @@ impl DataFolder {
             path,
             &DiskIdentity { uuid, cluster: identity.cluster, incarnation: identity.incarnation },
         )?;
-        tracing::info!(path = %path.display(), %uuid, "formatted a disk folder");
+        tracing::info!(path = %path.display(), %uuid, "formatted a disk directory");
         let stat = rustix::fs::statvfs(path).map_err(|error| FolderError::Io {
             action: "measure",
             path: path.to_path_buf(),

@@ -85,7 +85,7 @@ pub(super) fn identity_of(path: &Path) -> Result<Option<DiskIdentity>, FolderErr
     let broken = |reason: String| FolderError::Broken { path: file.clone(), reason };
     let text: Text = toml::from_str(&text).map_err(|error| broken(error.to_string()))?;
     if text.version != VERSION {
-        return Err(broken(format!("version {} is not known to this program", text.version)));
+        return Err(broken(format!("this release does not support format version {}", text.version)));
     }
     let uuid = |error: uuid::Error| broken(error.to_string());
     Ok(Some(DiskIdentity {

@@ -71,7 +71,7 @@ impl IdentityFile {
         let broken = |reason: String| FolderError::Broken { path: path.to_path_buf(), reason };
         let text: Text = toml::from_str(&text).map_err(|error| broken(error.to_string()))?;
         if text.version != VERSION {
-            return Err(broken(format!("version {} is not known to this program", text.version)));
+            return Err(broken(format!("this release does not support format version {}", text.version)));
         }
         if text.disks != text.disk.len() {
             return Err(broken(format!("it lists {} of its {} disks", text.disk.len(), text.disks)));

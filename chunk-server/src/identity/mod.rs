@@ -21,7 +21,7 @@ use cairn_common::durable_file::DurableFileError;
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
     /// Another process has locked the directory.
-    #[error("{path} is in use by another process; end that one first")]
+    #[error("{path} is in use by another process; stop that process first")]
     Locked {
         /// The directory.
         path: PathBuf,
@@ -41,8 +41,8 @@ pub enum FolderError {
     File(#[from] DurableFileError),
     /// An identity file is invalid, or is missing from a disk that contains blocks.
     #[error(
-        "{path} is broken: {reason}. Restore the file from a backup. If it is lost, empty this server's data and disk \
-         folders: the server starts as a new one, and the cluster copies its blocks again"
+        "{path} is broken: {reason}. Restore the file from a backup. If you have no backup, empty this server's data \
+         and disk directories: it then starts as a new server, and the cluster re-replicates its blocks"
     )]
     Broken {
         /// The file.
@@ -62,8 +62,8 @@ pub enum FolderError {
     },
     /// The data directory has no identity, but a disk directory contains blocks.
     #[error(
-        "{disk} holds blocks, but {data} has no identity: the data folder was lost or is not mounted. Give it back, or \
-         empty {disk} to start as a new server"
+        "{disk} contains blocks, but {data} has no identity file: the data directory was lost or is not mounted. \
+         Restore or mount it, or empty {disk} to start as a new server"
     )]
     Orphaned {
         /// The disk directory.

@@ -142,7 +142,10 @@ impl Replicator {
     fn log_failure(&self, task: &RepairTask, error: &pull::PullError) {
         let mut failure_log = self.failure_log.lock();
         if !failure_log.has_failed_before((task.block, task.disk), Instant::now()) {
-            return tracing::debug!(block = %task.block, disk = %task.disk, %error, "a repair task has failed once");
+            return tracing::debug!(
+                block = %task.block, disk = %task.disk, %error,
+                "a repair task failed for the first time"
+            );
         }
         failure_log.failures += 1;
         if failure_log.last.is_some_and(|last| last.elapsed() < FAILURE_LOG_INTERVAL) {
@@ -150,7 +153,7 @@ impl Replicator {
         }
         tracing::warn!(
             block = %task.block, disk = %task.disk, %error, failures = failure_log.failures,
-            "cannot repair; it will be tried again"
+            "cannot repair a replica; the repair will be retried"
         );
         (failure_log.last, failure_log.failures) = (Some(Instant::now()), 0);
     }

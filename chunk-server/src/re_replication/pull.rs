@@ -23,19 +23,19 @@ const SOURCE_BOUND: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PullError {
     /// The task is for a disk that this server cannot use.
-    #[error("disk {0} is not here, or failed")]
+    #[error("disk {0} is not on this server or has failed")]
     NoDisk(DiskId),
     /// According to this server's newest partition table, the disk does not own the partition.
     #[error("disk {0} does not own the partition")]
     NotOwner(DiskId),
     /// No source returned the block.
-    #[error("no source gave the block: {0}")]
+    #[error("no source returned the block: {0}")]
     NoSource(String),
     /// The disk did not store the block.
-    #[error("the disk did not store it: {0:?}")]
+    #[error("the disk did not store the block: {0:?}")]
     NotStored(PutOutcome),
     /// A blocking task of the runtime did not complete.
-    #[error("the server is ending")]
+    #[error("the server is shutting down")]
     Ending,
 }
 
@@ -74,7 +74,8 @@ impl Replicator {
                 Err(reason) => tried.push(format!("disk {source}: {reason}")),
             }
         }
-        Err(PullError::NoSource(if tried.is_empty() { "none is named".to_owned() } else { tried.join("; ") }))
+        Err(PullError::NoSource(if tried.is_empty() {
+            "the task lists no sources".to_owned() } else { tried.join("; ") }))
     }
 
     /// Fetches a block's data from a disk that stores it in `pool`, and verifies it against the block hash.
@@ -100,12 +101,13 @@ impl Replicator {
                     let prepare = move || PreparedBlock::check(block, Encoding::Plain, data.len() as u32, data);
                     cairn_common::blocking::run(prepare)
                         .await
-                        .map_err(|_| "the server is ending")?
-                        .ok_or_else(|| format!("{} ({}) sent other bytes", location.name, location.address))
+                        .map_err(|_| "the server is shutting down")?
+                        .ok_or_else(|| format!(
+                            "{} ({}) sent data that does not match the block hash", location.name, location.address))
                 }
-                other => Err(format!("{} ({}) answered {other:?}", location.name, location.address)),
+                other => Err(format!("{} ({}) responded with {other:?}", location.name, location.address)),
             },
-            _ => Err(format!("{} ({}) answered something else", location.name, location.address)),
+            _ => Err(format!("{} ({}) sent an unexpected response", location.name, location.address)),
         }
     }
 }

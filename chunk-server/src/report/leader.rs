@@ -27,7 +27,7 @@ pub enum LeaderError {
         tried: String,
     },
     /// The leader rejected the request, so retrying will not help.
-    #[error("the metadata leader refuses: {0}")]
+    #[error("the metadata leader refused the request: {0}")]
     Refused(TransportError),
     /// No addresses are configured.
     #[error("no metadata server is configured; add `metadata = [\"host:port\"]` to the configuration")]
@@ -66,7 +66,7 @@ impl MetadataLeader {
                 Ok((reply, _)) => return Ok(reply),
                 Err(error) => error,
             };
-            tracing::debug!(request = %id, %address, %error, "no answer from a metadata leader");
+            tracing::debug!(request = %id, %address, %error, "no response from a metadata leader");
             let follow_at_once = match &error {
                 TransportError::Refused { error: ServiceError::NotLeader { leader }, .. } => {
                     self.route.not_leader(address, *leader)

@@ -93,7 +93,7 @@ impl Reporter {
         loop {
             let disks = self.disks.clone();
             let Ok(disks) = cairn_common::blocking::run(move || introduce(&disks)).await else {
-                tracing::error!("cannot gather the sizes of the disks");
+                tracing::error!("cannot determine the sizes of the disks");
                 tokio::time::sleep(CHUNK_HEARTBEAT_INTERVAL).await;
                 continue;
             };
@@ -112,13 +112,13 @@ impl Reporter {
                     self.set_registered(true);
                     return node;
                 }
-                Ok(_) => tracing::error!("the metadata leader answered something else to a registration"),
+                Ok(_) => tracing::error!("the metadata leader sent an unexpected response to a registration"),
                 Err(error @ LeaderError::Refused(_)) => {
                     tracing::error!(%error, "this server is not part of the cluster");
                     tokio::time::sleep(REFUSED_PAUSE).await;
                     continue;
                 }
-                Err(error) => tracing::warn!(%error, "cannot register; trying again"),
+                Err(error) => tracing::warn!(%error, "cannot register with the cluster; retrying"),
             }
             tokio::time::sleep(CHUNK_HEARTBEAT_INTERVAL).await;
         }
@@ -135,13 +135,13 @@ impl Reporter {
             let table = self.tables.current();
             let gather = move || gather(&disks, node, incarnation, &table);
             let Ok((heartbeat, pending)) = cairn_common::blocking::run(gather).await else {
-                tracing::error!("cannot gather the state of the disks");
+                tracing::error!("cannot determine the state of the disks");
                 continue;
             };
             match self.send(heartbeat).await.inspect_err(|_| self.set_registered(false)) {
                 Ok(ChunkControlReply::Heard { table, tasks, register }) => {
                     if register {
-                        tracing::info!("the metadata leader does not know this server: registering again");
+                        tracing::info!("the metadata leader does not know this server; registering again");
                         return;
                     }
                     self.set_registered(true);
@@ -150,12 +150,12 @@ impl Reporter {
                         self.tables.announced(table).await;
                     }
                     if self.tables.current().epoch >= table && self.is_elsewhere() {
-                        tracing::warn!("another server has registered as this one: registering again");
+                        tracing::warn!("another server has registered with this server's identity; registering again");
                         return;
                     }
                     self.replicator.submit(tasks);
                 }
-                Ok(_) => tracing::error!("the metadata leader answered something else to a heartbeat"),
+                Ok(_) => tracing::error!("the metadata leader sent an unexpected response to a heartbeat"),
                 Err(error) => {
                     metrics::counter!(metric_names::CHUNK_HEARTBEAT_FAILURES).increment(1);
                     tracing::warn!(%error, "heartbeat was not answered");

@@ -90,12 +90,15 @@ impl TableKeeper {
         };
         match answer {
             Ok(ChunkControlReply::Table(Some(table))) if usable(&table) => {
-                tracing::info!(epoch = %table.epoch, rows = table.rows.len(), "new partition table");
+                tracing::info!(epoch = %table.epoch, rows = table.rows.len(), "received a new partition table");
                 let _waits_for_judgement = self.is_judging.read();
                 self.cache.install(table);
             }
             Ok(ChunkControlReply::Table(None)) => {}
-            Ok(other) => tracing::error!(answer = ?short(&other), "unexpected answer to a request for the table"),
+            Ok(other) => tracing::error!(
+                answer = ?short(&other),
+                "unexpected response to a request for the partition table"
+            ),
             Err(error) => tracing::warn!(%error, "cannot fetch the partition table"),
         }
     }

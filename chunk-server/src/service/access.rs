@@ -75,7 +75,7 @@ pub(super) async fn check(
 ) -> Result<(), ServiceError> {
     let name = &peer.name;
     let Some(need) = Need::of(peer.role, request) else {
-        let reason = format!("{name} has the role {:?}, which must not ask for this", peer.role);
+        let reason = format!("{name} has the role {:?}, which is not allowed to make this request", peer.role);
         return Err(ServiceError::Forbidden { reason });
     };
     // The gate waits for a newer list before it refuses. The refusal must still reach the peer in time.
@@ -87,7 +87,7 @@ pub(super) async fn check(
         (_, Some(_)) => {
             format!("the grant of {name} is read-only; an administrator can change it with `cairnctl grant add`")
         }
-        (_, None) => format!("{name} has no grant; an administrator can give it one with `cairnctl grant add`"),
+        (_, None) => format!("{name} has no grant; an administrator can add one with `cairnctl grant add`"),
     };
     Err(ServiceError::Forbidden { reason })
 }

@@ -49,7 +49,9 @@ impl ChunkService {
     pub(super) async fn collect(&self, collection: Collection) -> Result<Answer, ServiceError> {
         let Collection { run, newest, floor, deletes } = collection;
         if let Some(many) = deletes.iter().map(|delete| delete.blocks.len()).find(|count| *count > MAX_DELETES) {
-            return Err(ServiceError::Invalid { reason: format!("{many} deletes at once, at most {MAX_DELETES}") });
+            return Err(ServiceError::Invalid { reason: format!(
+                "the request deletes {many} replicas at once, but the limit is {MAX_DELETES}"
+            ) });
         }
         let is_meant = run == self.generations.run();
         if is_meant {
@@ -75,7 +77,9 @@ impl ChunkService {
         let limit = limit.clamp(1, MAX_INVENTORY_PAGE) as usize;
         let store = self.disks.store(disk).filter(|store| store.failure().is_none());
         let store =
-            store.ok_or_else(|| ServiceError::Internal { reason: format!("disk {disk} is not here, or failed") })?;
+            store.ok_or_else(|| ServiceError::Internal { reason: format!(
+                "disk {disk} is not on this server or has failed"
+            ) })?;
         let list = move || store.inventory(after.as_ref(), limit);
         let (records, end) = blocking::run(list)
             .await
@@ -89,7 +93,7 @@ impl ChunkService {
 fn delete(disks: &DiskSet, newest: Generation, deletes: &[DeleteReplicas]) -> Vec<bool> {
     for store in disks.slots().iter().filter_map(|slot| slot.store()) {
         if let Err(error) = store.set_base(newest) {
-            tracing::warn!(disk = %store.uuid(), %error, "cannot keep how old replicas may be");
+            tracing::warn!(disk = %store.uuid(), %error, "cannot save the base generation of the disk's replicas");
         }
     }
     let mut by_disk: BTreeMap<DiskId, Vec<(&[BlockId], Generation)>> = BTreeMap::new();

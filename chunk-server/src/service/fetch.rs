@@ -39,7 +39,8 @@ impl ChunkService {
     ) -> Result<(PutOutcome, Generation), ServiceError> {
         let unavailable = |reason: String| ServiceError::Unavailable { reason };
         let replicator =
-            self.replicator.as_ref().ok_or_else(|| unavailable("it takes no blocks from others".into()))?;
+            self.replicator.as_ref().ok_or_else(|| unavailable(
+                "this server does not fetch blocks from other servers".into()))?;
         let newest = self.generations.newest();
         let table = self.confirm_table(epoch).await?;
         let Some(store) = self.disks.store(disk) else { return Ok((PutOutcome::NoDisk, Generation(0))) };
@@ -65,6 +66,6 @@ impl ChunkService {
                 Err(reason) => tried.push(format!("disk {source}: {reason}")),
             }
         }
-        Err(unavailable(format!("nobody gives the block: {}", tried.join("; "))))
+        Err(unavailable(format!("no source returned the block: {}", tried.join("; "))))
     }
 }

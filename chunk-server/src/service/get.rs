@@ -51,7 +51,9 @@ fn read(
                 payload_bytes += data.len() + proof.len();
                 if payload_bytes > MAX_PAYLOAD_BYTES {
                     return Err(ServiceError::Invalid {
-                        reason: format!("the ranges are more than {MAX_PAYLOAD_BYTES} bytes: ask for fewer at once"),
+                        reason: format!(
+                            "the requested ranges exceed {MAX_PAYLOAD_BYTES} bytes: request fewer ranges at once"
+                        ),
                     });
                 }
                 let outcome = if data.len() == block_bytes as usize { "whole" } else { "part" };

@@ -152,7 +152,8 @@ impl ChunkService {
 impl RequestHandler for ChunkService {
     async fn handle(&self, peer: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
         if incoming.service != Service::Chunk {
-            return Err(ServiceError::Invalid { reason: "this is a chunk server".to_owned() });
+            return Err(ServiceError::Invalid { reason:
+                "this is a chunk server, but the request is for another service".to_owned() });
         }
         let (request, bound) = (incoming.request, incoming.timeout);
         let result = match tokio::time::timeout(bound, self.answer(&peer, incoming)).await {
@@ -179,7 +180,7 @@ impl RequestHandler for ChunkService {
 fn check_count(count: usize) -> Result<(), ServiceError> {
     if count > MAX_BLOCKS_PER_REQUEST {
         return Err(ServiceError::Invalid {
-            reason: format!("{count} blocks in a request, at most {MAX_BLOCKS_PER_REQUEST}"),
+            reason: format!("the request contains {count} blocks, but the limit is {MAX_BLOCKS_PER_REQUEST}"),
         });
     }
     Ok(())

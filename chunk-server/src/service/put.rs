@@ -30,7 +30,7 @@ impl ChunkService {
         payload: Bytes,
     ) -> Result<Vec<(PutOutcome, Generation)>, ServiceError> {
         if at_least.len() != blocks.len() {
-            let reason = format!("{} generations for {} blocks", at_least.len(), blocks.len());
+            let reason = format!("the request contains {} generations for {} blocks", at_least.len(), blocks.len());
             return Err(ServiceError::Invalid { reason });
         }
         let newest = self.generations.newest();
@@ -90,7 +90,7 @@ fn cut(blocks: &[PutBlock], payload: &Bytes) -> Result<Vec<Bytes>, ServiceError>
         let end = at + length;
         if length == 0 || length > MAX_BLOCK_BYTES || end > payload.len() {
             return Err(ServiceError::Invalid {
-                reason: format!("block {} is said to have {length} bytes, which cannot be", block.block),
+                reason: format!("block {} has an invalid length of {length} bytes", block.block),
             });
         }
         pieces.push(payload.slice(at..end));
@@ -98,7 +98,7 @@ fn cut(blocks: &[PutBlock], payload: &Bytes) -> Result<Vec<Bytes>, ServiceError>
     }
     if at != payload.len() {
         return Err(ServiceError::Invalid {
-            reason: format!("the blocks have {at} bytes and the payload {}", payload.len()),
+            reason: format!("the block lengths add up to {at} bytes, but the payload has {} bytes", payload.len()),
         });
     }
     Ok(pieces)

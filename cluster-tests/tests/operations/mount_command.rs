@@ -185,7 +185,7 @@ fn a_mount_that_does_not_come_says_why() {
     assert!(attempt(32, "other:/", "ro").contains("/etc/cairn/other.toml"));
     assert!(attempt(1, "work:/", "vers=4").contains("\"vers=4\" is not known"));
     assert!(attempt(1, "work:/", "dirty_limit_mib=much").contains("dirty-limit-mib"));
-    assert!(attempt(32, "work:/absent", "ro").contains("no folder /absent"));
+    assert!(attempt(32, "work:/absent", "ro").contains("no directory /absent"));
     assert!(attempt(1, "/etc", "ro").contains("write etc:/"));
     fs::write(point.join("file"), b"hidden").expect("write");
     assert!(attempt(32, "work:/", "rw").contains("is not empty"));

@@ -123,7 +123,7 @@ fn a_mount_says_how_it_has_ended() {
 
     let mut own = Own::start(&cluster, "aborted");
     abort(&cluster, &own.device().expect("mounted")).expect("its connection is cut");
-    own.must_fail("connection with it was cut");
+    own.must_fail("FUSE connection was aborted");
 
     let mut own = Own::start(&cluster, "evicted");
     let held = File::create(own.point.join("held")).expect("create");

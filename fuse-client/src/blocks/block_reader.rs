@@ -92,7 +92,7 @@ impl BlockReader {
         match range.bytes.get(start..start + target.len()) {
             Some(bytes) if reference.block_offset >= range.offset => target.copy_from_slice(bytes),
             _ => {
-                let reason = format!("block {} is shorter than its extent says", reference.block);
+                let reason = format!("block {} is shorter than the extent that references it", reference.block);
                 return Err(ClientError::Protocol { reason });
             }
         }
@@ -126,7 +126,9 @@ impl BlockReader {
         });
         let fetch: Fetch = async move {
             task.await
-                .unwrap_or_else(|error| Err(ClientError::Protocol { reason: format!("fetching a block: {error}") }))
+                .unwrap_or_else(|error| Err(ClientError::Protocol { reason: format!(
+                    "the task that fetches a block failed: {error}"
+                ) }))
         }
         .boxed()
         .shared();

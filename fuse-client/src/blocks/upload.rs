@@ -150,7 +150,7 @@ impl Upload {
                 Err(ClientError::NoSpace { reason }) => {
                     // Stop buffering before any of the reserve is used, so that no further data comes to depend on it.
                     if grant.mark_full(backend.leases().now()) {
-                        tracing::warn!(%request, reason, "the disks are full: writes are not buffered any more");
+                        tracing::warn!(%request, reason, "the disks are full; writes are no longer buffered");
                     }
                 }
                 other => return other,
@@ -260,7 +260,7 @@ async fn until_renewed(backend: &dyn Backend) -> Result<(), ClientError> {
         }
         let waited = leases.now().saturating_sub(begun);
         if waited >= CALL_TIMEOUT {
-            let tried = "the disks are full, and no leader renews the session".into();
+            let tried = "the disks are full, and no leader has renewed the session".into();
             return Err(ClientError::TimedOut { what: "put a block", waited, tried });
         }
         tokio::time::sleep(CUT_OFF_TICK).await;
@@ -274,5 +274,5 @@ async fn hash(bytes: Bytes) -> Result<BlockHash, ClientError> {
     }
     cairn_common::blocking::run(move || BlockHash::of(&bytes))
         .await
-        .map_err(|error| ClientError::Protocol { reason: format!("hashing a block: {error}") })
+        .map_err(|error| ClientError::Protocol { reason: format!("the task that hashes a block failed: {error}") })
 }

@@ -80,7 +80,7 @@ impl Filesystem {
             match self.submit(RequestId::random(), Mutation::Accessed { accesses: accesses.clone() }).await {
                 Ok(_) => self.leases.lock().accesses().sent(&accesses),
                 Err(error) => {
-                    tracing::debug!(%error, "access times are sent later, if ever");
+                    tracing::debug!(%error, "cannot send access times; will try again later");
                     return self.access_times.note();
                 }
             }

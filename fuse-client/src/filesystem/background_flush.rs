@@ -98,7 +98,10 @@ impl Filesystem {
                 }
             };
             if let Err(error @ (ClientError::TimedOut { .. } | ClientError::NoSpace { .. })) = result {
-                tracing::warn!(%request, inode = %file.inode, %error, "written data is not committed yet, it is kept and tried again");
+                tracing::warn!(
+                    %request, inode = %file.inode, %error,
+                    "cannot commit written data yet; keeping it and retrying"
+                );
             }
         });
     }

@@ -21,7 +21,7 @@ pub(super) async fn run(filesystem: Weak<Filesystem>) {
                 break;
             }
             if let Err(error) = filesystem.backend.discard(blocks).await {
-                tracing::debug!(%error, "the cluster will find discarded blocks by itself");
+                tracing::debug!(%error, "cannot report discarded blocks; garbage collection will find them");
                 break;
             }
         }

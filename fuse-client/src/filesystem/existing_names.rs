@@ -186,7 +186,10 @@ impl Filesystem {
         let is_given = match search {
             Ok(()) => self.hold(request, wanted).await,
             Err(error) => {
-                tracing::debug!(%request, %error, "no other names are held: they could not be listed");
+                tracing::debug!(
+                    %request, %error,
+                    "cannot list the directory; not requesting leases on further entries"
+                );
                 false
             }
         };
@@ -259,7 +262,10 @@ impl Filesystem {
         let held = match Box::pin(self.submit(request, Mutation::Hold { inodes })).await {
             Ok(MutationResult::Held { inodes }) => inodes,
             other => {
-                tracing::debug!(%request, ?other, "names are changed by the cluster, one after another");
+                tracing::debug!(
+                    %request, ?other,
+                    "cannot acquire exclusive leases; sending namespace operations to the cluster individually"
+                );
                 Vec::new()
             }
         };

@@ -155,7 +155,7 @@ impl Filesystem {
             Ok(MutationResult::Node { attributes, created, exclusive }) => (attributes, created, exclusive),
             other => {
                 self.leases.lock().exclusive_answered(in_flight, None);
-                return Err(other.err().unwrap_or_else(|| unexpected("a create")));
+                return Err(other.err().unwrap_or_else(|| unexpected("a create request")));
             }
         };
         let reference = self.files.reference(attributes.inode, mode);
@@ -227,7 +227,7 @@ impl Filesystem {
             }
             other => {
                 self.leases.lock().exclusive_answered(in_flight, None);
-                Err(other.err().unwrap_or_else(|| unexpected("an open")))
+                Err(other.err().unwrap_or_else(|| unexpected("an open request")))
             }
         }
     }

@@ -170,7 +170,7 @@ impl Filesystem {
         for inodes in leases.inodes().chunks(tunables().leases_per_message) {
             let given_up = self.submit(request, Mutation::GiveUpExclusive { inodes: inodes.to_vec() });
             if let Err(error) = given_up.await {
-                tracing::warn!(%request, %error, "directories could not be given up");
+                tracing::warn!(%request, %error, "cannot release directory delegations");
             }
         }
     }

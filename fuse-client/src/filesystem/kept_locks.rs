@@ -129,13 +129,19 @@ impl Filesystem {
         for result in join_all(telling.locks.iter().map(submit)).await {
             match result {
                 Ok(MutationResult::Done) => {}
-                Err(ClientError::Fs(FsError::Stale)) => tracing::debug!(%request, %inode, "the locked file is gone"),
+                Err(ClientError::Fs(FsError::Stale)) => tracing::debug!(
+                    %request, %inode,
+                    "the locked file no longer exists"
+                ),
                 Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => return Err(error),
                 // The application must not continue as if it held the lock. Ending the session makes its calls fail.
                 refusal => {
-                    tracing::error!(%request, %inode, ?refusal, "the server refused a granted lock; ending the session");
+                    tracing::error!(
+                        %request, %inode, ?refusal,
+                        "the server refused a lock that the client had granted locally; ending the session"
+                    );
                     if let Err(error) = self.backend.close(CLOSE_WITHIN).await {
-                        tracing::warn!(%error, "the session could not be closed");
+                        tracing::warn!(%error, "cannot close the session");
                     }
                     return Err(self.session_is_over());
                 }
@@ -149,7 +155,10 @@ impl Filesystem {
     /// ended, which also ends all locks.
     pub(super) async fn tell_locks_for_good(self: &Arc<Self>, request: RequestId, inode: InodeId) {
         while let Err(error @ ClientError::TimedOut { .. }) = self.tell_locks(request, inode).await {
-            tracing::warn!(%request, %inode, %error, "another mount waits for locks that the cluster does not learn of yet");
+            tracing::warn!(
+                %request, %inode, %error,
+                "another client is waiting for locks that cannot be reported to the cluster yet"
+            );
         }
     }
 }

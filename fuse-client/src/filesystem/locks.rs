@@ -65,7 +65,10 @@ impl Filesystem {
             let backend = self.backend.clone();
             self.runtime.spawn(async move {
                 if let Err(error) = backend.leave_lock_queue(request, ticket).await {
-                    tracing::debug!(%request, %error, "a wait for a lock was not given up; it ends by itself");
+                    tracing::debug!(
+                        %request, %error,
+                        "cannot cancel a wait for a lock; the wait will expire automatically"
+                    );
                 }
             });
         }
@@ -164,14 +167,14 @@ impl Filesystem {
                 }
                 Ok(false)
             }
-            _ => Err(unexpected("a lock")),
+            _ => Err(unexpected("a lock request")),
         }
     }
 
     /// Undoes a lock whose call has timed out. It restores the locks that the application held in the range before,
     /// because the application still relies on them.
     async fn give_back(self: &Arc<Self>, request: RequestId, given: GivenLock, handle: u64, lock: &LockRequest) {
-        tracing::warn!(%request, inode = %lock.inode, "a lock came too late and is given back");
+        tracing::warn!(%request, inode = %lock.inode, "a lock was acquired after its call had timed out; releasing it");
         let mut added = vec![LockSpan { range: lock.range, write: lock.write, pid: lock.pid }];
         for &LockSpan { range, write, pid } in &given.replaced {
             added = lock_spans::replace(&added, range, None);
@@ -179,13 +182,13 @@ impl Filesystem {
                 let before = LockRequest { range, write, pid, ..*lock };
                 let restored = self.lock_owned(request, &given.owned, handle, before, Attempt::Once).await;
                 if restored != Ok(true) {
-                    tracing::error!(%request, ?restored, "a lock could not be converted back");
+                    tracing::error!(%request, ?restored, "cannot restore the previous type of a lock");
                 }
             }
         }
         for span in added {
             if let Err(error) = self.unlock_owned(request, &given.owned, lock.inode, lock.owner, span.range).await {
-                tracing::error!(%request, %error, "a lock could not be given back");
+                tracing::error!(%request, %error, "cannot release a lock that was acquired too late");
             }
         }
     }
@@ -255,7 +258,7 @@ impl Filesystem {
     pub async fn close_locks(self: &Arc<Self>, request: RequestId, inode: InodeId, process: u64) {
         let owner = LockOwner { kind: LockKind::Posix, id: process };
         if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
-            tracing::warn!(%request, %inode, %error, "locks did not go with a close");
+            tracing::warn!(%request, %inode, %error, "cannot release the locks of a process that closed the file");
         }
     }
 
@@ -269,7 +272,7 @@ impl Filesystem {
 
     async fn unlock_closed(self: &Arc<Self>, request: RequestId, inode: InodeId, owner: LockOwner) {
         if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
-            tracing::warn!(%request, %inode, %error, "locks did not go with their open file");
+            tracing::warn!(%request, %inode, %error, "cannot release the locks of an open file after its last close");
         }
     }
 

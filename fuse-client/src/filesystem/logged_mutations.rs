@@ -54,7 +54,7 @@ async fn keep_up(filesystem: Weak<Filesystem>) {
             (log.is_due(filesystem.settings.flush_interval), log.newest())
         };
         if is_due && let Err(error) = filesystem.store_log(newest).await {
-            tracing::debug!(%error, "the operation log is over");
+            tracing::debug!(%error, "the operation log can no longer be stored; stopping its background task");
             return;
         }
     }
@@ -81,7 +81,10 @@ async fn keep_numbers(filesystem: Weak<Filesystem>) {
             }
             Ok(_) | Err(ClientError::SessionFenced { .. }) => return,
             Err(error) => {
-                tracing::debug!(%error, "every change of a name goes to the cluster by itself");
+                tracing::debug!(
+                    %error,
+                    "cannot reserve inode numbers; sending namespace operations to the cluster individually"
+                );
                 drop(filesystem);
                 tokio::time::sleep(ASK_AGAIN).await;
             }
@@ -363,7 +366,10 @@ impl Filesystem {
             let Some(answer_to) = answer_to else {
                 if let Err(error) = result {
                     metrics::counter!(MOUNT_REFUSED_OPERATIONS).increment(1);
-                    tracing::error!(%error, ?operation, "the cluster has refused what this mount had made: a defect");
+                    tracing::error!(
+                        %error, ?operation,
+                        "the cluster refused an operation that this client had already performed locally; this is a bug"
+                    );
                 }
                 continue;
             };
@@ -396,9 +402,13 @@ impl Filesystem {
     /// can repair that, and the client opens one when the cluster has ended this one.
     async fn log_is_lost(&self, error: ClientError) -> ClientError {
         if !matches!(error, ClientError::SessionFenced { .. }) {
-            tracing::error!(%error, "the cluster refuses what this mount had made: it begins anew");
+            tracing::error!(
+                %error,
+                "the cluster refused operations that this client had already performed locally; the client closes its \
+                 session and begins anew"
+            );
             if let Err(error) = self.backend.close(CLOSE_WITHIN).await {
-                tracing::warn!(%error, "the session could not be closed");
+                tracing::warn!(%error, "cannot close the session");
             }
         }
         self.session_is_over()

@@ -30,9 +30,12 @@ impl Lost {
     /// Logs the loss. Only real losses are logged as warnings or errors, because operators search the log for them.
     pub(crate) fn report(self, inode: InodeId, error: &dyn Display) {
         match self {
-            Self::Nothing => tracing::debug!(%inode, %error, "a flush failed that had nothing left to write"),
+            Self::Nothing => tracing::debug!(%inode, %error, "a flush failed, but it had nothing left to write"),
             Self::Attributes => {
-                tracing::warn!(%inode, %error, "a mode, an owner or times that a program has set could not be stored");
+                tracing::warn!(
+                    %inode, %error,
+                    "a mode, owner or timestamp that an application had set could not be stored"
+                );
             }
             Self::Bytes(lost_bytes) => {
                 tracing::error!(%inode, lost_bytes, %error, "written data could not be committed and is lost");

@@ -66,7 +66,7 @@ impl Filesystem {
                 self.has_made_name(request, parent).await;
                 Ok(self.observe(attributes))
             }
-            _ => Err(unexpected("a create")),
+            _ => Err(unexpected("a create request")),
         }
     }
 
@@ -83,7 +83,7 @@ impl Filesystem {
         }
         match self.submit(caller.request, Mutation::Link { inode, parent, name }).await? {
             MutationResult::Node { attributes, .. } => Ok(self.observe(attributes)),
-            _ => Err(unexpected("a link")),
+            _ => Err(unexpected("a link request")),
         }
     }
 
@@ -185,7 +185,7 @@ impl Filesystem {
             Some(target) => target,
             None => match self.query(caller.request, Query::ReadLink { inode }).await? {
                 QueryResult::Bytes(target) => target,
-                _ => return Err(unexpected("a readlink")),
+                _ => return Err(unexpected("a readlink request")),
             },
         };
         self.accessed(inode);

@@ -41,8 +41,15 @@ impl Filesystem {
         }
         match self.find_orphaned_registrations().await {
             Ok(0) => {}
-            Ok(count) => tracing::info!(count, "files were kept for this mount while it did not answer"),
-            Err(error) => tracing::warn!(%error, "files that are kept for this mount may stay until it is unmounted"),
+            Ok(count) => tracing::info!(
+                count,
+                "took over files that the cluster kept open for this client while it was unresponsive"
+            ),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot take over the files that the cluster kept open for this client; they may remain until the \
+                 unmount"
+            ),
         }
     }
 

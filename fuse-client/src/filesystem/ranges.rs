@@ -40,7 +40,7 @@ impl Filesystem {
         if mode != AllocateMode::Punch {
             let free = self.statfs(caller).await?.free_bytes;
             if length > free {
-                let reason = format!("{length} bytes are to be allocated, {free} are free");
+                let reason = format!("cannot allocate {length} bytes because only {free} bytes are free");
                 return Err(ClientError::NoSpace { reason });
             }
         }

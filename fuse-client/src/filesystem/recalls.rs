@@ -81,7 +81,7 @@ impl Filesystem {
         drop(giving_up);
         let open = self.is_open(inode, last_name);
         if let Err(error) = self.backend.recall_done(ticket, open).await {
-            tracing::warn!(%request, %inode, %error, "a recall could not be answered");
+            tracing::warn!(%request, %inode, %error, "cannot respond to a recall");
         }
         let kind = if exclusive { "exclusive" } else { "shared" };
         metrics::counter!(MOUNT_RECALLS, "kind" => kind).increment(1);
@@ -134,7 +134,7 @@ impl Filesystem {
             if std::mem::replace(&mut moved, now) < now
                 && let Err(error) = self.backend.still_sending().await
             {
-                tracing::debug!(%error, "the leader was not told that data is on its way");
+                tracing::debug!(%error, "cannot notify the leader that data is still being sent");
             }
         }
     }
@@ -145,7 +145,7 @@ impl Filesystem {
         let giving_up = self.leases.begin_giving_up(|| vec![inode]);
         let given_up = self.submit(request, Mutation::GiveUpExclusive { inodes: vec![inode] }).await;
         if let Err(error) = given_up {
-            tracing::warn!(%request, %inode, %error, "an exclusive lease could not be given up");
+            tracing::warn!(%request, %inode, %error, "cannot release an exclusive lease");
         }
         drop(giving_up);
         file.lock().exclusive_lease.ended();
@@ -161,7 +161,10 @@ impl Filesystem {
                 // The data is still buffered, and the other client is still waiting for it.
                 Err(error @ ClientError::TimedOut { .. }) => {
                     let inode = file.inode;
-                    tracing::warn!(%request, %inode, %error, "another mount waits for data that cannot be committed yet");
+                    tracing::warn!(
+                        %request, %inode, %error,
+                        "another client is waiting for data that cannot be committed yet"
+                    );
                 }
                 Err(_) => return,
             }

@@ -26,7 +26,7 @@ type Candidate = (Arc<FileState>, OpenMode, OwnedMutexGuard<()>);
 
 /// Releases idle registrations until the file system is dropped.
 pub(super) async fn run(filesystem: std::sync::Weak<Filesystem>) {
-    persistent::run("the releaser", || look_for_idle(filesystem.clone())).await;
+    persistent::run("releasing idle files", || look_for_idle(filesystem.clone())).await;
 }
 
 async fn look_for_idle(filesystem: std::sync::Weak<Filesystem>) {
@@ -130,7 +130,7 @@ async fn release(filesystem: &Filesystem, mut batch: Vec<Candidate>) {
     }
     match released {
         Ok(()) | Err(ClientError::SessionFenced { .. }) => {}
-        Err(error) => tracing::error!(%error, count, "registrations could not be released"),
+        Err(error) => tracing::error!(%error, count, "cannot release the registrations of idle files"),
     }
     for (file, mode, guard) in batch {
         {
@@ -168,7 +168,7 @@ fn return_surplus(filesystem: &Arc<Filesystem>) {
     tokio::spawn(async move {
         match filesystem.backend.return_leases(RequestId::random(), generation, inodes.clone()).await {
             Ok(()) => filesystem.leases.lock().returned(generation, &inodes),
-            Err(error) => tracing::debug!(%error, count = inodes.len(), "leases could not be given back"),
+            Err(error) => tracing::debug!(%error, count = inodes.len(), "cannot release leases"),
         }
     });
 }

@@ -39,7 +39,7 @@ pub(crate) async fn run(filesystem: Weak<Filesystem>, mut events: UnboundedRecei
             ClientEvent::NewGeneration(generation) => {
                 filesystem.newest_epoch.send_replace(generation);
                 // The task is restarted after a panic, because the client gets no leases unless it completes.
-                tokio::spawn(persistent::run("taking leases over", move || {
+                tokio::spawn(persistent::run("reclaiming leases in a new lease epoch", move || {
                     let filesystem = filesystem.clone();
                     async move { filesystem.take_over(generation).await }
                 }));
@@ -61,7 +61,10 @@ impl Filesystem {
                 self.observe(fresh);
                 self.kernel().invalidate_attributes(inode).await;
             }
-            other => tracing::debug!(%inode, ?other, "the attributes of a held file could not be refreshed"),
+            other => tracing::debug!(
+                %inode, ?other,
+                "cannot refresh the attributes of a file on which the client has an exclusive lease"
+            ),
         }
     }
 
@@ -83,7 +86,7 @@ impl Filesystem {
         for batch in open.chunks(tunables().leases_per_message) {
             let inodes: Vec<InodeId> = batch.iter().map(|file| file.inode).collect();
             while let Err(error) = self.reclaim(inodes.clone()).await {
-                tracing::warn!(%error, "leases of open files are not reclaimed yet");
+                tracing::warn!(%error, "the leases of open files are not reclaimed yet");
                 if !is_newest() || matches!(error, ClientError::SessionFenced { .. }) {
                     return;
                 }
@@ -108,7 +111,10 @@ impl Filesystem {
         }
         // The duration is logged because every mutation in the cluster waits for the check-in.
         let (files, took) = (open.len(), begun.elapsed());
-        tracing::info!(%generation, files, ?invalidated, ?reclaimed, ?took, "checks in with another leader, or anew");
+        tracing::info!(
+            %generation, files, ?invalidated, ?reclaimed, ?took,
+            "the client checks in with another leader, or for a new lease epoch"
+        );
     }
 
     pub(super) async fn invalidate_kernel_caches(&self, cached: &[(InodeId, KernelCached)]) {

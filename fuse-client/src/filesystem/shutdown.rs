@@ -51,7 +51,7 @@ impl Filesystem {
             // Calls that were in progress may have added more changes.
             if filesystem.has_unstored() { filesystem.flush_all(RequestId::random()).await } else { Ok(()) }
         };
-        outlive(self.bound().of(timeout), "the flush for an unmount", flush, keep).await
+        outlive(self.bound().of(timeout), "the flush before an unmount", flush, keep).await
     }
 
     /// Stores all pending changes, and then shuts the file system down within `settings.shutdown_timeout`. Time in
@@ -71,9 +71,10 @@ impl Filesystem {
             filesystem.send_accesses(Duration::ZERO).await;
             flushed
         };
-        let released = outlive(Bound::new(bound.mul_f64(0.8), self.backend.transport()), "the release", release, keep);
+        let released = outlive(Bound::new(bound.mul_f64(0.8), self.backend.transport()),
+            "the release of open files", release, keep);
         if let Err(error) = released.await {
-            tracing::warn!(%error, "files could not be released; the cluster releases them when the session ends");
+            tracing::warn!(%error, "cannot release files; the cluster releases them when the session ends");
         }
         // After any other error the file's changes were discarded.
         let is_kept = matches!(stored, Ok(()) | Err(ClientError::TimedOut { .. } | ClientError::NoSpace { .. }));
@@ -81,7 +82,7 @@ impl Filesystem {
         let bytes = self.report_losses();
         let left = deadline.saturating_duration_since(Instant::now()).max(bound.mul_f64(0.2));
         if let Ok(Err(error)) = tokio::time::timeout(left, self.backend.close(left)).await {
-            tracing::warn!(%error, "the session could not be closed; the cluster ends it by itself");
+            tracing::warn!(%error, "cannot close the session; it will expire automatically");
         }
         if is_complete { Ok(()) } else { Err(Unstored { bytes }) }
     }
@@ -89,12 +90,12 @@ impl Filesystem {
     /// Logs the changes that are not stored, and returns the number of written bytes among them.
     fn report_losses(&self) -> u64 {
         if self.has_unstored_names() {
-            tracing::error!("the last changes of names could not be stored and are lost");
+            tracing::error!("the last namespace operations could not be stored and are lost");
         }
         let mut bytes = 0;
         for file in self.files.dirty_files() {
             let lost = Lost::of(&file.lock());
-            lost.report(file.inode, &"the mount ends");
+            lost.report(file.inode, &"the client is shutting down");
             if let Lost::Bytes(lost) = lost {
                 bytes += lost;
             }

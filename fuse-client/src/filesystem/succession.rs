@@ -71,7 +71,7 @@ impl Filesystem {
         }
         lost.locks.forget_all();
         let cached = lost.leases.lock().adopt(LeaseGeneration(0), lost.leases.time().now);
-        tracing::info!(files = count - gone, gone, session = %self.backend.session(), "goes on with a new session");
+        tracing::info!(files = count - gone, gone, session = %self.backend.session(), "continuing with a new session");
         Ok(KernelLeftovers(cached))
     }
 
@@ -95,7 +95,7 @@ impl Filesystem {
         handles: Vec<(u64, Arc<FileHandle>)>,
     ) -> Result<bool, ClientError> {
         if lost.locks.concerns(inode) {
-            tracing::warn!(%inode, "its locks were lost with the session: programs have to open it again");
+            tracing::warn!(%inode, "the locks on a file were lost with the session; applications must reopen the file");
             return Ok(false);
         }
         let mut inherited = Vec::new();
@@ -125,11 +125,14 @@ impl Filesystem {
                 Ok(_) => return Ok(true),
                 // The new session may have another grant, or the file was moved out of the granted directory.
                 Err(error @ (ClientError::Fs(_) | ClientError::Refused { .. })) => {
-                    tracing::info!(inode = %reference.file().inode, %error, "an open file is gone with the session");
+                    tracing::info!(
+                        inode = %reference.file().inode, %error,
+                        "an open file is no longer accessible in the new session"
+                    );
                     return Ok(false);
                 }
                 Err(error) if self.has_lost_its_session() => return Err(error),
-                Err(error) => tracing::warn!(%error, "an open file is not taken over yet"),
+                Err(error) => tracing::warn!(%error, "cannot reopen a file in the new session yet; retrying"),
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -155,7 +155,7 @@ impl Filesystem {
         self.bound().wait(charging).await.ok_or_else(|| ClientError::TimedOut {
             what: "write",
             waited: self.settings.call_timeout,
-            tried: format!("{} bytes wait to be committed", self.grant.used()),
+            tried: format!("{} bytes are waiting to be committed", self.grant.used()),
         })
     }
 

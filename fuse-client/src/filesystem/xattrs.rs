@@ -31,7 +31,7 @@ impl Filesystem {
         let generation = capability_of.as_ref().map(|file| file.lock().capability_epoch);
         match self.query(caller.request, Query::Xattr { inode, name }).await {
             Ok(QueryResult::Bytes(value)) => Ok(value),
-            Ok(_) => Err(unexpected("a query for an attribute")),
+            Ok(_) => Err(unexpected("a query for an extended attribute")),
             Err(error) => {
                 if let (ClientError::Fs(FsError::NoAttribute), Some(file)) = (&error, capability_of) {
                     let mut inner = file.lock();
@@ -50,7 +50,7 @@ impl Filesystem {
             Some(names) => names,
             None => match self.query(caller.request, Query::Xattrs { inode }).await? {
                 QueryResult::Names(names) => names,
-                _ => return Err(unexpected("a query for attribute names")),
+                _ => return Err(unexpected("a query for extended attribute names")),
             },
         };
         let mut list = Vec::new();

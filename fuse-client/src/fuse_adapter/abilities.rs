@@ -68,7 +68,7 @@ impl Abilities {
         }
         let _ = config.set_max_background(MAX_BACKGROUND);
         config.add_capabilities(NEEDED).map_err(|lacking| {
-            io::Error::other(format!("this kernel's FUSE lacks {lacking:?}: Cairn needs it to enforce permissions"))
+            io::Error::other(format!("this kernel's FUSE lacks {lacking:?}, which Cairn needs to enforce permissions"))
         })?;
         for capability in WANTED {
             if config.add_capabilities(capability).is_err() {
@@ -83,7 +83,7 @@ impl Abilities {
             maps_past_pages: minor >= 39 && config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok(),
             requests_birth: minor >= 39,
         };
-        tracing::info!(minor, pretended, ?abilities, "the kernel's FUSE");
+        tracing::info!(minor, pretended, ?abilities, "negotiated the FUSE capabilities with the kernel");
         Ok(abilities)
     }
 
@@ -111,7 +111,8 @@ fn check(minor: u32) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "this kernel is too old: its FUSE speaks 7.{minor}, and Cairn needs 7.{needed}; use Linux {oldest} or later"
+        "this kernel is too old: it supports FUSE protocol 7.{minor}, but Cairn needs 7.{needed}; use Linux {oldest} \
+         or later"
     )))
 }
 
@@ -121,7 +122,7 @@ fn minor_of(release: Option<&str>) -> io::Result<u32> {
     let known = RELEASES.iter().find(|(name, _)| *name == release);
     known.map(|(_, minor)| *minor).ok_or_else(|| {
         let names = RELEASES.map(|(name, _)| name).join(", ");
-        io::Error::other(format!("{PRETEND}={release}: not one of {names}"))
+        io::Error::other(format!("{PRETEND}={release}: the value must be one of {names}"))
     })
 }
 

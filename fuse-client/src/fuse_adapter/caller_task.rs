@@ -45,7 +45,9 @@ static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
     let own = std::fs::read_link("/proc/self");
     let is_ours = own.is_ok_and(|own| own.as_os_str() == std::process::id().to_string().as_str());
     if !is_ours {
-        tracing::warn!("/proc is of another process namespace: callers of locks cannot be told apart");
+        tracing::warn!(
+            "/proc belongs to another PID namespace, so the client cannot identify the processes that request locks"
+        );
     }
     is_ours
 });

@@ -92,7 +92,7 @@ pub(super) fn finish<T>(
     result.map_err(|error| {
         match &error {
             // File system errors are normal. Any other error is of interest to an operator.
-            ClientError::Fs(error) => tracing::debug!(operation, %request, %error, "answered with an error"),
+            ClientError::Fs(error) => tracing::debug!(operation, %request, %error, "responded with an error"),
             error => tracing::warn!(operation, %request, %error, "request failed"),
         }
         fuse_errno(errno(&error))

@@ -39,7 +39,7 @@ impl Guarded {
     fn begin(&self, operation: &'static str, answer: impl FnOnce(&FuseAdapter)) {
         self.readers.at_work(|| {
             if !self.readers.are_dismissed() && catch_unwind(AssertUnwindSafe(|| answer(&self.adapter))).is_err() {
-                tracing::error!(operation, "a request panicked, and is answered with EIO");
+                tracing::error!(operation, "a request panicked; responding with EIO");
             }
         });
     }

@@ -80,7 +80,7 @@ impl Kernel {
     pub(super) fn begin_change(&self, inode: InodeId) -> ChangeInProgress {
         self.changes.begin(inode, || {
             if let Some(Err(error)) = self.notifier.get().map(|notifier| notifier.invalidate_attributes(inode)) {
-                tracing::error!(%inode, %error, "the kernel could not be notified of a change of attributes");
+                tracing::error!(%inode, %error, "cannot notify the kernel of an attribute change");
             }
         })
     }
@@ -123,7 +123,11 @@ impl Kernel {
         if let Some(names) = self.names.get()
             && !names.until_forgotten(directory).await
         {
-            tracing::debug!(%directory, "names were waited for that a change held: they get no TTL for a while");
+            tracing::debug!(
+                %directory,
+                "waited for directory entries that an operation in progress kept locked; the directory's entries \
+                 temporarily get no TTL"
+            );
             metrics::counter!(MOUNT_NAME_WAITS).increment(1);
         }
     }
@@ -147,7 +151,7 @@ impl Kernel {
         // This makes the kernel discard in-flight responses, and request the directory's attributes before it uses the
         // entry.
         if let Err(error) = notifier.invalidate_attributes(to.0) {
-            tracing::error!(%error, "the kernel could not be notified of a rename");
+            tracing::error!(%error, "cannot notify the kernel of a rename");
         }
         self.forget_names(notifier, names, to.0, vec![to.1.clone()], readers);
     }
@@ -215,7 +219,7 @@ impl Kernel {
 /// If a notification has failed, waits until the TTLs of all earlier responses have expired.
 async fn or_wait(what: &'static str, inode: InodeId, notified: io::Result<()>) {
     if let Err(error) = notified {
-        tracing::error!(what, %inode, %error, "the kernel could not be notified");
+        tracing::error!(what, %inode, %error, "cannot send a notification to the kernel");
         tokio::time::sleep(LONGEST_TTL).await;
     }
 }
@@ -232,7 +236,7 @@ impl KernelCaches for Kernel {
         if let Some(notifier) = self.notifier()
             && let Err(error) = notifier.invalidate_attributes(inode)
         {
-            tracing::error!(%inode, %error, "the kernel could not be notified of an access control list");
+            tracing::error!(%inode, %error, "cannot notify the kernel of an ACL change");
         }
     }
 

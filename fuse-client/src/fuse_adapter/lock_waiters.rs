@@ -67,10 +67,14 @@ impl LockWaiters {
             match is_separated.recv() {
                 Ok(Ok(())) => drop(device),
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "if this mount is killed, programs may wait until it is unmounted by force");
+                    tracing::warn!(
+                        %error,
+                        "cannot give a notifier thread its own descriptor table; if this client is killed, \
+                         applications may hang until a forced unmount"
+                    );
                     let _left_to_the_thread = device.into_raw_fd();
                 }
-                Err(_) => return Err(io::Error::other("a thread of the notifier ended at once")),
+                Err(_) => return Err(io::Error::other("a notifier thread exited immediately after it started")),
             }
         }
         Ok(Self { jobs })

@@ -81,7 +81,7 @@ impl FuseAdapter {
                 // The client cannot see this caller's signals, so the usual timeout applies. Otherwise the caller could
                 // never be killed.
                 let waiting = filesystem.lock_waiting(request, asked.handle, lock, tokio::time::sleep(bound));
-                let tried = "the caller of a lock cannot be seen".to_owned();
+                let tried = "the process that requested the lock is not visible to the client".to_owned();
                 match waiting.await {
                     Ok(Locked::Interrupted) => Err(ClientError::TimedOut { what: "lock", waited: bound, tried }),
                     result => result,

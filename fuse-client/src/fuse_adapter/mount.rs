@@ -48,7 +48,7 @@ pub fn mount(adapter: FuseAdapter, path: &Path) -> io::Result<Mounted> {
     let session = session.spawn()?;
     let device = mount_table::find(&path)?.map(|entry| entry.device);
     if let Some(Err(error)) = device.as_deref().map(set_read_ahead) {
-        tracing::warn!(%error, "the kernel's read-ahead stays as it is: sequential reads are slower");
+        tracing::warn!(%error, "cannot set the kernel's read-ahead; sequential reads will be slower");
     }
     Ok(Mounted { session: Some(session), ended, readers, path, device })
 }
@@ -74,15 +74,15 @@ impl Mounted {
     pub fn why_it_ended(mut self) -> Result<(), String> {
         if !self.is_over() {
             self.abandon();
-            return Err("a thread that answers the kernel has ended".to_owned());
+            return Err("a thread that handles FUSE requests has exited".to_owned());
         }
         if let Some(session) = self.session.take() {
-            session.join().map_err(|error| format!("requests of the kernel cannot be read from /dev/fuse: {error}"))?;
+            session.join().map_err(|error| format!("cannot read FUSE requests from /dev/fuse: {error}"))?;
         }
         let begun = Instant::now();
         while self.is_at_its_path() {
             if begun.elapsed() >= FORCED_UNMOUNT {
-                return Err("the kernel's connection with it was cut, and nobody has unmounted it".to_owned());
+                return Err("the FUSE connection was aborted, but the file system was not unmounted".to_owned());
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -112,7 +112,7 @@ impl Mounted {
     /// Returns a health probe that checks that the FUSE threads are not stuck.
     pub fn probe(&self) -> Probe {
         let readers = self.readers.clone();
-        Probe::new("requests of the kernel", move || {
+        Probe::new("FUSE requests", move || {
             let readers = readers.clone();
             async move { readers.answer().await }
         })
@@ -133,7 +133,10 @@ impl Mounted {
         }
         let plain = rustix::mount::unmount(&self.path, rustix::mount::UnmountFlags::empty());
         if let Err(error) = plain {
-            tracing::warn!(path = %self.path.display(), %error, "still in use, detached instead");
+            tracing::warn!(
+                path = %self.path.display(), %error,
+                "the mount is still in use; detaching it instead of unmounting it"
+            );
             let lazy = rustix::mount::unmount(&self.path, rustix::mount::UnmountFlags::DETACH);
             if lazy.is_err() {
                 // The client is not root. Dropping the session makes fuser call fusermount.

@@ -11,14 +11,14 @@ const AUTOFS: i64 = 0x0187;
 /// Fragments of error messages from a failed mount, each with advice for the user.
 const ADVICE: [(&str, &str); 6] = [
     ("no FUSE mount helper found", "install the package fuse3, or mount as root"),
-    ("user_allow_other", "write the line user_allow_other into /etc/fuse.conf, or leave allow_other out"),
-    ("no write access to mountpoint", "mount at a directory of your own, or as root"),
-    ("determine username", "the user needs a line in /etc/passwd"),
-    ("mount_max", "unmount something, or raise mount_max in /etc/fuse.conf"),
+    ("user_allow_other", "add the line user_allow_other to /etc/fuse.conf, or omit allow_other"),
+    ("no write access to mountpoint", "mount on a directory of your own, or mount as root"),
+    ("determine username", "the user needs an entry in /etc/passwd"),
+    ("mount_max", "unmount another FUSE file system, or raise mount_max in /etc/fuse.conf"),
     (
         "Operation not permitted",
-        "ordinary users mount with fusermount3, which must be root's and setuid (chmod u+s), outside of containers \
-         without CAP_SYS_ADMIN; or mount as root",
+        "ordinary users mount with fusermount3, which must be owned by root and setuid (chmod u+s), and which does not \
+         work in a container without CAP_SYS_ADMIN; alternatively, mount as root",
     ),
 ];
 
@@ -27,8 +27,9 @@ pub fn check_mount_point(path: &Path) -> Result<PathBuf, String> {
     let shown = path.display();
     File::options().read(true).write(true).open("/dev/fuse").map_err(|error| {
         let advice = match error.kind() {
-            ErrorKind::PermissionDenied => "mount as root, or open it to users (chmod 666 /dev/fuse)",
-            _ => "load the fuse module (modprobe fuse), or give the device to the container",
+            ErrorKind::PermissionDenied =>
+                "mount as root, or make the device accessible to all users (chmod 666 /dev/fuse)",
+            _ => "load the fuse module (modprobe fuse), or pass the device to the container",
         };
         format!("cannot open /dev/fuse: {error}; {advice}")
     })?;
@@ -36,20 +37,21 @@ pub fn check_mount_point(path: &Path) -> Result<PathBuf, String> {
     let (path, metadata) = found.map_err(|error| match error.raw_os_error() {
         // The first calls after the client has exited get ECONNABORTED, and later calls get ENOTCONN.
         Some(libc::ENOTCONN | libc::ECONNABORTED) => {
-            format!("{shown} is a dead mount (its process is gone): run 'umount -l {shown}', then mount again")
+            format!("{shown} is a dead mount (its client has exited): run 'umount -l {shown}', then mount again")
         }
-        _ => format!("mount point {shown}: {error}; make an empty directory there"),
+        _ => format!("mount point {shown}: {error}; create an empty directory there"),
     })?;
     if !metadata.is_dir() {
         return Err(format!("mount point {shown} is not a directory"));
     }
     if is_taken(&path, &metadata) {
-        return Err(format!("something is mounted at {shown} already: unmount it, or give another directory"));
+        return Err(format!("something is mounted at {shown} already: unmount it, or choose another directory"));
     }
     let mut entries = std::fs::read_dir(&path).map_err(|error| format!("mount point {shown}: {error}"))?;
     if entries.next().is_some() {
         return Err(format!(
-            "mount point {shown} is not empty: its files would be hidden; move them away, or give an empty directory"
+            "mount point {shown} is not empty, and the mount would hide its files: move them, or choose an empty \
+             directory"
         ));
     }
     Ok(path)

@@ -160,7 +160,10 @@ impl Notifier {
             drop(place);
             match sent {
                 Ok(_) => answers.give(gone),
-                Err(error) => tracing::debug!(%inode, %error, "pages stay until their file is used next"),
+                Err(error) => tracing::debug!(
+                    %inode, %error,
+                    "cannot invalidate cached pages; they remain until the file is next used"
+                ),
             }
         });
         if begun.await.is_err() {
@@ -199,7 +202,7 @@ async fn wait<T: Send + 'static>(
         // The caller may have stopped waiting.
         answers.give(move || drop(done.send(result)));
     });
-    answer.await.map_err(|_| io::Error::other("the threads of the notifier are gone"))?
+    answer.await.map_err(|_| io::Error::other("the notifier threads have exited"))?
 }
 
 /// Encodes a `struct fuse_notify_inval_inode_out`. With zero offset and length, it is also a valid `struct
@@ -250,7 +253,7 @@ fn message(code: i32, body: &[u8]) -> Vec<u8> {
 fn write(device: &File, message: &[u8]) -> io::Result<InvalidateResult> {
     match rustix::io::write(device, message) {
         Ok(written) if written == message.len() => Ok(InvalidateResult::Known),
-        Ok(written) => Err(io::Error::other(format!("the kernel took {written} bytes of {}", message.len()))),
+        Ok(written) => Err(io::Error::other(format!("the kernel accepted only {written} of {} bytes", message.len()))),
         // The kernel does not have the inode or entry, or the file system is unmounted and nothing is cached.
         Err(Errno::NOENT | Errno::NODEV | Errno::NOTCONN) => Ok(InvalidateResult::Unknown),
         Err(error) => Err(error.into()),

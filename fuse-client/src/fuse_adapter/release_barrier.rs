@@ -77,7 +77,7 @@ impl ReleaseBarrier {
             drain(device, readers).await;
         };
         if tokio::time::timeout(TIMEOUT, passing).await.is_err() {
-            tracing::debug!(?handles, "it is not known whether these files are closed; their locks count as held");
+            tracing::debug!(?handles, "cannot determine whether these files are closed; treating their locks as held");
         }
     }
 

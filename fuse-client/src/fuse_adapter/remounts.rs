@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Applies the access-time options of the mount at this path, until it is unmounted.
 pub async fn follow(path: PathBuf, serving: Arc<Serving>) {
     if let Err(error) = try_to_follow(&path, &serving).await {
-        tracing::warn!(%error, "a remount will not change what happens to access times");
+        tracing::warn!(%error, "cannot watch the mount table; a remount will not change how access times are updated");
     }
 }
 
@@ -31,7 +31,10 @@ async fn try_to_follow(path: &Path, serving: &Serving) -> io::Result<()> {
     while let Some(entry) = mount_table::find(path)? {
         let core = serving.core();
         if core.settings.relatime.set(!entry.is_noatime && !entry.is_read_only) {
-            tracing::info!(read_only = entry.is_read_only, noatime = entry.is_noatime, "mounted with other options");
+            tracing::info!(
+                read_only = entry.is_read_only, noatime = entry.is_noatime,
+                "the file system is now mounted with other options"
+            );
             // Send the access times of the reads that happened before the remount.
             core.send_accesses(Duration::ZERO).await;
         }

@@ -81,7 +81,10 @@ impl Uncovered {
         {
             return;
         }
-        tracing::debug!(%directory, "another mount has changed a name during its rename: that waits for the name's TTL");
+        tracing::debug!(
+            %directory,
+            "another client changed a directory entry during its rename; the rename waits until the entry's TTL expires"
+        );
         metrics::counter!(MOUNT_NAME_WAITS).increment(1);
         sleep_until(until).await;
     }

@@ -61,10 +61,10 @@ impl UnmountGuard {
             // One unmount sends several requests, and only the first gets the long timeout.
             let timeout = if self.is_holding() { PATIENCE } else { STORE_TIMEOUT };
             if let Err(error) = self.hold(pid) {
-                tracing::warn!(%error, "the mount cannot be kept busy until everything is stored");
+                tracing::warn!(%error, "cannot keep the mount busy until all changes are stored");
             }
             core.store_within(timeout).await.inspect_err(|error| {
-                tracing::warn!(%error, "an unmount is refused, because the last changes could not be stored");
+                tracing::warn!(%error, "refused an unmount because the last changes could not be stored");
             })?;
         }
         self.holds.lock().clear();
@@ -108,7 +108,7 @@ pub(super) async fn bounded_for_unmount<T>(
     match tokio::time::timeout(PATIENCE, &mut work).await {
         Ok(result) => result,
         Err(_) if unmounts(pid) => {
-            let tried = "an unmount does not wait longer".to_owned();
+            let tried = "the shorter timeout for an unmount has expired".to_owned();
             Err(ClientError::TimedOut { what, waited: PATIENCE, tried })
         }
         Err(_) => work.await,

@@ -42,7 +42,7 @@ impl LogTarget {
         opened.or_else(|error| {
             let own = own.display();
             telemetry::print_warning(format!(
-                "mount.cairn: the mount has no log: {own}: {error}; name a file with -o log=FILE"
+                "mount.cairn: the client will run without a log: {own}: {error}; specify a log file with -o log=FILE"
             ));
             let nowhere =
                 File::options().write(true).open("/dev/null").map_err(|error| format!("/dev/null: {error}"))?;

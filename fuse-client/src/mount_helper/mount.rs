@@ -69,7 +69,8 @@ pub(super) fn mount(call: MountCall) -> Result<(), Failure> {
     let config = config::load(&source.config).map_err(|error| {
         Failure::Mount(match error {
             ConfigError::Read { file, source } => format!(
-                "cannot read {}: {source}; write NAME:/ for the configuration /etc/cairn/NAME.toml, or its path",
+                "cannot read {}: {source}; use NAME:/ for the configuration file /etc/cairn/NAME.toml, or specify the \
+                 path of the file",
                 file.display()
             ),
             error => error.to_string(),
@@ -80,13 +81,13 @@ pub(super) fn mount(call: MountCall) -> Result<(), Failure> {
     if let Err(error) = Arguments::try_parse_from([&["cairn-mount".into()], &flags[..]].concat()) {
         let text = error.to_string();
         let first = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        return Err(Failure::Call(format!("{}: an option has a wrong value: {first}", call.directory.display())));
+        return Err(Failure::Call(format!("{}: an option has an invalid value: {first}", call.directory.display())));
     }
     if call.fake {
         return Ok(());
     }
     let program = std::env::current_exe()
-        .map_err(|error| Failure::Mount(format!("the path of this program is not known: {error}")))?;
+        .map_err(|error| Failure::Mount(format!("cannot determine the path of this executable: {error}")))?;
     let mut command = Command::new(program);
     command.arg0("cairn-mount").args(flags);
     let log = LogTarget::open(options.log.as_deref(), &config.name).map_err(Failure::Mount)?;

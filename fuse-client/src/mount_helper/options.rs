@@ -70,8 +70,9 @@ impl Options {
                                   reads from the page cache: use relatime, nodiratime or noatime"
                     .to_owned(),
                 _ => format!(
-                    "the option {option:?} is not known; there are ro, rw, noatime, nodiratime, lazytime, sync, dirsync, \
-                     nosuid, nodev, noexec, nosymfollow, allow_other, log=FILE, {}=…, and those for mount(8) and systemd",
+                    "the option {option:?} is not known; the supported options are ro, rw, noatime, nodiratime, \
+                     lazytime, sync, dirsync, nosuid, nodev, noexec, nosymfollow, allow_other, log=FILE, {}=…, and the \
+                     options for mount(8) and systemd",
                     VALUES.join("=…, ")
                 ),
             });

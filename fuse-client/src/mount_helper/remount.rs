@@ -24,7 +24,7 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     // An fsync on a Cairn directory stores all of the client's pending changes.
     let store = || -> io::Result<()> { if options.read_only { File::open(point)?.sync_all() } else { Ok(()) } };
     let stored = |result: io::Result<()>| {
-        result.map_err(|error| Failure::Mount(format!("{shown}: what was written cannot be stored: {error}")))
+        result.map_err(|error| Failure::Mount(format!("{shown}: cannot store the pending changes: {error}")))
     };
     // Store once before the remount, so that a failure leaves the mount unchanged and the second pass has little to do.
     stored(store())?;
@@ -42,8 +42,10 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     let flags = flags.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag).collect();
     mount_remount(point, flags, c"").map_err(|error| {
         Failure::Mount(match error {
-            Errno::BUSY => format!("{shown}: files are open for writing: 'fuser -vm {shown}' shows by whom"),
-            Errno::PERM => format!("{shown}: only root changes the options of a mount; unmount it, and mount it anew"),
+            Errno::BUSY => format!("{shown}: files are open for writing; 'fuser -vm {shown}' lists the processes"),
+            Errno::PERM => format!(
+                "{shown}: only root can change the options of a mount; unmount it, and mount it again"
+            ),
             Errno::INVAL => format!("{shown}: nothing is mounted there"),
             error => format!("{shown}: {error}"),
         })

@@ -30,7 +30,8 @@ impl Source {
         if config.is_dir() {
             let (shown, name) = (config.display(), config.file_name().unwrap_or_default().display());
             return Err(format!(
-                "{shown} is a directory, and no configuration; for {FOLDER}/{name}.toml write {name}:/ with the colon"
+                "{shown} is a directory, not a configuration file; to use {FOLDER}/{name}.toml, write {name}:/ with \
+                 the colon"
             ));
         }
         let config = std::path::absolute(&config).map_err(|error| format!("{}: {error}", config.display()))?;

@@ -58,8 +58,8 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
     // reach the cluster.
     if !call.force && !call.lazy && matches!(rustix::fs::statfs(&call.directory), Err(Errno::BUSY)) {
         return Err(failed(
-            "it stays mounted, because the last changes cannot be stored: try again when the cluster is available \
-             (see 'cairnctl status'), or discard them with 'umount -f'"
+            "the file system stays mounted because the last changes cannot be stored: try again when the cluster is \
+             available (see 'cairnctl status'), or discard the changes with 'umount -f'"
                 .to_owned(),
         ));
     }
@@ -69,7 +69,8 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
             return remount::remount(&call.directory, &Options { read_only: true, ..current });
         }
         Err(Errno::BUSY) => {
-            return Err(failed(format!("it is in use: 'fuser -vm {}' shows by whom", call.directory.display())));
+            return Err(failed(format!(
+                "the file system is in use; 'fuser -vm {}' lists the processes", call.directory.display())));
         }
         Err(Errno::PERM) => with_fusermount(&call.directory, call.lazy).map_err(failed)?,
         other => other.map_err(|error| failed(error.to_string()))?,
@@ -80,8 +81,9 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
     match server.wait(BOUND) {
         Ended::Stored | Ended::Serves => Ok(()),
         Ended::Lost(_) if call.force => Ok(()),
-        Ended::Lost(what) => Err(failed(format!("it is unmounted, but {what}"))),
-        Ended::Stores => Err(failed("it is unmounted, and still stores what was written: see its log".to_owned())),
+        Ended::Lost(what) => Err(failed(format!("the file system is unmounted, but {what}"))),
+        Ended::Stores => Err(failed(
+            "the file system is unmounted, but the client is still storing data: see its log".to_owned())),
     }
 }
 

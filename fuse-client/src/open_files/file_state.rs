@@ -377,7 +377,8 @@ impl Interruptible for FileInner {
     fn interrupted(&mut self) {
         self.extents = ExtentMap::default();
         self.mark_stale();
-        let reason = "a defect of the mount has interrupted a change of the file; the log says where".to_owned();
+        let reason =
+            "a bug in the client interrupted a change to the file; see the client's log for details".to_owned();
         self.record_failure(ClientError::Protocol { reason });
     }
 }

@@ -98,7 +98,10 @@ impl CpuAffinity {
             match spawned {
                 // This is the only place that sets `follower`, so it cannot fail.
                 Ok(thread) => drop(cpu_affinity.follower.set(thread.thread().clone())),
-                Err(error) => tracing::warn!(%error, "no thread: small requests are answered as the scheduler has it"),
+                Err(error) => tracing::warn!(
+                    %error,
+                    "cannot start the CPU affinity thread; continuing without CPU affinity"
+                ),
             }
         }
         cpu_affinity
@@ -214,7 +217,7 @@ impl CpuAffinity {
         }
         std::thread::sleep(STARVED);
         if waits() && stuck.iter().any(Stuck::is_still) {
-            tracing::debug!("threads that yield are not let run: they do not yield for a while");
+            tracing::debug!("yielding threads are starved of CPU time; suspending yielding temporarily");
             yielding.starved(Instant::now());
         } else {
             yielding.rest(Instant::now() + REST);

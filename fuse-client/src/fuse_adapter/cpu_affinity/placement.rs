@@ -60,7 +60,7 @@ impl Placement {
 /// Logs and ignores an error. The thread may have exited, or its CPUs may have been removed. Requests are still served.
 fn hint(result: io::Result<()>) {
     if let Err(error) = result {
-        tracing::trace!(%error, "a thread stays where it is");
+        tracing::trace!(%error, "cannot change the scheduling of a thread");
     }
 }
 

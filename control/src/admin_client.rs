@@ -76,7 +76,7 @@ impl AdminClient {
 
     /// Returns the leader's address and the cluster status that it reports. Waits at most `timeout`.
     pub(crate) async fn status(&self, timeout: Duration) -> Result<(SocketAddr, ClusterStatus), ControlError> {
-        let what = "state of the cluster";
+        let what = "report the cluster status";
         let (address, reply) = self.send_to_leader(what, &AdminRequest::Status, timeout).await?;
         match reply {
             AdminReply::Status(status) => {
@@ -106,7 +106,7 @@ impl AdminClient {
         leader: SocketAddr,
         without: Vec<ChunkNodeId>,
     ) -> Result<Availability, ControlError> {
-        let what = "say what depends on a server";
+        let what = "report which data depends on a server";
         match self.change(leader, what, &AdminRequest::Availability { without }).await {
             Ok(AdminReply::Availability(availability)) => Ok(availability),
             // The leader is too old to support the request.
@@ -139,9 +139,9 @@ impl AdminClient {
         after: Option<NamePosition>,
         timeout: Duration,
     ) -> Result<(Vec<(InodeId, Vec<u8>)>, Option<NamePosition>), ControlError> {
-        match self.send_to_leader("find paths of files", &AdminRequest::Paths { inodes, after }, timeout).await? {
+        match self.send_to_leader("look up file paths", &AdminRequest::Paths { inodes, after }, timeout).await? {
             (_, AdminReply::Paths { paths, next }) => Ok((paths, next)),
-            (address, _) => Err(ControlError::WrongAnswer { address, what: "find paths of files" }),
+            (address, _) => Err(ControlError::WrongAnswer { address, what: "look up file paths" }),
         }
     }
 
@@ -194,7 +194,7 @@ impl AdminClient {
         let send = |address: SocketAddr| async move {
             let answer = match self.send(address, &AdminRequest::Local, timeout).await {
                 Ok(AdminReply::Local(local)) => Ok(local),
-                Ok(_) => Err("answers with another message: it runs another version".to_owned()),
+                Ok(_) => Err("sent an unexpected response: it runs a different version".to_owned()),
                 Err(error) => Err(reason(&error)),
             };
             (address, answer)
@@ -204,7 +204,7 @@ impl AdminClient {
 
     /// Allocates a node ID for a new metadata server.
     pub(crate) async fn allocate(&self, leader: SocketAddr) -> Result<MetadataNodeId, ControlError> {
-        let what = "give a number to a new metadata server";
+        let what = "allocate a node ID for a new metadata server";
         match self.change(leader, what, &AdminRequest::AllocateMetadataNode).await? {
             AdminReply::NodeId(node) => Ok(node),
             _ => Err(ControlError::WrongAnswer { address: leader, what }),
@@ -227,7 +227,7 @@ impl AdminClient {
 
     /// Returns the leases that the leader has on record. Each request waits at most `timeout`.
     pub(crate) async fn leases(&self, of: &LeasesOf, timeout: Duration) -> Result<LeaseReport, ControlError> {
-        let what = "leases";
+        let what = "list the leases";
         let (leader, _) = self.status(timeout).await?;
         match self.send(leader, &AdminRequest::Leases(of.clone()), timeout).await {
             Ok(AdminReply::Leases(report)) => Ok(*report),
@@ -239,7 +239,7 @@ impl AdminClient {
 
     /// Returns the file locks that the leader has on record. Each request waits at most `timeout`.
     pub(crate) async fn locks(&self, path: Option<Vec<u8>>, timeout: Duration) -> Result<LockReport, ControlError> {
-        let what = "locks";
+        let what = "list the locks";
         let (leader, _) = self.status(timeout).await?;
         match self.send(leader, &AdminRequest::Locks { path }, timeout).await {
             Ok(AdminReply::Locks(report)) => Ok(*report),
@@ -252,7 +252,7 @@ impl AdminClient {
     /// Returns the feature level. If `raise` is set, it is first raised to the highest that all metadata servers
     /// support.
     pub(crate) async fn feature_level(&self, raise: bool) -> Result<FeatureLevelStatus, ControlError> {
-        let what = if raise { "raise the feature level" } else { "feature level" };
+        let what = if raise { "raise the feature level" } else { "report the feature level" };
         let (leader, _) = self.status(STATUS_WAIT).await?;
         match self.change(leader, what, &AdminRequest::FeatureLevel { raise }).await? {
             AdminReply::FeatureLevel(status) => Ok(status),
@@ -341,7 +341,7 @@ impl AdminClient {
         match tokio::time::timeout(timeout, call).await {
             Ok(answer) => answer.map(|(reply, _)| reply),
             Err(_) => {
-                let reason = format!("silent for {:.1}s", timeout.as_secs_f64());
+                let reason = format!("timed out after {:.1}s", timeout.as_secs_f64());
                 Err(TransportError::NoAnswer { address, reason })
             }
         }
@@ -359,15 +359,16 @@ fn failure(leader: SocketAddr, what: &'static str, error: TransportError) -> Con
 pub(crate) fn reason(error: &TransportError) -> String {
     match error {
         TransportError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
-        TransportError::Identity { reason, .. } => format!("certificates do not fit: {reason}"),
-        TransportError::NoAnswer { reason, .. } => format!("no answer: {reason}"),
-        TransportError::Invalid { reason, .. } => format!("invalid answer: {reason}"),
+        TransportError::Identity { reason, .. } => format!("certificate verification failed: {reason}"),
+        TransportError::NoAnswer { reason, .. } => format!("no response: {reason}"),
+        TransportError::Invalid { reason, .. } => format!("invalid response: {reason}"),
         TransportError::TooOld { .. } => error.to_string(),
         TransportError::Refused { error: ServiceError::NotLeader { leader: None }, .. } => {
-            "runs, but the group has no leader: no majority of the metadata servers is up and in contact".to_owned()
+            "is running, but the group has no leader, because no majority of the metadata servers is up and \
+             connected".to_owned()
         }
         TransportError::Refused { error: ServiceError::NotLeader { leader: Some(leader) }, .. } => {
-            format!("runs, and says that {leader} leads")
+            format!("is running, and reports that {leader} is the leader")
         }
         TransportError::Refused { error, .. } => error.to_string(),
     }
@@ -441,7 +442,9 @@ mod tests {
     async fn without_a_leader_every_server_is_named() {
         let client = client(vec![(2, Err(ServiceError::NotLeader { leader: None }))]);
         let error = client.status(Duration::from_millis(50)).await.unwrap_err().to_string();
-        for part in ["127.0.0.1:1: no answer", "127.0.0.1:2: runs, but", "127.0.0.1:3: no answer", "majority"] {
+        for part in
+            ["127.0.0.1:1: no response", "127.0.0.1:2: is running, but", "127.0.0.1:3: no response", "majority"]
+        {
             assert!(error.contains(part), "{part} is missing in: {error}");
         }
     }

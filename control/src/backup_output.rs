@@ -47,7 +47,8 @@ impl BackupOutput {
             return Ok(Self { file, path: Some(path.to_owned()) });
         }
         if io::stdout().is_terminal() {
-            let reason = "it is a terminal, and a backup is binary data: pipe it into a program, or name a file";
+            let reason = "it is a terminal, and a backup is binary data: pipe the output into a program, or specify a \
+                file";
             return Err(ControlError::Failed { name: STANDARD_OUTPUT.to_owned(), reason: reason.to_owned() });
         }
         let file = io::stdout().as_fd().try_clone_to_owned().doing("write", STANDARD_OUTPUT)?.into();
@@ -82,7 +83,7 @@ impl BackupOutput {
     pub(crate) fn publish(&self) -> Result<(), ControlError> {
         let Some(path) = &self.path else { return Ok(()) };
         let Some(partial) = self.own_partial() else {
-            return Err(ControlError::unusable(path, "another backup is being written to it: name another file"));
+            return Err(ControlError::unusable(path, "another backup is being written to it: specify a different file"));
         };
         check_absent(path)?;
         Ok(durable_file::rename(&partial, path)?)
@@ -103,7 +104,8 @@ impl BackupOutput {
 /// Fails if the path exists, because the existing file may be the only good backup.
 fn check_absent(path: &Path) -> Result<(), ControlError> {
     match path.symlink_metadata() {
-        Ok(_) => Err(ControlError::unusable(path, "it exists, and a backup never replaces a file: name a new one")),
+        Ok(_) => Err(ControlError::unusable(path, "it already exists, and a backup never overwrites a file: specify a \
+            new file name")),
         Err(_) => Ok(()),
     }
 }

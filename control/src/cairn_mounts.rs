@@ -26,7 +26,7 @@ pub(crate) fn is_cairn(device: u64) -> bool {
 /// Refuses a directory on a mount of any cluster.
 pub(crate) fn check_local(directory: &Path) -> Result<(), ControlError> {
     match device_of(directory).is_some_and(is_cairn) {
-        true => Err(ControlError::unusable(directory, "it is on a Cairn mount: name a directory on a local disk")),
+        true => Err(ControlError::unusable(directory, "it is on a Cairn mount: specify a directory on a local disk")),
         false => Ok(()),
     }
 }

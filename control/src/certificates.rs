@@ -94,7 +94,7 @@ pub(crate) async fn run(command: &CertificateCommand) -> Result<(), ControlError
         CertificateCommand::Revoked { target, json } => list_revoked(target, *json).await,
         CertificateCommand::Admit { target, file } => admit(target, ShownCertificate::read(file)?).await,
         CertificateCommand::RequireRecords { target } => {
-            target.client()?.tell("require records of keys", &AdminRequest::RequireKeyRecords).await?;
+            target.client()?.tell("require key records", &AdminRequest::RequireKeyRecords).await?;
             output::line("A certificate that was obtained with a token is now refused unless its key is recorded.");
             Ok(())
         }
@@ -127,7 +127,7 @@ async fn list(target: &Target, json: bool) -> Result<(), ControlError> {
         text.trim_end().to_owned()
     });
     if !json && policy == RecordPolicy::NotRecorded {
-        output::line("Keys are recorded from feature level 6 on: run `cairnctl feature-level --raise`.");
+        output::line("Keys are recorded only at feature level 6 or higher: run `cairnctl feature-level --raise`.");
     }
     Ok(())
 }
@@ -137,7 +137,7 @@ async fn revoke(target: &Target, role: Role, name: &str, check: &NameCheck) -> R
     check.check(&client, role, name).await?;
     let revocation = Revocation::now(role, name.to_owned(), SystemClock.wall().seconds);
     client.tell("revoke the certificate", &AdminRequest::Revoke(revocation)).await?;
-    output::line(format!("certificates of {name} that were issued until now are refused"));
+    output::line(format!("all certificates issued to {name} so far are now revoked"));
     if role == Role::Metadata {
         output::line(
             "A metadata server holds all metadata and the joining key. See docs/security.md for the next steps.",

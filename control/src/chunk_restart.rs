@@ -10,7 +10,7 @@ use clap::Args;
 use crate::error::ControlError;
 use crate::{chunk_requests, may_stop, output, units};
 
-const WHAT: &str = "say whether the server may be restarted";
+const WHAT: &str = "check whether the server can be restarted safely";
 
 /// The options of a command that restarts a chunk server.
 #[derive(Args)]
@@ -39,7 +39,8 @@ impl ChunkUnit {
         let instance = file.file_stem().filter(|_| file.parent().is_some_and(units::are_used_for));
         let name = instance.map(|instance| format!("cairn-chunk@{}", instance.to_string_lossy()));
         if options.force && name.is_none() {
-            return Err(ControlError::unusable(file, "no unit runs this server, so --force would have no effect"));
+            return Err(ControlError::unusable(file, "this server is not run by a systemd unit, so --force would have \
+                no effect"));
         }
         let restarts = name.is_some() && !options.no_start;
         Ok(Self { name, restarts, is_forced: options.force, marker: file.with_extension("restart") })
@@ -74,7 +75,8 @@ impl ChunkUnit {
             }
             Err(ControlError::OldLeader { .. }) => {
                 output::line(format!(
-                    "Warning: the metadata servers are too old to say whether {name} may be stopped."
+                    "Warning: the metadata servers run an older release and cannot check whether {name} can be stopped \
+                     safely."
                 ));
                 Vec::new()
             }

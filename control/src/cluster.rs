@@ -104,7 +104,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), ControlError> {
 
 fn init(dir: &Path, name: &str, metadata: &[(String, SocketAddr)]) -> Result<(), ControlError> {
     if !matches!(metadata.len(), 0 | 1 | 3 | 5) {
-        let rule = "a metadata group has 1, 3 or 5 servers";
+        let rule = "a metadata group must have 1, 3 or 5 servers";
         return Err(ControlError::BadSize { flag: "metadata", wanted: metadata.len() as u64, rule });
     }
     for (index, (server, address)) in metadata.iter().enumerate() {
@@ -136,7 +136,7 @@ fn init(dir: &Path, name: &str, metadata: &[(String, SocketAddr)]) -> Result<(),
     })?;
     output::line(format!("cluster    {}", load_authority(dir)?.cluster()));
     output::line(format!(
-        "authority  {} (its key {} is secret: keep it off the servers)",
+        "authority  {} (its key {} is secret: do not store it on the servers)",
         certificate.display(),
         key.display()
     ));
@@ -176,7 +176,8 @@ fn print_group(dir: &Path, admin: &str, metadata: &[(String, SocketAddr)]) {
     output::line(format!("members    {}", dir.join("members.toml").display()));
     output::line(format!("status     cairnctl status --config {}", ShellPath(&dir.join(format!("{admin}.toml")))));
     output::line(
-        "Copy members.toml, ca.pem and its own NAME.toml, NAME.pem, NAME.key to each metadata server, then run there:",
+        "Copy members.toml, ca.pem and the server's own NAME.toml, NAME.pem and NAME.key to each metadata server. Then \
+         run on each server:",
     );
     for (name, _) in metadata {
         output::line(format!("  {name}: cairn-meta format --config {name}.toml --members members.toml"));
@@ -192,12 +193,13 @@ fn joining(dir: &Path) -> Result<(), ControlError> {
         Ok(joining_authority(&load_authority(dir)?)?.into())
     })?;
     output::line(format!(
-        "Copy {} and {} to /etc/cairn of each metadata server, the key readable for the user cairn only, add to its \
-         configuration",
+        "Copy {} and {} to /etc/cairn on each metadata server, and make the key readable only by the user cairn. Add \
+         this to each server's configuration:",
         certificate.display(),
         key.display()
     ));
-    output::line("\n[joining]\ncertificate = \"joining.pem\"\nkey = \"joining.key\"\n\nand restart them one by one.");
+    output::line("\n[joining]\ncertificate = \"joining.pem\"\nkey = \"joining.key\"\n\nThen restart the servers one at \
+        a time.");
     Ok(())
 }
 
@@ -206,7 +208,7 @@ fn next_authority(dir: &Path) -> Result<(), ControlError> {
     let next_key = dir.join("next.key");
     pending::write_all(dir, "next-authority", "", || {
         if next_key.exists() {
-            return Err(ControlError::IdentityExists { name: "the next authority".to_owned(), path: next_key.clone() });
+            return Err(ControlError::IdentityExists { name: "the next CA".to_owned(), path: next_key.clone() });
         }
         let current = load_authority(dir)?;
         let next = current.successor()?;
@@ -220,11 +222,11 @@ fn next_authority(dir: &Path) -> Result<(), ControlError> {
     })?;
     let (certificates, key, next_key) = (certificates.display(), ShellPath(&key), ShellPath(&next_key));
     output::line(format!(
-        "1. {certificates} has both authorities now: copy it over `ca.pem` on every machine. Programs"
+        "1. {certificates} now contains both CAs. Copy it over `ca.pem` on every machine. Servers and clients"
     ));
-    output::line("   trust both within a minute, without a restart.");
-    output::line(format!("2. Then: mv {key} old.key && mv {next_key} {key}"));
-    output::line("   From here on the new one signs. docs/operations.md, \"Another authority\", goes on from here.");
+    output::line("   trust both CAs within a minute, without a restart.");
+    output::line(format!("2. Then run: mv {key} old.key && mv {next_key} {key}"));
+    output::line("   The new CA then signs certificates. Continue with \"Another authority\" in docs/operations.md.");
     Ok(())
 }
 
@@ -247,7 +249,7 @@ fn print_identity(dir: &Path, role: Role, name: &str) {
 
 /// Parses `NAME=ADDRESS:PORT`.
 pub(crate) fn parse_server(text: &str) -> Result<(String, SocketAddr), String> {
-    let (name, address) = text.split_once('=').ok_or("write NAME=ADDRESS:PORT, as in meta1=192.0.2.1:7001")?;
+    let (name, address) = text.split_once('=').ok_or("expected NAME=ADDRESS:PORT, such as meta1=192.0.2.1:7001")?;
     cairn_common::config::check_name(name).map_err(|reason| format!("the name {reason}"))?;
     Ok((name.to_owned(), server_address::parse(address)?))
 }

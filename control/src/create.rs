@@ -55,8 +55,8 @@ pub(crate) async fn run(arguments: &CreateArguments) -> Result<(), ControlError>
 fn decide(machine: &Machine, replicas: u8) -> Result<(Vec<NewFile>, Setup), ControlError> {
     let directory = machine.folder();
     if directory.join("ca.pem").exists() || directory.join(AUTHORITY).exists() {
-        let reason = "this machine belongs to a cluster already. `cairnctl token create` lets other machines join it. \
-                      For a separate cluster, give --config-dir, --name and --address";
+        let reason = "this machine belongs to a cluster already. To let other machines join that cluster, run \
+            `cairnctl token create`. To create a separate cluster, specify --config-dir, --name and --address";
         return Err(ControlError::unusable(directory, reason));
     }
     let address = machine.own_address(None)?;
@@ -89,7 +89,8 @@ fn decide(machine: &Machine, replicas: u8) -> Result<(Vec<NewFile>, Setup), Cont
 async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), ControlError> {
     let programs = installation::install(machine, pending)?;
     let (config, authority) = (machine.file(&machine.name(Role::Admin)?, "toml"), machine.folder().join(AUTHORITY));
-    output::line(format!("The key of the cluster's authority is in {}: keep it elsewhere", authority.display()));
+    output::line(format!("The key of the cluster's certificate authority is in {}. Move it to a safe place off this \
+        machine.", authority.display()));
     if let Some(own) = pending.plan().metadata.iter().find(|own| own.ip().is_loopback()) {
         output::line(format!("{} is a loopback address, so other machines cannot join this cluster.", own.ip()));
     }
@@ -110,6 +111,6 @@ async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<()
     progress.finish();
     output::line(format!("On each other server:  cairnctl join {for_servers}"));
     output::line(format!("On each client:        cairnctl join --mount /mnt/cairn {for_mounts}"));
-    output::line("To keep a token out of the shell's history, leave it out of the command and paste it when asked.");
+    output::line("To keep a token out of the shell history, omit it from the command and paste it at the prompt.");
     Ok(())
 }

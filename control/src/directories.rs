@@ -26,7 +26,7 @@ pub(crate) fn absolute_parser() -> impl TypedValueParser<Value = PathBuf> {
 /// Returns the absolute form of a path, without `.` and `..`, which systemd refuses. The path need not exist.
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
     if path.starts_with("~") {
-        return Err(ControlError::unusable(path, "the shell has not expanded the ~, so write the whole path"));
+        return Err(ControlError::unusable(path, "the shell did not expand the ~, so specify the full path"));
     }
     let mut resolved = PathBuf::new();
     for component in std::path::absolute(path).doing("find", path)?.components() {
@@ -48,7 +48,8 @@ pub(crate) fn configurable(path: &Path) -> Result<PathBuf, ControlError> {
     let is_refused =
         |c: char| c.is_control() || matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe;
     if path.to_str().is_none_or(|text| text.contains(is_refused)) {
-        let reason = "configurations and units need a path in UTF-8 without line breaks and other control characters";
+        let reason = "configuration files and systemd units require a UTF-8 path without line breaks or other control \
+            characters";
         return Err(ControlError::unusable(path, reason));
     }
     Ok(path)
@@ -66,7 +67,8 @@ pub(crate) fn is_unused(directory: &Path) -> Result<bool, ControlError> {
 pub(crate) fn check_unused(directory: &Path) -> Result<(), ControlError> {
     match is_unused(directory)? {
         true => Ok(()),
-        false => Err(ControlError::unusable(directory, "it is not empty: name a new one, or move its content away")),
+        false => Err(ControlError::unusable(directory, "it is not empty: specify a new directory, or move its contents \
+            elsewhere")),
     }
 }
 
@@ -74,7 +76,7 @@ pub(crate) fn check_unused(directory: &Path) -> Result<(), ControlError> {
 pub(crate) fn check_writable(directory: &Path) -> Result<(), ControlError> {
     let existing = directory.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(directory);
     if ["/proc", "/sys"].iter().any(|kernel| existing.starts_with(kernel)) {
-        return Err(ControlError::unusable(directory, "it is not on a disk: name another directory"));
+        return Err(ControlError::unusable(directory, "it is not on a disk: specify a different directory"));
     }
     // The dot makes this fail for anything but a directory.
     access(existing.join("."), Access::WRITE_OK).map_err(io::Error::from).doing("write to", directory)

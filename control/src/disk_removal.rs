@@ -30,7 +30,7 @@ struct Disk {
 /// never used the directory.
 pub(crate) async fn check(config: &NodeConfig, folder: &Path) -> Result<(), ControlError> {
     let Some(uuid) = uuid_of(config.data()?, folder)? else { return Ok(()) };
-    let what = "let the disk go";
+    let what = "approve the removal of the disk";
     match chunk_requests::ask(config, what, &ChunkControlRequest::MayRemoveDisk(uuid)).await? {
         ChunkControlReply::Removable => Ok(()),
         _ => Err(ControlError::UnexpectedAnswer { what }),
@@ -52,7 +52,7 @@ fn uuid_of(data: &Path, folder: &Path) -> Result<Option<DiskUuid>, ControlError>
             }
         }
     };
-    let broken = |_| ControlError::BadFile { path: own, reason: format!("{:?} is no UUID", disk.uuid) };
+    let broken = |_| ControlError::BadFile { path: own, reason: format!("{:?} is not a UUID", disk.uuid) };
     disk.uuid.parse().map(Some).map_err(broken)
 }
 

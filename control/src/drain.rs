@@ -91,7 +91,7 @@ pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError
         output::line(note);
     }
     if empty(&client, servers(&arguments.names), arguments.wait).await? {
-        output::line("may be removed with `cairnctl node remove NAME`");
+        output::line("you can now remove each drained server with `cairnctl node remove NAME`");
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ pub(crate) async fn weigh(arguments: &WeightArguments) -> Result<(), ControlErro
     let (client, percent) = (arguments.target.client()?, arguments.percent);
     let of = vec![Weighed::Server(arguments.name.clone())];
     client.tell("change the weight", &AdminRequest::SetWeight { of, percent }).await?;
-    output::line(format!("{} gets data as if it had {percent}% of its capacity", arguments.name));
+    output::line(format!("{} now receives data as if it had {percent}% of its capacity", arguments.name));
     Ok(())
 }
 
@@ -116,7 +116,8 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
     match command {
         DiskCommand::Drain { target, disks, wait } => {
             if empty(&target.client()?, of(disks), *wait).await? {
-                output::line("may be removed with `cairnctl disk remove DIR` on its machine");
+                output::line("you can now remove each drained disk by running `cairnctl disk remove DIR` on its \
+                    machine");
             }
             Ok(())
         }
@@ -133,7 +134,8 @@ fn shared_domains(status: &ClusterStatus, names: &[String]) -> Option<String> {
     };
     let now = domains(&mut status.chunk.iter()).min(status.replicas.into());
     let then = domains(&mut status.chunk.iter().filter(|server| !names.contains(&server.name)));
-    (then < now).then(|| format!("note: {then} failure domains are left, so copies of a block will share one"))
+    (then < now).then(|| format!("note: only {then} failure domains remain, so some replicas of a block will share a \
+        failure domain"))
 }
 
 fn servers(names: &[String]) -> Vec<Weighed> {
@@ -150,20 +152,21 @@ fn named(of: &[Weighed]) -> String {
 
 /// Starts draining servers or disks. Returns true if it has waited until all their data has moved.
 async fn empty(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Result<bool, ControlError> {
-    client.tell("drain", &AdminRequest::SetWeight { of: of.clone(), percent: 0 }).await?;
+    client.tell("start the drain", &AdminRequest::SetWeight { of: of.clone(), percent: 0 }).await?;
     if waits {
         wait(client, &of).await?;
         output::line(format!("drained: {}", named(&of)));
     } else {
-        output::line("their data moves to others; `status` shows how far that is, and `--wait` waits for it");
+        output::line("the data is moving to other disks; `cairnctl status` shows the progress, and `--wait` waits \
+            until it has moved");
     }
     Ok(waits)
 }
 
 /// Restores the full weight of servers or disks, so that they receive data again.
 async fn fill(client: &AdminClient, of: Vec<Weighed>) -> Result<(), ControlError> {
-    client.tell("undrain", &AdminRequest::SetWeight { of, percent: FULL_WEIGHT }).await?;
-    output::line("they get their share of the data again");
+    client.tell("cancel the drain", &AdminRequest::SetWeight { of, percent: FULL_WEIGHT }).await?;
+    output::line("the specified servers or disks will receive their full share of the data again");
     Ok(())
 }
 
@@ -175,11 +178,11 @@ pub(crate) async fn remove(client: &AdminClient, name: &str) -> Result<(), Contr
 /// Shows the progress of a drain until all data has moved.
 async fn wait(client: &AdminClient, of: &[Weighed]) -> Result<(), ControlError> {
     let mut progress = Progress::new();
-    progress.step(format!("moving the data of {} to others", named(of)));
+    progress.step(format!("moving data off {}", named(of)));
     let (mut begun, mut said) = (None, None);
     loop {
-        let AdminReply::Weights(known) = client.follow("progress", &AdminRequest::Weights).await? else {
-            return Err(ControlError::UnexpectedAnswer { what: "say how far the data is" });
+        let AdminReply::Weights(known) = client.follow("report the progress", &AdminRequest::Weights).await? else {
+            return Err(ControlError::UnexpectedAnswer { what: "report the progress of the drain" });
         };
         let drained: Vec<&WeightStatus> =
             known.iter().filter(|status| status.percent == 0 && of.contains(&status.of)).collect();
@@ -195,7 +198,7 @@ async fn wait(client: &AdminClient, of: &[Weighed]) -> Result<(), ControlError> 
         let waits_for = drained.iter().find_map(|status| status.waits_for.clone());
         if said != waits_for {
             if let Some(reason) = &waits_for {
-                progress.note(&format!("waits: {reason}"));
+                progress.note(&format!("waiting: {reason}"));
             }
             said = waits_for;
         }

@@ -28,7 +28,7 @@ pub(crate) enum ControlError {
         source: io::Error,
     },
     /// One of Cairn's own files has invalid content.
-    #[error("{} is not valid: {reason}. Put it back from a copy, or start with an empty folder.", path.display())]
+    #[error("{} is not valid: {reason}. Restore it from a backup, or start with an empty directory.", path.display())]
     BadFile {
         /// The file.
         path: PathBuf,
@@ -36,7 +36,8 @@ pub(crate) enum ControlError {
         reason: String,
     },
     /// The directory contains files that do not belong to a local cluster.
-    #[error("{} is not empty and holds no cluster. Name an empty or new folder with --data.", path.display())]
+    #[error("{} is not empty and does not contain a cluster. Specify an empty or new directory with \
+        --data.", path.display())]
     NotEmpty {
         /// The directory.
         path: PathBuf,
@@ -52,7 +53,7 @@ pub(crate) enum ControlError {
         path: PathBuf,
     },
     /// The requested number of servers or replicas is invalid.
-    #[error("--{flag} {wanted} is not possible: {rule}")]
+    #[error("--{flag} {wanted} is not valid: {rule}")]
     BadSize {
         /// The flag.
         flag: &'static str,
@@ -63,8 +64,8 @@ pub(crate) enum ControlError {
     },
     /// A flag contradicts the settings with which the cluster was created.
     #[error(
-        "the cluster in {} was made with --{flag} {kept}, not {wanted}. Leave --{flag} out to go on with it, or \
-         name another --data folder for a new cluster.",
+        "the cluster in {} was created with --{flag} {kept}, not {wanted}. Omit --{flag} to use this cluster, or \
+         specify a different --data directory to create a new one.",
         path.display()
     )]
     Contradiction {
@@ -78,8 +79,8 @@ pub(crate) enum ControlError {
         path: PathBuf,
     },
     /// The requested address differs from that of the existing cluster.
-    #[error("the cluster in {} listens at {kept}, not at {wanted}. Leave --address out, or name another --data folder for a \
-        new cluster.", path.display())]
+    #[error("the cluster in {} listens on {kept}, not on {wanted}. Omit --address, or specify a different --data \
+        directory to create a new cluster.", path.display())]
     OtherAddress {
         /// The cluster's address.
         kept: IpAddr,
@@ -89,7 +90,8 @@ pub(crate) enum ControlError {
         path: PathBuf,
     },
     /// Another `cairnctl` process holds the lock on the cluster's directory.
-    #[error("another cairnctl works on {} for more than {}s. Wait for it, or end it.", path.display(), waited.as_secs())]
+    #[error("another cairnctl process has held the lock on {} for more than {}s. Wait for it to finish, or stop \
+        it.", path.display(), waited.as_secs())]
     Locked {
         /// The directory.
         path: PathBuf,
@@ -97,21 +99,23 @@ pub(crate) enum ControlError {
         waited: Duration,
     },
     /// A Cairn binary is missing from the directory that contains `cairnctl`.
-    #[error("{} is missing. Build it into the same folder as cairnctl: cargo build --release --locked", path.display())]
+    #[error("{} is missing. Build it into the same directory as cairnctl: cargo build --release \
+        --locked", path.display())]
     NoProgram {
         /// The expected path of the binary.
         path: PathBuf,
     },
     /// A server's response does not match the request.
-    #[error("cannot {what}: the leader answered something else; do cairnctl and the servers have different versions?")]
+    #[error("cannot {what}: the leader sent an unexpected response; check that cairnctl and the servers have the same \
+        version")]
     UnexpectedAnswer {
         /// A description of the request.
         what: &'static str,
     },
     /// Another program is using one of the cluster's ports.
     #[error(
-        "{name} cannot start: {address} is used by another program ({source}). Find it with \
-         `ss -ulnp 'sport = :{}'` and end it; the cluster keeps its addresses.",
+        "{name} cannot start: {address} is in use by another program ({source}). Find that program with `ss -ulnp \
+         'sport = :{}'` and stop it, because the cluster's addresses cannot change.",
         address.port()
     )]
     PortTaken {
@@ -123,7 +127,8 @@ pub(crate) enum ControlError {
         source: io::Error,
     },
     /// No free ports were found.
-    #[error("no {wanted} free ports on {host} between {low} and {high}: end some programs and try again")]
+    #[error("cannot find {wanted} free ports on {host} between {low} and {high}: stop programs that use these ports \
+        and try again")]
     NoPorts {
         /// The IP address whose ports were searched.
         host: IpAddr,
@@ -153,7 +158,7 @@ pub(crate) enum ControlError {
         reason: String,
     },
     /// `cairn-meta format` failed.
-    #[error("cannot format the data folder of {name}: {reason}")]
+    #[error("cannot format the data directory of {name}: {reason}")]
     Format {
         /// The server.
         name: String,
@@ -164,7 +169,8 @@ pub(crate) enum ControlError {
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n\n"))]
     NotReady(Vec<Failure>),
     /// A process did not exit after SIGKILL.
-    #[error("{name} (pid {pid}) is still there after SIGKILL: the kernel holds it. See /proc/{pid}/stack.")]
+    #[error("{name} (pid {pid}) has not exited after SIGKILL, because it is blocked in the kernel. See \
+        /proc/{pid}/stack.")]
     Unkillable {
         /// The server.
         name: String,
@@ -181,7 +187,8 @@ pub(crate) enum ControlError {
     },
     /// No metadata server returned a successful response.
     #[error(
-        "{what}: no metadata server gave an answer.\n{}\nSee whether a majority of them runs, and their logs.",
+        "cannot {what}: no metadata server gave an answer.\n{}\nCheck that a majority of the metadata servers is \
+         running, and read their logs.",
         tried.iter().map(|(address, reason)| format!("  {address}: {reason}")).collect::<Vec<_>>().join("\n")
     )]
     NoAnswer {
@@ -222,7 +229,7 @@ pub(crate) enum ControlError {
         cluster: cairn_common::ids::ClusterId,
     },
     /// The leader is too old to support the request.
-    #[error("the leader {address} runs an older program, which cannot {what}: update the metadata servers first")]
+    #[error("the leader {address} runs an older release, which cannot {what}: update the metadata servers first")]
     OldLeader {
         /// The leader.
         address: SocketAddr,
@@ -230,7 +237,8 @@ pub(crate) enum ControlError {
         what: &'static str,
     },
     /// The leader responded with the wrong type of message.
-    #[error("the leader {address} answered {what} with another message: it runs another version than this cairnctl")]
+    #[error("the leader {address} sent an unexpected response when asked to {what}: it runs a different version than \
+        this cairnctl")]
     WrongAnswer {
         /// The leader.
         address: SocketAddr,
@@ -239,8 +247,8 @@ pub(crate) enum ControlError {
     },
     /// A new metadata server has the same name or address as an existing member.
     #[error(
-        "{name} cannot be added at {address}: {by} has that name or address. To put a new server in its place, call \
-        `cairnctl node replace`"
+        "{name} cannot be added at {address}: {by} already has that name or address. To replace that server, run \
+         `cairnctl node replace`"
     )]
     Taken {
         /// The new server.
@@ -252,20 +260,22 @@ pub(crate) enum ControlError {
     },
     /// A metadata server and a chunk server have the same name.
     #[error(
-        "{name} is the name of a metadata server and of a chunk server: start one of them under another name first"
+        "{name} is the name of both a metadata server and a chunk server: restart one of them under a different name \
+         first"
     )]
     Ambiguous {
         /// The name.
         name: String,
     },
     /// The drain that the command was waiting for has been canceled.
-    #[error("{name} is not being drained any more: somebody has called `cairnctl node undrain`, or has removed it")]
+    #[error("{name} is no longer being drained: the drain was canceled with `cairnctl node undrain`, or the server or \
+        disk was removed")]
     NotDrained {
         /// The server.
         name: String,
     },
     /// No server of any kind has this name.
-    #[error("there is no server {name} in this cluster; there are: {known}")]
+    #[error("there is no server {name} in this cluster; its servers are: {known}")]
     NoServer {
         /// The requested name.
         name: String,
@@ -273,7 +283,7 @@ pub(crate) enum ControlError {
         known: String,
     },
     /// No metadata server has this name.
-    #[error("there is no metadata server {name} in this cluster; there are: {known}")]
+    #[error("there is no metadata server {name} in this cluster; its metadata servers are: {known}")]
     NoSuchServer {
         /// The requested name.
         name: String,
@@ -281,13 +291,15 @@ pub(crate) enum ControlError {
         known: String,
     },
     /// The directory already contains a CA.
-    #[error("{} holds a cluster's authority already. Use `cairnctl cluster issue`, or name a new folder.", path.display())]
+    #[error("{} already contains a cluster's certificate authority. Use `cairnctl cluster issue`, or specify a new \
+        directory.", path.display())]
     AuthorityExists {
         /// The directory.
         path: PathBuf,
     },
     /// An identity with this name already exists.
-    #[error("{} exists already. To replace the identity of {name}, move its certificate and key away first.", path.display())]
+    #[error("{} already exists. To replace the identity of {name}, first move its certificate and key \
+        elsewhere.", path.display())]
     IdentityExists {
         /// The name of the identity.
         name: String,
@@ -296,7 +308,8 @@ pub(crate) enum ControlError {
     },
     /// Files that a command would create already exist.
     #[error(
-        "these files exist, and are never replaced: {}. Move all of them away, or choose another name. Nothing was changed.",
+        "these files already exist and will not be overwritten: {}. Move all of them elsewhere, or choose a different \
+         name. Nothing was changed.",
         paths.iter().map(|path| ShellPath(path).to_string()).collect::<Vec<_>>().join(" ")
     )]
     FilesExist {
@@ -323,8 +336,8 @@ pub(crate) enum ControlError {
     },
     /// A command has failed after it had begun to change the machine.
     #[error(
-        "{cause}\nThe command is not finished. Remove the cause and run the same command again: it continues where it \
-         stopped. To abandon it instead, delete {}.",
+        "{cause}\nThe command did not finish. Fix the problem and run the same command again to resume it. To abandon \
+         it instead, delete {}.",
         ShellPath(record)
     )]
     Unfinished {
@@ -335,8 +348,8 @@ pub(crate) enum ControlError {
     },
     /// An interrupted command was run again with different options.
     #[error(
-        "this command was interrupted earlier, when it had other options: `{}`. Run it with those to finish it, or \
-         delete {} to abandon it. Nothing was changed.",
+        "an earlier run of this command was interrupted, and it had different options: `{}`. Run the command with \
+         those options to finish it, or delete {} to abandon it. Nothing was changed.",
         options.trim(),
         ShellPath(record)
     )]
@@ -348,8 +361,8 @@ pub(crate) enum ControlError {
     },
     /// The cluster cannot currently tolerate the restart of a server.
     #[error(
-        "{name} may not be restarted now, so nothing was changed:\n  {}\nTry again later, add --no-start and restart it \
-         yourself, or add --force to accept this.",
+        "{name} cannot be restarted safely now, so nothing was changed:\n  {}\nTry again later, add --no-start and \
+         restart the server yourself, or add --force to restart it anyway.",
         reasons.join("\n  ")
     )]
     MayNotStop {
@@ -359,7 +372,7 @@ pub(crate) enum ControlError {
         reasons: Vec<String>,
     },
     /// A server that must be stopped is still running.
-    #[error("{name} runs (pid {pid}). Only a lost server is replaced: stop it first.")]
+    #[error("{name} is still running (pid {pid}). To replace this server, stop it first.")]
     StillRunning {
         /// The server.
         name: String,
@@ -368,8 +381,8 @@ pub(crate) enum ControlError {
     },
     /// The data directory of a server that is to be replaced is not empty.
     #[error(
-        "the data folder of {name}, {}, is not empty, so {name} may not be lost: try `cairnctl dev up` first. If it \
-         is lost indeed, move the folder away and call this again.",
+        "the data directory of {name}, {}, is not empty, so the server may still be usable: try `cairnctl dev up` \
+         first. If the server is really lost, move the directory elsewhere and run this command again.",
         path.display()
     )]
     FolderInUse {
@@ -459,12 +472,12 @@ impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {}", self.name, self.reason)?;
         if let Some(log) = &self.log {
-            write!(f, "\n  the end of {}:", log.display())?;
+            write!(f, "\n  last lines of {}:", log.display())?;
             for line in &self.last_lines {
                 write!(f, "\n    {line}")?;
             }
             if self.last_lines.is_empty() {
-                write!(f, "\n    (nothing)")?;
+                write!(f, "\n    (empty)")?;
             }
         }
         Ok(())

@@ -64,12 +64,13 @@ impl Report {
         text.push_str(&format!(", the newest is {}", self.newest));
         for server in &self.older {
             text.push_str(&match server.newest {
-                Some(newest) => format!("\n  {} can only {newest}: update its program", server.name),
-                None => format!("\n  {} does not answer: start or replace it", server.name),
+                Some(newest) => format!("\n  {} supports only level {newest}: update it to a newer \
+                    release", server.name),
+                None => format!("\n  {} does not respond: start or replace it", server.name),
             });
         }
         if self.older.is_empty() {
-            text.push_str("; all metadata servers can it: raise it with --raise");
+            text.push_str("; all metadata servers support it, so you can raise the level with --raise");
         }
         text
     }
@@ -86,8 +87,10 @@ mod tests {
     #[test]
     fn the_text_says_what_to_do() {
         assert_eq!(text(2, vec![]), "feature level 2, the newest");
-        assert!(text(1, vec![]).ends_with("raise it with --raise"));
+        assert!(text(1, vec![]).ends_with("raise the level with --raise"));
         let hindered = text(1, vec![("meta2".into(), Some(1)), ("meta3".into(), None)]);
-        assert!(hindered.contains("meta2 can only 1: update") && hindered.contains("meta3 does not answer"));
+        assert!(
+            hindered.contains("meta2 supports only level 1: update") && hindered.contains("meta3 does not respond")
+        );
     }
 }

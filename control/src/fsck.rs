@@ -96,19 +96,19 @@ impl fmt::Display for DiskFindings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "disk {} of {}: {} blocks", self.disk, self.server, self.blocks)?;
         if self.missing > 0 {
-            write!(f, ", {} copies are MISSING", self.missing)?;
+            write!(f, ", {} replicas are MISSING", self.missing)?;
         }
         if self.damaged > 0 {
-            write!(f, ", {} copies are DAMAGED", self.damaged)?;
+            write!(f, ", {} replicas are DAMAGED", self.damaged)?;
         }
         if self.unreferenced > 0 {
-            write!(f, ", {} of no file ({})", self.unreferenced, bytes(self.unreferenced_bytes))?;
+            write!(f, ", {} unreferenced ({})", self.unreferenced, bytes(self.unreferenced_bytes))?;
         }
         if self.moved > 0 {
-            write!(f, ", {} that other disks have taken over ({})", self.moved, bytes(self.moved_bytes))?;
+            write!(f, ", {} moved to other disks ({})", self.moved, bytes(self.moved_bytes))?;
         }
         match &self.problem {
-            Some(problem) => write!(f, ", NOT CHECKED to the end: {problem}"),
+            Some(problem) => write!(f, ", NOT CHECKED completely: {problem}"),
             None => Ok(()),
         }
     }
@@ -120,19 +120,20 @@ impl fmt::Display for Findings {
         if self.lost_blocks > 0 {
             writeln!(
                 f,
-                "{} blocks are LOST: no disk that works has them. Bring back the disks that had them, or restore these \
-                 files from a backup",
+                "{} blocks are LOST: no working disk has a replica of them. Bring the disks that stored them back \
+                 online, or restore these files from a backup",
                 self.lost_blocks
             )?;
         }
         self.files.iter().try_for_each(|file| writeln!(f, "  {}", Printable(file)))?;
         match (self.sound, self.repairing) {
             (true, _) if self.under_replicated > 0 => {
-                writeln!(f, "{} blocks have too few copies: they are being made", self.under_replicated)
+                writeln!(f, "{} blocks have too few replicas and are being repaired", self.under_replicated)
             }
-            (true, _) => writeln!(f, "every file has all copies of its data"),
-            (false, true) => writeln!(f, "copies are being made again: see `cairnctl status`, then check once more"),
-            (false, false) => writeln!(f, "call it with --repair to have copies made again"),
+            (true, _) => writeln!(f, "every file has all replicas of its data"),
+            (false, true) => writeln!(f, "repair is in progress: follow it with `cairnctl status`, then run this check \
+                again"),
+            (false, false) => writeln!(f, "run this command with --repair to restore the missing and damaged replicas"),
         }
     }
 }
@@ -155,7 +156,7 @@ pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlEr
         findings.disks.push(check(&client, &progress, (disk, server), arguments.repair, &mut files).await);
     }
     if !files.is_empty() {
-        progress.step("looking for the names of files");
+        progress.step("looking up the paths of the affected files");
         findings.files = paths(&client, &files).await?;
     }
     progress.finish();
@@ -226,7 +227,8 @@ async fn paths(client: &AdminClient, files: &BTreeSet<InodeId>) -> Result<Vec<St
         }
     }
     let unnamed = wanted.iter().filter(|inode| !found.contains_key(inode));
-    let unnamed: Vec<String> = unnamed.map(|inode| format!("inode {inode}, which has no name any more")).collect();
+    let unnamed: Vec<String> = unnamed.map(|inode| format!("inode {inode}, which no longer has a directory \
+        entry")).collect();
     Ok(found.into_values().flatten().chain(unnamed).collect())
 }
 
@@ -238,12 +240,12 @@ mod tests {
     fn findings_are_said_in_plain_words() {
         let disk = DiskFindings { disk: 3, server: "chunk1".into(), blocks: 900, ..DiskFindings::default() };
         let well = Findings { sound: true, disks: vec![disk], ..Findings::default() };
-        assert_eq!(well.to_string(), "disk 3 of chunk1: 900 blocks\nevery file has all copies of its data\n");
+        assert_eq!(well.to_string(), "disk 3 of chunk1: 900 blocks\nevery file has all replicas of its data\n");
         let disk = DiskFindings { missing: 2, damaged: 1, moved: 5, moved_bytes: 2048, ..DiskFindings::default() };
         let bad = Findings { lost_blocks: 1, disks: vec![disk], files: vec!["/a/b".into()], ..Findings::default() };
         let text = bad.to_string();
         for part in
-            ["2 copies are MISSING", "1 copies are DAMAGED", "(2.0 KiB)", "1 blocks are LOST", "  /a/b", "--repair"]
+            ["2 replicas are MISSING", "1 replicas are DAMAGED", "(2.0 KiB)", "1 blocks are LOST", "  /a/b", "--repair"]
         {
             assert!(text.contains(part), "{part} is missing in: {text}");
         }

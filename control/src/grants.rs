@@ -86,14 +86,14 @@ impl GrantView {
     }
 
     fn text(&self) -> String {
-        let Some(folder) = &self.folder else { return format!("{}  opens nothing", self.certificate) };
+        let Some(folder) = &self.folder else { return format!("{}  no access", self.certificate) };
         let mut text = format!("{}  {}", self.certificate, Printable(folder));
         if self.read_only {
             text.push_str("  read-only");
         }
         match (self.first_user, self.last_user) {
             (0, u32::MAX) => {}
-            (1, u32::MAX) => text.push_str("  root is nobody"),
+            (1, u32::MAX) => text.push_str("  root is mapped to nobody"),
             (first, last) => text.push_str(&format!("  users {first}-{last}")),
         }
         text
@@ -114,7 +114,8 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             arguments.check.check(&client, Role::Mount, &arguments.certificate).await?;
             client.tell("change the grant", &message).await?;
             let (name, folder) = (&arguments.certificate, arguments.folder.display().to_string());
-            output::line(format!("{name} opens {}; its mounts begin anew", Printable(&folder)));
+            output::line(format!("{name} now authorizes access to {}; its clients will start new \
+                sessions", Printable(&folder)));
             Ok(())
         }
         GrantCommand::Remove { target, certificate, check } => {
@@ -122,8 +123,8 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             check.check(&client, Role::Mount, certificate).await?;
             let (certificate, folder) = (certificate.clone(), None);
             let message = AdminRequest::Grant { certificate, folder, read_only: false, users: (0, u32::MAX) };
-            client.tell("take the grant away", &message).await?;
-            output::line("it opens nothing any more");
+            client.tell("remove the grant", &message).await?;
+            output::line("the certificate no longer authorizes any access");
             Ok(())
         }
         GrantCommand::List { target, json } => {
@@ -141,7 +142,8 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
 /// Parses `FIRST-LAST`.
 fn parse_users(text: &str) -> Result<(u32, u32), String> {
     let parsed = text.split_once('-').and_then(|(first, last)| Some((first.parse().ok()?, last.parse().ok()?)));
-    parsed.filter(|(first, last)| first <= last).ok_or_else(|| "write two numbers, as in 1000-1999".to_owned())
+    parsed.filter(|(first, last)| first <= last).ok_or_else(|| "expected a range of user IDs, such as \
+        1000-1999".to_owned())
 }
 
 #[cfg(test)]
@@ -157,9 +159,9 @@ mod tests {
             GrantView::of(GrantStatus { certificate: "laptop".into(), grant, path: path.map(<[u8]>::to_vec) }).text()
         };
         let grant = Grant { folder: InodeId(7), read_only: true, users: (1, u32::MAX) };
-        assert_eq!(view(Some(grant), Some(b"/a\nb")), "laptop  /a\\nb  read-only  root is nobody");
+        assert_eq!(view(Some(grant), Some(b"/a\nb")), "laptop  /a\\nb  read-only  root is mapped to nobody");
         assert_eq!(view(Some(Grant { users: (5, 6), ..Grant::ALL }), Some(b"")), "laptop  /  users 5-6");
-        assert_eq!(view(None, None), "laptop  opens nothing");
+        assert_eq!(view(None, None), "laptop  no access");
     }
 
     #[test]

@@ -144,7 +144,7 @@ pub(crate) fn start(machine: &Machine, setup: &Setup, programs: &[OwnProgram]) -
         return Ok(false);
     }
     if !machine.uses_units() {
-        output::line("Start, and have the machine start:");
+        output::line("Run the following now, and configure the machine to run it at boot:");
         for program in started {
             let arguments = setup.mount_arguments.as_ref().filter(|_| program.role == Role::Mount);
             let more = arguments.map(|arguments| format!(" {arguments}")).unwrap_or_default();

@@ -90,7 +90,7 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
     };
     let Certified { mut programs, mount, keys, joined } = obtain_certificates(token.secret, prepare, ask).await?;
     for option in machine.unused_options(&programs) {
-        output::line(format!("Note: {option} is only used for servers, and no server joins here."));
+        output::line(format!("Note: {option} applies only to servers, and this command adds no server."));
     }
 
     let server = programs.iter().find(|program| program.role == Role::Metadata);
@@ -170,7 +170,8 @@ fn files_of(
         let trusted = AuthorityPin::all_in(&durable_file::read(&authorities).unwrap_or_default());
         if AuthorityPin::all_in(joined.authorities.as_bytes()).iter().any(|authority| !trusted.contains(authority)) {
             let file = authorities.display();
-            output::line(format!("{file} lacks one of the cluster's authorities: update it from a server"));
+            output::line(format!("{file} is missing one of the cluster's CA certificates: copy the current file from a \
+                server"));
         }
     } else {
         files.push(NewFile::public(&config.identity.ca, &joined.authorities));
@@ -181,7 +182,7 @@ fn files_of(
         files.extend([NewFile::secret(&joining.key, key), NewFile::public(&joining.certificate, certificate)]);
     }
     if program.is_kept {
-        output::line(format!("{} gets a new certificate, and keeps its configuration", config.name));
+        output::line(format!("{} receives a new certificate and keeps its configuration", config.name));
     } else {
         files.push(config_file(&program.instance, config)?);
     }
@@ -206,7 +207,7 @@ async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<()
     if installation::start(machine, setup, &programs)? {
         let started = programs.iter().filter(|program| setup.starts(program.role));
         let names: Vec<_> = started.map(|program| program.instance.as_str()).collect();
-        output::line(format!("{}: started, now and at every start of this machine", names.join(", ")));
+        output::line(format!("{}: started, and enabled to start at boot", names.join(", ")));
     }
     match (programs.iter().find(|program| program.role == Role::Metadata), &setup.member) {
         (Some(server), Some(new)) => enter(&server.config, &setup.metadata, new.clone()).await,
@@ -219,9 +220,9 @@ async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<()
 async fn enter(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataMember) -> Result<(), ControlError> {
     let others = metadata.iter().filter(|server| !config.metadata.contains(server));
     let client = connect(&config.identity, config.metadata.iter().chain(others).copied().collect())?;
-    let (begun, what) = (Instant::now(), "take the metadata server into the group");
+    let (begun, what) = (Instant::now(), "add the metadata server to the group");
     let mut progress = Progress::new();
-    progress.step(format!("{} catches up, and gets a vote", new.name));
+    progress.step(format!("waiting for {} to catch up and become a voting member", new.name));
     let message = AdminRequest::AddMetadata { new };
     loop {
         match client.ask(what, &message, TIMEOUT).await {

@@ -54,7 +54,8 @@ impl MountOptions {
         if self.mount.is_none() || roles.contains(&Role::Mount) {
             return Ok(());
         }
-        let reason = "the token is not for a mount: leave it out, or use a token `--for mount`".to_owned();
+        let reason = "the token is not for a client: omit the option, or use a token created with `--for \
+            mount`".to_owned();
         Err(ControlError::NoEffect { option: "--mount", reason })
     }
 
@@ -83,7 +84,8 @@ impl MountOptions {
             Some(kept) if kept == mount.environment() => {}
             Some(_) => {
                 let file = file.display();
-                let reason = format!("{file} is kept and says otherwise: leave the option out, or move the file away");
+                let reason = format!("the existing file {file} has different settings: omit the option, or move the \
+                    file elsewhere");
                 return Err(ControlError::NoEffect { option: "--mount", reason });
             }
         }
@@ -150,7 +152,8 @@ fn check_point(point: &Path, others: &[(PathBuf, String)]) -> Result<(), Control
     if let Some((file, _)) =
         others.iter().find(|(_, text)| text.lines().any(|line| lines.iter().any(|own| own == line)))
     {
-        let reason = format!("it is the mount point in {}: give another directory to --mount", file.display());
+        let reason = format!("it is already the mount point in {}: specify a different directory with \
+            --mount", file.display());
         return Err(ControlError::unusable(point, reason));
     }
     if point.parent().is_none() || point.metadata().is_ok_and(|found| !found.is_dir()) {

@@ -62,8 +62,8 @@ fn how_to_join_again(program: &OwnProgram) -> String {
     let (name, identity) = (&program.config.name, &program.config.identity);
     match program.config.data.as_deref().filter(|_| program.role == Role::Metadata) {
         Some(data) => format!(
-            "If {name} is no longer in the metadata group, for example after a restore: stop it, move {} away, and run \
-             this command again.",
+            "If {name} is no longer in the metadata group, for example after a restore: stop it, move {} elsewhere, \
+             and run this command again.",
             ShellPath(data)
         ),
         None => format!(
@@ -82,8 +82,9 @@ fn program(machine: &Machine, token: &JoinToken, role: Role, address: IpAddr) ->
         let config = config::load(&file)?;
         if config.name != name || has_authority(&config.identity.ca, token)? != Some(true) {
             let reason = format!(
-                "it does not configure {name} for the token's cluster, or {} is missing or outdated. To add a server of \
-                 another cluster, give --name and --address. To replace this configuration, move it away",
+                "it does not configure {name} for the token's cluster, or {} is missing or outdated. To add a server \
+                 of another cluster, specify --name and --address. To replace this configuration, move the file \
+                 elsewhere",
                 config.identity.ca.display()
             );
             return Err(ControlError::unusable(file, reason));
@@ -126,7 +127,8 @@ fn suffix(directory: &Path, token: &JoinToken) -> Result<String, ControlError> {
         (None | Some(true), _) => Ok(String::new()),
         (Some(false), Some(false)) => Err(ControlError::unusable(
             file(&own),
-            "it does not contain the token's authority: update it from a server of that cluster, or give --config-dir",
+            "it does not contain the token's CA certificate: copy the current file from a server of that cluster, or \
+             specify --config-dir",
         )),
     }
 }

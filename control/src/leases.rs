@@ -172,12 +172,14 @@ impl fmt::Display for Leases {
         if let Some(inode) = &self.inode {
             write!(f, "inode {}: ", inode.inode)?;
             match (inode.exclusive, inode.shared.is_empty()) {
-                (Some(session), _) => write!(f, "session {session} holds it exclusively")?,
-                (None, true) => write!(f, "nobody holds it")?,
-                (None, false) => write!(f, "shared by {}", list(&inode.shared))?,
+                (Some(session), _) => write!(f, "session {session} holds an exclusive lease")?,
+                (None, true) => write!(f, "no session holds a lease")?,
+                (None, false) => write!(f, "shared by sessions {}", list(&inode.shared))?,
             }
             let more =
-                [(inode.pinned, ", pinned by a change"), (inode.contended, ", contended: not granted for a while")];
+                [(inode.pinned, ", pinned by a mutation in \
+                    progress"), (inode.contended, ", contended: leases are temporarily not \
+                    issued")];
             more.into_iter().filter(|(is, _)| *is).try_for_each(|(_, text)| f.write_str(text))?;
             return Ok(());
         }
@@ -203,7 +205,7 @@ impl fmt::Display for SessionLeases {
         write!(line, "  {open} open  {shared} shared  {exclusive} exclusive")?;
         match (self.checked_in, self.valid_ms) {
             (false, _) => line.push_str("  not checked in"),
-            (true, 0) => line.push_str("  leases over"),
+            (true, 0) => line.push_str("  leases expired"),
             (true, valid) => write!(line, "  valid {valid} ms")?,
         }
         if self.recalls > 0 {
@@ -274,7 +276,7 @@ pub(crate) async fn run(command: &SessionCommand) -> Result<(), ControlError> {
             let client = target.client()?;
             let (leader, _) = client.status(STATUS_WAIT).await?;
             client.evict(leader, SessionId(*session)).await?;
-            output::line(format!("session {session} is ended"));
+            output::line(format!("evicted session {session}"));
             Ok(())
         }
     }
@@ -325,7 +327,7 @@ mod tests {
             contended: true,
         };
         let report = LeaseReport { inode: Some(inode), ..LeaseReport::default() };
-        let text = "inode 5: shared by 1 2, contended: not granted for a while";
+        let text = "inode 5: shared by sessions 1 2, contended: leases are temporarily not issued";
         assert_eq!(Leases::of(report, false).to_string(), text);
     }
 }

@@ -67,7 +67,7 @@ pub(crate) async fn run_add(arguments: &AddArguments) -> Result<(), ControlError
     }
     if disks.len() == known && !unit.is_restart_due() {
         unit.allow_disks(&disks)?;
-        output::line(format!("{} has these disks already, and was not restarted.", config.name));
+        output::line(format!("{} already has these disks and was not restarted.", config.name));
         return Ok(());
     }
     let text = with_disks(&file, &disks)?;
@@ -83,8 +83,8 @@ pub(crate) async fn run_add(arguments: &AddArguments) -> Result<(), ControlError
     unit.allow_disks(&disks)?;
     unit.restart_after(|| write(&file, &text, &config, &disks))?;
     output::line(match unit.restarts() {
-        true => "It was restarted, and gets more data automatically: `cairnctl status` shows how far it is.",
-        false => "Restart it: it formats the new ones, and gets more data automatically.",
+        true => "It was restarted and will receive more data automatically. `cairnctl status` shows the progress.",
+        false => "Restart the server. It will then format the new disks and receive more data automatically.",
     });
     Ok(())
 }
@@ -97,18 +97,19 @@ pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), Contro
     let refused = |reason| Err(ControlError::Failed { name: arguments.folder.display().to_string(), reason });
     match disks.iter().position(|disk| real(disk) == real(&arguments.folder)) {
         Some(_) if disks.len() == 1 => {
-            return refused("it is the last disk: add another one first, or call `cairnctl node drain`".to_owned());
+            return refused("it is the last disk of the server: add another one first, or run `cairnctl node \
+                drain`".to_owned());
         }
         Some(place) => disk_removal::check(&config, &disks.remove(place)).await?,
         None if unit.is_restart_due() => {}
-        None => return refused(format!("it is no disk of {}, which has {disks:?}", config.name)),
+        None => return refused(format!("it is not a disk of {}, whose disks are {disks:?}", config.name)),
     }
     let text = with_disks(&file, &disks)?;
     unit.check_restart(&config).await?;
     unit.restart_after(|| write(&file, &text, &config, &disks).and_then(|()| unit.allow_disks(&disks)))?;
     output::line(match unit.restarts() {
-        true => "It was restarted: the disk can be unmounted.",
-        false => "Restart it: then the disk can be unmounted.",
+        true => "It was restarted. You can now unmount the disk.",
+        false => "Restart the server. You can then unmount the disk.",
     });
     Ok(())
 }
@@ -117,14 +118,15 @@ pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), Contro
 fn load(file: &Path) -> Result<NodeConfig, ControlError> {
     let config = config::load(file)?;
     if ShownCertificate::read(&config.identity.certificate).is_ok_and(|shown| shown.key.role != Role::Chunk) {
-        return Err(ControlError::unusable(file, "it does not configure a chunk server: name one that does"));
+        return Err(ControlError::unusable(file, "it does not configure a chunk server: specify the configuration file \
+            of a chunk server"));
     }
     file.parent().map_or(Ok(()), directories::check_writable).map(|()| config)
 }
 
 fn write(file: &Path, text: &str, config: &NodeConfig, disks: &[PathBuf]) -> Result<(), ControlError> {
     durable_file::write(file, text.as_bytes())?;
-    output::line(format!("{} has {} disk{} now", config.name, disks.len(), if disks.len() == 1 { "" } else { "s" }));
+    output::line(format!("{} now has {} disk{}", config.name, disks.len(), if disks.len() == 1 { "" } else { "s" }));
     Ok(())
 }
 
@@ -143,13 +145,13 @@ fn check(folder: &Path, disks: &[PathBuf], config: &NodeConfig, same_disk: bool)
     directories::check_unused(folder)?;
     directories::check_writable(folder)?;
     if disks.iter().any(|disk| folder.starts_with(real(disk))) {
-        return refused("it is inside another disk of the server: name a directory elsewhere");
+        return refused("it is inside another disk of the server: specify a different directory");
     }
     let mut others = disks.iter().map(PathBuf::as_path).chain([Path::new("/"), config.data()?]);
     if !same_disk && others.any(|other| device_of(other) == device_of(folder)) {
         return refused(
-            "it is on one file system with the system or with another disk of the server, so both fail and fill together. \
-             Is the new disk mounted? If it is meant so, add --same-disk",
+            "it shares a file system with the operating system or with another disk of the server, so both would fail \
+             and fill up together. Check that the new disk is mounted. If this is intended, add --same-disk",
         );
     }
     Ok(())

@@ -111,10 +111,11 @@ impl fmt::Display for Lock {
 
 impl fmt::Display for Locks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{} locks are held, {} are waited for", self.held.len(), self.waiting.len())?;
+        writeln!(f, "{} locks are held, {} requests are waiting", self.held.len(), self.waiting.len())?;
         self.held.iter().try_for_each(|lock| writeln!(f, "held     {lock}"))?;
         self.waiting.iter().try_for_each(|lock| writeln!(f, "waiting  {lock}"))?;
-        if self.more { writeln!(f, "and more: ask for one path") } else { Ok(()) }
+        if self.more { writeln!(f, "the list is incomplete: specify a path to see the locks of one \
+            file") } else { Ok(()) }
     }
 }
 
@@ -150,7 +151,7 @@ mod tests {
             more: false,
         };
         let locks = Locks::of(report);
-        let text = "1 locks are held, 1 are waited for\n\
+        let text = "1 locks are held, 1 requests are waiting\n\
             held     inode 9  posix write  bytes 10 to 19  session 1  a:/m  process 77\n\
             waiting  inode 9  posix read  bytes 0 to the end  session 2  b:/m  process 78\n";
         assert_eq!(locks.to_string(), text);

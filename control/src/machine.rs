@@ -122,7 +122,8 @@ impl Machine {
         };
         let name = format!("{host}{ending}");
         if check_name(&name).is_err() {
-            let rule = "it must have letters, digits, `-`, `_` or `.` only, and not many: give --name";
+            let rule = "it may contain only letters, digits, `-`, `_` and `.`, and must fit into 63 characters \
+                together with a suffix such as `-chunk`: specify --name";
             return Err(ControlError::BadArgument { what: "the name of this machine", given: host, rule });
         }
         Ok(name)
@@ -143,8 +144,9 @@ impl Machine {
     /// Refuses options that none of these programs would use. `has_mount_point` says whether a mount is started.
     pub(crate) fn check_options(&self, programs: &[OwnProgram], has_mount_point: bool) -> Result<(), ControlError> {
         let has = |role| programs.iter().any(|program| program.role == role);
-        let no_chunk_server = "no chunk server joins here: leave it out, or use a token `--for chunk`";
-        let no_metrics = "only servers and the mount of --mount serve metrics: leave it out";
+        let no_chunk_server = "this command adds no chunk server: omit the option, or use a token created with `--for \
+            chunk`";
+        let no_metrics = "only servers and a client set up with --mount serve metrics: omit the option";
         let serves_metrics = has(Role::Metadata) || has(Role::Chunk) || has_mount_point;
         let options = [
             ("--disk", !self.disks.is_empty() && !has(Role::Chunk), no_chunk_server),
@@ -182,7 +184,8 @@ impl Machine {
         ];
         let Some((option, _)) = options.into_iter().find(|(_, differs)| *differs) else { return Ok(()) };
         let file = self.file(&program.instance, "toml");
-        let reason = format!("{} is kept and says otherwise: leave the option out, or edit the file", file.display());
+        let reason = format!("the existing file {} has a different setting: omit the option, or edit the \
+            file", file.display());
         Err(ControlError::NoEffect { option, reason })
     }
 
@@ -204,8 +207,8 @@ impl Machine {
         let address =
             address.filter(|address| towards.is_some() || !(address.is_loopback() || address.is_unspecified()));
         address.ok_or_else(|| ControlError::Failed {
-            name: "the address by which others reach this machine is not known".to_owned(),
-            reason: "it has no way to other networks. Give it with --address".to_owned(),
+            name: "cannot determine the address that this machine should advertise".to_owned(),
+            reason: "it has no route to other networks. Specify the address with --address".to_owned(),
         })
     }
 
@@ -260,7 +263,7 @@ pub(crate) fn only_config(folder: &Path, role: Role, flag: &str) -> Result<PathB
         (Some(only), None) => Ok(only),
         (one, _) => {
             let count = if one.is_none() { "no file" } else { "several files" };
-            let reason = format!("it has {count} NAME{ending}: name the configuration with {flag}");
+            let reason = format!("it contains {count} named NAME{ending}: specify the configuration with {flag}");
             Err(ControlError::Failed { name: folder.display().to_string(), reason })
         }
     }
@@ -300,7 +303,9 @@ pub(crate) mod tests {
         let folder = tempfile::tempdir().unwrap();
         let found = || only_config(folder.path(), Role::Admin, "--config").map_err(|error| error.to_string());
         std::fs::write(folder.path().join("a-chunk.toml"), "").unwrap();
-        assert!(found().unwrap_err().contains("no file NAME-admin.toml: name the configuration with --config"));
+        assert!(
+            found().unwrap_err().contains("no file named NAME-admin.toml: specify the configuration with --config")
+        );
         std::fs::write(folder.path().join("a-admin.toml"), "").unwrap();
         assert_eq!(found().unwrap(), folder.path().join("a-admin.toml"));
         std::fs::write(folder.path().join("b-admin.toml"), "").unwrap();

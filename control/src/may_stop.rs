@@ -103,12 +103,14 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     let majority = voters.len() / 2 + 1;
     let left: Vec<&MetadataStatus> = voters.iter().copied().filter(|s| !is_named(s) && is_up(s)).collect();
     if left.is_empty() {
-        let text = "no metadata server would be left: every call on a mount would wait until one is back".to_owned();
+        let text = "no metadata server would remain: every operation on a mount would block until a server is running \
+            again".to_owned();
         return vec![Reason::new("metadata-quorum", text)];
     }
     if left.len() < majority {
         let text = format!(
-            "{} of {} metadata servers would be left, and {majority} must run: every call on a mount would wait",
+            "only {} of {} metadata servers would remain, but {majority} are required: every operation on a mount \
+             would block",
             left.len(),
             voters.len()
         );
@@ -116,8 +118,8 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     }
     let is_near = |server: &&&MetadataStatus| server.lag_entries.is_none_or(|lag| lag <= FAR_BEHIND);
     if left.iter().filter(is_near).count() < majority {
-        let text = "another metadata server is still catching up, and would be needed: wait until `cairnctl status` shows \
-                    it 0 entries behind";
+        let text = "another metadata server is needed for a majority but is still catching up: wait until `cairnctl \
+            status` shows that it is 0 entries behind";
         return vec![Reason::new("metadata-behind", text.to_owned())];
     }
     Vec::new()
@@ -139,19 +141,20 @@ fn chunk_reasons(without: &Availability, replicas: u8) -> Vec<Reason> {
     let mut reasons = Vec::new();
     let share = |part: u64| format!("{}%", (part * 100).div_ceil(without.partitions.max(1)));
     if !without.is_complete {
-        let text = "a chunk server has not reported to the leader yet: ask again in some seconds";
+        let text = "a chunk server has not reported to the leader yet: try again in a few seconds";
         reasons.push(Reason::new("not-known-yet", text.to_owned()));
     }
     if without.partitions == 0 {
         return reasons;
     }
     if without.fewest_copies == 0 {
-        let text = "some data would have no copy that works: its files could not be read until the server is back";
+        let text = "some data would have no available replica: the affected files would be unreadable until the server \
+            is running again";
         reasons.push(Reason::new("last-copy", text.to_owned()));
     }
     if without.unwritable_partitions > 0 {
         let text = format!(
-            "writes would wait: for {} of the data there, fewer than {} of {replicas} copies could be written",
+            "writes would block: for {} of the affected data, fewer than {} of {replicas} replicas could be written",
             share(without.unwritable_partitions),
             replicas / 2 + 1
         );
@@ -159,15 +162,16 @@ fn chunk_reasons(without: &Availability, replicas: u8) -> Vec<Reason> {
     }
     if without.short_blocks > 0 {
         let text = format!(
-            "{} blocks would have too few copies: they are being repaired. Wait until `cairnctl status` shows that every \
-             block has its copies",
+            "{} blocks would have too few replicas and are still being repaired: wait until `cairnctl status` shows \
+             that every block is fully replicated",
             without.short_blocks
         );
         reasons.push(Reason::new("repair", text));
     }
     if without.moving_partitions > 0 {
         let text = format!(
-            "{} partitions are moving to or from there: wait until `cairnctl status` shows 0 partitions moving",
+            "{} partitions are moving to or from the affected disks: wait until `cairnctl status` shows 0 partitions \
+             moving",
             without.moving_partitions
         );
         reasons.push(Reason::new("moving", text));
@@ -179,13 +183,13 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.servers.join(", ");
         if self.may_stop {
-            write!(f, "yes: programs go on without {names}")?;
+            write!(f, "yes: applications can continue without {names}")?;
             return match self.has_data {
-                true => write!(f, ". Start it again within 10 minutes, or its data is copied to others"),
+                true => write!(f, ". Restart it within 10 minutes, or its data will be re-replicated to other servers"),
                 false => Ok(()),
             };
         }
-        write!(f, "no: {names} must go on running")?;
+        write!(f, "no: {names} must keep running")?;
         self.reasons.iter().try_for_each(|reason| write!(f, "\n  {}", reason.text))
     }
 }
@@ -260,9 +264,9 @@ mod tests {
             has_data: true,
             reasons,
         };
-        assert!(verdict(Vec::new()).to_string().starts_with("yes: programs go on without chunk2. Start it again"));
+        assert!(verdict(Vec::new()).to_string().starts_with("yes: applications can continue without chunk2. Restart"));
         let no = verdict(vec![Reason::new("repair", "because".into())]);
-        assert_eq!(no.to_string(), "no: chunk2 must go on running\n  because");
+        assert_eq!(no.to_string(), "no: chunk2 must keep running\n  because");
         let json: serde_json::Value = serde_json::from_str(&json_text(&no)).unwrap();
         assert_eq!((&json["may_stop"], &json["reasons"][0]["id"]), (&false.into(), &"repair".into()));
     }

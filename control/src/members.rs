@@ -40,7 +40,7 @@ impl Member {
 impl Members {
     /// Returns the text of the file.
     pub(crate) fn to_toml(&self) -> Result<String, ControlError> {
-        let name = "the list of members".to_owned();
+        let name = "the member list".to_owned();
         toml::to_string(self).map_err(|error| ControlError::Failed { name, reason: error.to_string() })
     }
 

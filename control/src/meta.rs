@@ -23,7 +23,7 @@ use crate::target::Target;
 use crate::units::{self, UNITS_WRITE};
 use crate::{cairn_mounts, directories, output};
 
-const BACKUP: &str = "back the metadata up";
+const BACKUP: &str = "back up the metadata";
 const SECONDS_PER_DAY: u64 = 24 * 3600;
 
 /// `cairnctl meta …`
@@ -93,7 +93,7 @@ impl BackupView {
 
     fn text(&self) -> String {
         let [made, until] = [self.made_s, self.until_s].map(|seconds| Timestamp { seconds, nanos: 0 });
-        let state = if self.complete { "" } else { "  being taken" };
+        let state = if self.complete { "" } else { "  in progress" };
         format!("{}  {made}  kept until {until}{state}", self.backup)
     }
 }
@@ -111,14 +111,14 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
             let views: Vec<_> = backups.iter().map(BackupView::of).collect();
             output::write_list(&views, *json, BackupView::text);
             if !json && kept > 0 {
-                output::line(format!("{kept} blocks are kept that files have given up since"));
+                output::line(format!("{kept} blocks that files no longer reference are retained for backups"));
             }
             Ok(())
         }
         MetaCommand::Forget { target, backup } => {
             let message = AdminRequest::ForgetBackup { backup: BackupId(*backup) };
             target.client()?.tell("forget the backup", &message).await?;
-            output::line("nothing is kept for it any more");
+            output::line("the cluster no longer retains data for this backup");
             Ok(())
         }
         MetaCommand::Restore { file, config, access_list } => restore(file, config, access_list.as_deref()),
@@ -136,8 +136,8 @@ async fn backup(arguments: &BackupArguments) -> Result<(), ControlError> {
     }
     let destination = BackupOutput::open(&arguments.file)?;
     match write(&client, &destination, arguments.keep_days).await {
-        Ok(made) if destination.is_standard_output() => eprintln!("wrote the metadata of {made} to standard output"),
-        Ok(made) => output::line(format!("{} has the metadata of {made}", arguments.file.display())),
+        Ok(made) if destination.is_standard_output() => eprintln!("wrote the metadata as of {made} to standard output"),
+        Ok(made) => output::line(format!("{} contains the metadata as of {made}", arguments.file.display())),
         Err(error) => return destination.discard().and(Err(error)),
     }
     Ok(())

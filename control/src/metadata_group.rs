@@ -66,7 +66,7 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
             }
             let new = member(client.allocate(leader).await?, Incarnation::random());
             say_how_to_start(&new, status.cluster);
-            output::line("This command waits for it. If you end it, go on with:");
+            output::line("This command waits for the new server. If you interrupt it, resume with:");
             output::line(format!(
                 "  cairnctl node add {} --metadata {name}={address} --node-id {} --incarnation {}",
                 arguments.target, new.node, new.incarnation
@@ -75,17 +75,18 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
         }
     };
     let mut progress = Progress::new();
-    progress.step(format!("waiting for {name} to run at {address}"));
+    progress.step(format!("waiting for {name} to start at {address}"));
     while client.local(address, STATUS_WAIT).await.is_none_or(|local| local.member != new) {
         tokio::time::sleep(PAUSE).await;
     }
-    progress.step(format!("{name} catches up, and gets a vote"));
+    progress.step(format!("waiting for {name} to catch up and become a voting member"));
     until_done(&client, "add the metadata server", &AdminRequest::AddMetadata { new }).await?;
     progress.finish();
     let (_, status) = client.status(STATUS_WAIT).await?;
-    output::line(format!("{name} is one of {} metadata servers", status.metadata.len()));
+    output::line(format!("{name} is now one of {} metadata servers", status.metadata.len()));
     if status.metadata.len().is_multiple_of(2) {
-        output::line("An even number of them stands no more failures than one less: add another one");
+        output::line("An even number of metadata servers tolerates no more failures than a group with one server \
+            fewer. Add another server.");
     }
     Ok(())
 }
@@ -93,7 +94,8 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
 /// Prints the commands to run on the machine of a new member.
 pub(crate) fn say_how_to_start(new: &MetadataMember, cluster: ClusterId) {
     let MetadataMember { node, incarnation, name, address: _ } = new;
-    output::line(format!("{name} is node {node}. On the new server, in the folder of its identity and configuration:"));
+    output::line(format!("{name} is node {node}. On the new server, run these commands in the directory that contains \
+        its certificate and configuration:"));
     output::line(format!(
         "  cairn-meta format --config {name}.toml --node-id {node} --incarnation {incarnation} --cluster {cluster}"
     ));
@@ -106,9 +108,9 @@ pub(crate) async fn lead(arguments: &LeadArguments) -> Result<(), ControlError> 
     let (_, status) = client.status(STATUS_WAIT).await?;
     let node = member_of(&status, name)?;
     if status.leader != node {
-        until_done(&client, "move the leadership", &AdminRequest::LeadMetadata { node }).await?;
+        until_done(&client, "transfer the leadership", &AdminRequest::LeadMetadata { node }).await?;
     }
-    output::line(format!("{name} leads"));
+    output::line(format!("{name} is the leader"));
     Ok(())
 }
 
@@ -138,7 +140,7 @@ async fn until_done(client: &AdminClient, what: &'static str, message: &AdminReq
                 heard = Instant::now();
                 if heard - noted > NOTE_INTERVAL {
                     noted = heard;
-                    output::line(format!("It goes on: {reason}"));
+                    output::line(format!("Still in progress: {reason}"));
                 }
             }
             Err(

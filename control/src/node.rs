@@ -122,7 +122,8 @@ async fn remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
         None => drain::remove(&client, name).await?,
     }
     arguments.target.forget_server(name)?;
-    output::line(format!("{name} is no part of the cluster any more: stop its program, if it runs, and keep it off"));
+    output::line(format!("{name} was removed from the cluster: stop the server if it is running, and do not start it \
+        again"));
     Ok(())
 }
 
@@ -136,7 +137,7 @@ async fn replace(arguments: &ReplaceArguments) -> Result<(), ControlError> {
     if let (Some(node), Some(incarnation)) = (arguments.node_id, arguments.incarnation) {
         metadata_group::replace(&client, lost, member(MetadataNodeId(node), incarnation)).await?;
         output::line(format!(
-            "{name} (node {node}) has the vote of {} (node {lost}), which is never used again",
+            "{name} (node {node}) has replaced {} (node {lost}) as a voting member; the old node ID will not be reused",
             arguments.lost
         ));
         return Ok(());
@@ -144,7 +145,7 @@ async fn replace(arguments: &ReplaceArguments) -> Result<(), ControlError> {
     let new = member(client.allocate(leader).await?, Incarnation::random());
     say_how_to_start(&new, status.cluster);
     let MetadataMember { node, incarnation, .. } = new;
-    output::line("Then here:");
+    output::line("Then run on this machine:");
     output::line(format!(
         "  cairnctl node replace --config {} --lost {} --new {name}={address} --node-id {node} --incarnation {incarnation}",
         ShellPath(&config),

@@ -35,7 +35,7 @@ impl NewFile {
 pub(crate) fn check_new(directory: &Path, files: &[NewFile]) -> Result<(), ControlError> {
     let paths: Vec<PathBuf> = files.iter().map(|file| directory.join(&file.name)).collect();
     if let Some((_, twice)) = paths.iter().enumerate().find(|(index, path)| paths[..*index].contains(path)) {
-        return Err(ControlError::unusable(twice, "two files would have this name: choose another name"));
+        return Err(ControlError::unusable(twice, "two files would have this name: choose a different name"));
     }
     check_absent(paths)
 }

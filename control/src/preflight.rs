@@ -45,10 +45,11 @@ fn check_storage(machine: &Machine, server: &OwnProgram, data: &Path, cluster: C
     cairn_mounts::check_local(data)?;
     locked_storage::check(data)?;
     if server.role == Role::Metadata && !is_unused(data)? {
-        return Err(ControlError::unusable(data, "a new metadata server needs it empty: move its content away"));
+        return Err(ControlError::unusable(data, "a new metadata server needs an empty data directory: move its \
+            contents elsewhere"));
     }
     if cluster_in(&data.join("identity.toml")).is_some_and(|owner| owner != cluster) {
-        return Err(ControlError::unusable(data, "it has data of another cluster: give --name or --data-dir"));
+        return Err(ControlError::unusable(data, "it contains data of another cluster: specify --name or --data-dir"));
     }
     if server.role == Role::Metadata || machine.uses_units() {
         check_writable(data)?;
@@ -77,17 +78,19 @@ fn check_addresses(machine: &Machine, config: &NodeConfig) -> Result<(), Control
     let Some(listen) = config.listen else { return Ok(()) };
     let refuse = |reason: String| ControlError::Failed { name: config.name.clone(), reason };
     if listen.ip().is_loopback() && !config.metadata.iter().any(|server| server.ip().is_loopback()) {
-        return Err(refuse(format!("the cluster cannot reach the loopback address {listen}: give another --address")));
+        return Err(refuse(format!("the cluster cannot reach the loopback address {listen}: specify a different \
+            --address")));
     }
     // Programs that are not started now may use an address that is assigned to the machine later.
     if !machine.uses_units() {
         return Ok(());
     }
-    let remedy = "give another --address (`ip address` lists them), or stop the program that uses the port";
-    UdpSocket::bind(listen).map_err(|error| refuse(format!("it cannot listen at {listen}: {error}; {remedy}")))?;
+    let remedy = "specify a different --address (`ip address` lists this machine's addresses), or stop the program \
+        that uses the port";
+    UdpSocket::bind(listen).map_err(|error| refuse(format!("it cannot listen on {listen}: {error}; {remedy}")))?;
     if let Some(metrics) = config.metrics {
         TcpListener::bind(metrics)
-            .map_err(|error| refuse(format!("it cannot serve metrics at {metrics}: {error}; {remedy}")))?;
+            .map_err(|error| refuse(format!("it cannot serve metrics on {metrics}: {error}; {remedy}")))?;
     }
     Ok(())
 }

@@ -34,19 +34,19 @@ async fn start(client: &AdminClient, servers: Vec<String>) -> Result<String, Con
         return Err(ControlError::WrongAnswer { address: leader, what });
     };
     if servers.is_empty() {
-        return Ok("There is nothing to start. `cairnctl status` shows whether any copies are missing.".to_owned());
+        return Ok("There is nothing to start. `cairnctl status` shows whether any replicas are missing.".to_owned());
     }
     let servers = some_of(&servers);
     let started = format!(
-        "Repair has started: other servers take over from {servers}. `cairnctl status` shows the progress.\n\
-         A server that returns gets its share of the data again."
+        "Repair has started: the data of {servers} is being re-replicated to other servers. `cairnctl status` shows \
+         the progress.\nA server that comes back online receives its share of the data again."
     );
     let redundancy = client.details(leader, STATUS_WAIT).await.redundancy;
     Ok(match redundancy.and_then(|copies| copies.blocks_by_copies.first().copied()) {
         None | Some(0) => started,
         Some(lost) => format!(
-            "{started}\nNo server that is up has a copy of {}. Keep the disks of {servers}: those blocks are repaired when \
-             they return.",
+            "{started}\nNo running server has a replica of {}. Keep the disks of {servers}: those blocks will be \
+             repaired when the disks are back online.",
             counted(lost, "block")
         ),
     })

@@ -19,7 +19,7 @@ use crate::output;
 use crate::progress::Progress;
 use crate::target::Target;
 
-const LIST: &str = "list replicas";
+const LIST: &str = "list the replication factors";
 
 /// `cairnctl replicas …`
 #[derive(Subcommand)]
@@ -80,10 +80,11 @@ impl fmt::Display for ReplicasView {
         }
         writeln!(f, "{}  (all other files)", self.default)?;
         match self.pending {
-            0 => writeln!(f, "all data has followed")?,
-            pending => writeln!(f, "data is following: {pending} files and folders to go, and what is in these")?,
+            0 => writeln!(f, "all data has been converted to its replication factor")?,
+            pending => writeln!(f, "conversion in progress: {pending} files and directories remain, plus the contents \
+                of those directories")?,
         }
-        self.waits_for.iter().try_for_each(|reason| writeln!(f, "some of it waits: {reason}"))
+        self.waits_for.iter().try_for_each(|reason| writeln!(f, "part of the conversion is waiting: {reason}"))
     }
 }
 
@@ -103,7 +104,7 @@ async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlErro
     let (client, path) = (folder.target.client()?, folder.path.as_os_str().as_encoded_bytes().to_vec());
     let (message, begun) = (AdminRequest::SetReplicas { folder: path, replicas }, Instant::now());
     loop {
-        match client.tell("change the replicas", &message).await {
+        match client.tell("change the replication factor", &message).await {
             // A client that has just connected takes a second to report its version.
             Err(ControlError::Refused { error: ServiceError::Unavailable { .. }, .. })
                 if begun.elapsed() < STATUS_WAIT =>
@@ -114,7 +115,8 @@ async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlErro
         }
     }
     if replicas == Some(1) {
-        output::line("with one copy, files cannot be read while a chunk server is down, and are lost with a disk");
+        output::line("with one replica, files are unreadable while their chunk server is down, and are lost if their \
+            disk fails");
     }
     let mut view = look(&client).await?;
     if folder.wait {
@@ -125,10 +127,10 @@ async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlErro
             let before = std::mem::replace(&mut view, look(&client).await?);
             // The counter restarts from zero when the leader changes.
             converted += view.converted_bytes.saturating_sub(before.converted_bytes);
-            progress.detail(&format!("{} done, {} files and folders to go", bytes(converted), view.pending));
+            progress.detail(&format!("{} done, {} files and directories remaining", bytes(converted), view.pending));
             if view.waits_for == before.waits_for && view.waits_for != said {
                 said.clone_from(&view.waits_for);
-                said.iter().for_each(|reason| progress.note(&format!("some of it waits: {reason}")));
+                said.iter().for_each(|reason| progress.note(&format!("part of the conversion is waiting: {reason}")));
             }
         }
         progress.finish();

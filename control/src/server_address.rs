@@ -23,12 +23,12 @@ pub(crate) fn parse(text: &str) -> Result<SocketAddr, String> {
 /// Debian resolves the machine's own host name to 127.0.1.1.
 fn check(host: &str, address: IpAddr) -> Result<(), String> {
     if address.is_unspecified() || address.is_multicast() {
-        return Err(format!("{address} is not the address of a machine: give one that `ip address` lists"));
+        return Err(format!("{address} is not the address of a machine: specify an address that `ip address` lists"));
     }
     if address.is_loopback() && host.parse::<IpAddr>().is_err() && !host.eq_ignore_ascii_case("localhost") {
         return Err(format!(
             "{host} resolves to the loopback address {address} (see /etc/hosts), which other machines cannot reach: \
-             give an address that `ip address` lists, or 127.0.0.1 for a cluster on this machine only"
+             specify an address that `ip address` lists, or 127.0.0.1 for a cluster on this machine only"
         ));
     }
     Ok(())

@@ -18,7 +18,7 @@ use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
 
-const CREATE: &str = "make a token";
+const CREATE: &str = "create a token";
 /// The number of uses and the lifetime in hours of each token that `cluster create` prints.
 const FIRST: (u32, u32) = (100, 24);
 /// How long to wait for a new cluster to elect a leader.
@@ -130,7 +130,7 @@ impl TokenView {
         let until = Timestamp { seconds: self.until_s, nanos: 0 };
         let mut text = format!("{}  {}  {} left, until {until}", self.token, self.roles.join(" and "), self.uses);
         if self.roles.contains(&Role::Mount.as_str()) {
-            let folder = self.folder.as_deref().unwrap_or("a folder that is gone");
+            let folder = self.folder.as_deref().unwrap_or("(deleted directory)");
             text.push_str(&format!("  {}{}", Printable(folder), if self.read_only { "  read-only" } else { "" }));
         }
         text
@@ -163,7 +163,7 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
         }
         TokenCommand::Remove { target, token } => {
             target.client()?.tell("remove the token", &AdminRequest::RemoveToken { token: *token }).await?;
-            output::line("nobody can join with it any more");
+            output::line("the token can no longer be used to join the cluster");
             Ok(())
         }
     }
@@ -173,7 +173,7 @@ fn parse_identifier(text: &str) -> Result<TokenId, String> {
     text.parse().or_else(|_| match text.parse::<JoinToken>() {
         Ok(token) => Ok(token.secret.id()),
         Err(TokenError::NoPrefix | TokenError::Empty) => {
-            Err("give an identifier from `cairnctl token list`".to_owned())
+            Err("expected an identifier from `cairnctl token list`".to_owned())
         }
         Err(error) => Err(error.to_string()),
     })

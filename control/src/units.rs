@@ -52,7 +52,7 @@ pub(crate) fn name(role: Role, instance: &str) -> Option<String> {
 pub(crate) fn check_installed(unit: &str) -> Result<(), ControlError> {
     systemctl("cat", &[unit.to_owned()]).map_err(|error| ControlError::Failed {
         name: unit.to_owned(),
-        reason: format!("this unit cannot be used ({error}). Install its package, or add --no-start"),
+        reason: format!("this systemd unit cannot be used ({error}). Install its package, or add --no-start"),
     })
 }
 
@@ -65,7 +65,8 @@ pub(crate) fn is_active(unit: &str) -> Result<bool, ControlError> {
 /// Refuses a directory that a server could not reach under its unit. The directory need not exist.
 pub(crate) fn check_usable(directory: &Path) -> Result<(), ControlError> {
     if let Some(hidden) = HIDDEN.iter().find(|hidden| is_below(directory, hidden)) {
-        let reason = format!("the units hide {hidden} from servers: name a directory elsewhere, or add --no-start");
+        let reason = format!("the systemd units hide {hidden} from the servers: specify a different directory, or add \
+            --no-start");
         return Err(ControlError::unusable(directory, reason));
     }
     let above = directory.ancestors().skip(1).find(|path| path.exists());
@@ -77,8 +78,8 @@ pub(crate) fn check_usable(directory: &Path) -> Result<(), ControlError> {
     let tested = command.args(["--init-groups", "test", "-x"]).arg(above).output();
     if tested.is_ok_and(|output| !output.status.success() && output.stderr.is_empty()) {
         let reason = format!(
-            "the user of the servers may not enter {}: give it search permission for that directory and those above \
-             it (`chmod o+x`), or name a directory elsewhere",
+            "the user that runs the servers cannot access {}: give that user search permission on this directory and \
+             its parents (`chmod o+x`), or specify a different directory",
             ShellPath(above)
         );
         return Err(ControlError::unusable(directory, reason));

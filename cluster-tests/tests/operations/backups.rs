@@ -38,7 +38,7 @@ fn lose_metadata(cluster: &DevCluster, backup: &Path) {
     cluster.kill9_all(&lost);
     lost.iter().for_each(|name| fs::remove_dir_all(cluster.data().join(name)).expect("a disk is lost"));
     let said = cairnctl(&["meta", "restore", "--config"], &[&cluster.config("meta1"), backup]);
-    assert!(said.contains("meta1 has the metadata of"), "{said}");
+    assert!(said.contains("meta1 contains the metadata as of"), "{said}");
     cluster.prepare_start("meta1").go();
 }
 
@@ -48,7 +48,7 @@ fn a_backup_brings_back_what_was_deleted_and_moved() {
     let tree = cluster.store_new_tree(120, &mut Seed::new("backups").rng(0));
     let (mount, data, backup) = (cluster.mount(1), cluster.data(), cluster.outside().join("metadata"));
     let said = cairnctl(&["meta", "backup", "--data"], &[data, &backup]);
-    assert!(said.contains("has the metadata of"), "{said}");
+    assert!(said.contains("contains the metadata as of"), "{said}");
     let listed = cairnctl(&["meta", "backups", "--json", "--data"], &[data]);
     let listed: serde_json::Value = serde_json::from_str(&listed).expect("JSON");
     assert_eq!((&listed[0]["backup"], &listed[0]["complete"]), (&1.into(), &true.into()), "{listed}");
@@ -109,7 +109,7 @@ fn a_backup_passes_through_pipes() {
     cluster.kill9("meta1");
     fs::remove_dir_all(cluster.data().join("meta1")).expect("its disk is lost");
     let (code, text) = shell(&format!("head -c -1 scrambled | {SCRAMBLE} | {restore}"));
-    assert!(code != 0 && text.contains("its end is missing"), "{text}");
+    assert!(code != 0 && text.contains("it is truncated"), "{text}");
     let (code, text) = shell(&format!("{SCRAMBLE} <scrambled | {restore}"));
     assert_eq!(code, 0, "{text}");
     cluster.prepare_start("meta1").go();
@@ -137,7 +137,7 @@ fn what_cannot_be_restored_is_refused_and_does_no_harm() {
     bytes[middle] ^= 1;
     fs::write(&damaged, bytes).expect("write");
     let refused = restore(&damaged).expect_err("a byte is another one");
-    assert!(refused.contains("damaged") || refused.contains("not as it was written"), "{refused}");
+    assert!(refused.contains("damaged") || refused.contains("checksum does not match its contents"), "{refused}");
     // What the attempt has left is in nobody's way.
     restore(&backup).expect("a whole backup");
     cluster.prepare_start("meta1").go();

@@ -69,7 +69,7 @@ fn the_disks_hold_as_many_copies_as_folders_ask_for() {
     held.read_exact_at(&mut bytes, 0).expect("read");
     assert!(bytes == old[0] && held.metadata().and_then(|metadata| metadata.modified()).expect("stat") == changed);
     drop(held);
-    cluster.assert_refused(&["node", "may-stop", "chunk1"], "no copy");
+    cluster.assert_refused(&["node", "may-stop", "chunk1"], "no available replica");
 
     let converted = listed(&cluster)["converted_bytes"].as_u64().expect("a number");
     let new = write_files(&mount.join("top/few/a/b/new"), &mut rng);

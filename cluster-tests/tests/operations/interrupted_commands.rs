@@ -59,7 +59,7 @@ fn commands_continue_after_an_interruption_at_every_step() {
     let create = format!("{create} --data-dir /srv/data --disk /srv/first --disk /srv/a/cairn");
     machine.must("mkdir /etc/cairn/ca.pem.tmp");
     assert!(machine.run(&create).1.contains("run the same command again"));
-    machine.refuses(&format!("{create} --metrics"), "it had other options: `--replicas 1 --name a");
+    machine.refuses(&format!("{create} --metrics"), "it had different options: `--replicas 1 --name a");
     machine.must("rmdir /etc/cairn/ca.pem.tmp");
     let files =
         "ca.pem joining.key joining.pem a-meta.key a-meta.pem a-meta.toml a-chunk.key a-admin.toml a-meta.members";
@@ -71,7 +71,7 @@ fn commands_continue_after_an_interruption_at_every_step() {
     machine.must("test -e /srv/b/disk.toml; cairnctl disk add --same-disk --no-start /srv/unused");
     let (_, calls) = persist(&machine, "cairnctl disk remove /srv/unused", "a-chunk.restart a-chunk.toml");
     assert!(calls.matches("systemctl restart").count() >= 3, "{calls}");
-    machine.refuses("cairnctl disk remove /srv/unused", "it is no disk of a-chunk");
+    machine.refuses("cairnctl disk remove /srv/unused", "it is not a disk of a-chunk");
     starts_without_some_disks(&machine);
 
     // Each token can be used once.
@@ -114,11 +114,11 @@ fn starts_without_some_disks(machine: &InstalledMachine) {
 /// With one replica and two servers, the answer is no.
 fn asks_before_a_restart(machine: &InstalledMachine) {
     let (add, before) = (format!("cairnctl disk add {SERVER} --same-disk"), main_process(machine));
-    machine.refuses(&format!("{add} /srv/c"), "a-chunk may not be restarted now");
+    machine.refuses(&format!("{add} /srv/c"), "a-chunk cannot be restarted safely");
     machine.refuses(&format!("{add} /srv/c --force --no-start"), "cannot be used with");
     machine.refuses("cairnctl disk add --server /etc/cairn/a-meta.toml /srv/c", "does not configure a chunk server");
     machine.must(&format!("{add} /srv/unused --no-start"));
-    machine.refuses(&format!("cairnctl disk remove {SERVER} /srv/unused"), "a-chunk may not be restarted now");
+    machine.refuses(&format!("cairnctl disk remove {SERVER} /srv/unused"), "a-chunk cannot be restarted safely");
     assert_eq!(main_process(machine), before);
     machine.must(&format!("cairnctl disk remove {SERVER} /srv/unused --force"));
     assert_ne!(main_process(machine), before);
@@ -137,7 +137,7 @@ fn restores_and_joins_again(machine: &InstalledMachine, join: &str) {
          systemctl start cairn-meta@a-meta"
     ));
     machine.soon("cairnctl token create --for server >/srv/token");
-    machine.refuses(join, "move /var/lib/cairn/b-meta away");
+    machine.refuses(join, "move /var/lib/cairn/b-meta elsewhere");
     machine.must(&format!("mv /var/lib/cairn/b-meta /srv/former; {join}"));
     machine.soon("cairnctl node lead b-meta");
 }

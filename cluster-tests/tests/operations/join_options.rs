@@ -100,7 +100,7 @@ fn what_would_be_ignored_or_cannot_work_is_refused_before_the_token_is_used() {
     let (disk, domain) = (text(&disk), "x".repeat(256));
     for (token, options, cause) in [
         (&server, &["--mount", disk][..], "--mount would have no effect"),
-        (&server, &[], "a new metadata server needs it empty"),
+        (&server, &[], "a new metadata server needs an empty data directory"),
         (&mount, &["--disk", disk], "--disk would have no effect"),
         (&mount, &["--failure-domain", "a"], "--failure-domain would have no effect"),
         (&mount, &["--metrics"], "--metrics would have no effect"),

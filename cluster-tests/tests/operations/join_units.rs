@@ -16,9 +16,9 @@ fn units_get_paths_as_they_were_given_and_mount_two_clusters() {
     let create = format!("cairnctl cluster create --name a --address {address} --replicas 1");
     machine.must("echo 127.0.1.1 own-name >>/etc/hosts; mkdir /home/private");
     machine.refuses("cairnctl cluster create --address own-name", "resolves to the loopback address 127.0.1.1");
-    machine.refuses("cairnctl cluster create --address 192.0.2.77", "cannot listen at 192.0.2.77");
-    machine.refuses(&format!("{create} --disk /srv/good --disk /var/tmp/disk"), "the units hide /var/tmp");
-    machine.refuses(&format!("{create} --disk /home/private/disk"), "may not enter /home/private");
+    machine.refuses("cairnctl cluster create --address 192.0.2.77", "cannot listen on 192.0.2.77");
+    machine.refuses(&format!("{create} --disk /srv/good --disk /var/tmp/disk"), "the systemd units hide /var/tmp");
+    machine.refuses(&format!("{create} --disk /home/private/disk"), "cannot access /home/private");
     machine.must(&format!(r#"cd /srv; {create} --data-dir "data/$1" --disk "/home/disks/$1""#));
     machine.refuses(&create, "belongs to a cluster already");
     let said = machine.soon(r#"cd /srv; cairnctl disk add --same-disk "more/$1""#);
@@ -39,7 +39,7 @@ fn units_get_paths_as_they_were_given_and_mount_two_clusters() {
 
     machine.soon("cairnctl certificate revoke --role mount --name a-mount");
     machine.must("rm /etc/cairn/a-mount.pem /etc/cairn/a-mount.key");
-    machine.refuses(&format!("{join} --allow-suid"), "a-mount.env is kept");
+    machine.refuses(&format!("{join} --allow-suid"), "a-mount.env has different settings");
     machine.must(&join);
     machine.must(WRITE);
 
@@ -54,7 +54,7 @@ fn mounts_a_second_cluster(machine: &InstalledMachine, join: &str) {
     });
     let join = format!("{join} {}", second.token(&["--for", "mount"]));
     machine.must("cd /etc/cairn; sha256sum ca.pem a-*.pem a-*.key a-*.toml a-*.env >/srv/sums");
-    machine.refuses(&format!(r#"{join} --mount "/mnt/$1""#), "it is the mount point in /etc/cairn/a-mount.env");
+    machine.refuses(&format!(r#"{join} --mount "/mnt/$1""#), "already the mount point in /etc/cairn/a-mount.env");
     let said = machine.must(&format!("{join} --mount /mnt/second"));
     assert!(said.contains("a-mount-"), "{said}");
     machine.must("cd /etc/cairn; sha256sum -c /srv/sums; grep :9201 a-mount.env; grep :9202 a-mount-*.env");

@@ -62,7 +62,7 @@ fn the_printed_command_starts_repair_and_servers_that_return_bring_their_blocks_
     assert!(!until_it_says(&cluster, &["repair", "chunk1", "chunk3"], &["chunk3 is up"]));
     cluster.assert_refused(&["repair", "meta1"], "there is no chunk server meta1");
 
-    assert!(until_it_says(&cluster, &["repair"], &["take over from chunk1, chunk2", "Keep the disks"]));
+    assert!(until_it_says(&cluster, &["repair"], &["the data of chunk1, chunk2", "Keep the disks"]));
     assert!(cluster.log("meta1").contains("starts repair early"));
     status_when(&cluster, "the end of the repair", |status| {
         absent_servers(status) == Some(0) && status["moving_partitions"] == 0 && status["repair"]["state"] == "idle"
@@ -84,7 +84,7 @@ fn a_new_cluster_is_told_to_join_more_machines() {
     let machines = Machines::with_cluster(3);
     let text = wait_for("the chunk server to report", BOUND, || {
         let text = String::from_utf8_lossy(&machines.administrator(&["status"]).stdout).into_owned();
-        (text.contains("free, 0 blocks") && text.contains("no place for data")).then_some(text)
+        (text.contains("free, 0 blocks") && text.contains("no storage for blocks")).then_some(text)
     });
     assert!(text.contains("cairnctl token create --for server") && text.contains("cairnctl join TOKEN"), "{text}");
     assert!(!text.contains("start the chunk servers"), "{text}");

@@ -21,7 +21,7 @@ pub(crate) fn down(data: &Path) -> Result<(), ControlError> {
         progress.step(format!("unmounting {}", mount.path.display()));
         if let Unmounted::Lazily(why) = unmount_bounded(&mount.path)? {
             progress.note(&format!(
-                "{}: detached (umount -l), because it could not be unmounted in good order: {why}",
+                "{}: detached (umount -l), because it could not be unmounted cleanly: {why}",
                 mount.path.display()
             ));
         }
@@ -32,7 +32,7 @@ pub(crate) fn down(data: &Path) -> Result<(), ControlError> {
     let servers: Vec<String> = metadata.chain(settings.chunk.iter().map(|server| server.name.clone())).collect();
     stop(&layout, &mut progress, "servers", &servers)?;
     progress.finish();
-    output::line(format!("stopped; the data stays in {}", layout.dir().display()));
+    output::line(format!("stopped the cluster; its data remains in {}", layout.dir().display()));
     Ok(())
 }
 

@@ -41,7 +41,7 @@ pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
     let path = std::path::absolute(path).doing("find", path)?;
     let refused = |reason: &str| ControlError::MountPoint { path: path.clone(), reason: reason.to_owned() };
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-        return Err(refused("it is the root directory; name another one"));
+        return Err(refused("it is the root directory; specify a different directory"));
     };
     fs::create_dir_all(parent).doing("create", parent)?;
     // Unlike stat, readlink sends no request to the client that serves the mount.
@@ -56,7 +56,7 @@ pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
 pub(crate) fn prepare(path: &Path) -> Result<(), ControlError> {
     while is_mounted(path) {
         if probe(path) != Probe::Dead {
-            let reason = "another FUSE file system is mounted there; unmount it, or name another directory";
+            let reason = "another FUSE file system is mounted there; unmount it, or specify a different directory";
             return Err(ControlError::MountPoint { path: path.to_owned(), reason: reason.to_owned() });
         }
         // Abort the FUSE connection. Until then, a thread of the client may hang in the kernel and block applications.
@@ -65,7 +65,7 @@ pub(crate) fn prepare(path: &Path) -> Result<(), ControlError> {
     fs::create_dir_all(path).doing("create", path)?;
     let mut entries = fs::read_dir(path).doing("list", path)?;
     if entries.next().is_some() {
-        let reason = "the directory is not empty, and its files would be hidden; name an empty one";
+        let reason = "the directory is not empty, and the mount would hide its files; specify an empty directory";
         return Err(ControlError::MountPoint { path: path.to_owned(), reason: reason.to_owned() });
     }
     Ok(())

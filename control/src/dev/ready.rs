@@ -65,7 +65,7 @@ fn ended(layout: &Layout, settings: &Settings, lost: &[Failure]) -> Vec<Failure>
             Some(known) => {
                 Some(Failure { name: name.clone(), reason: known.reason.clone(), log: None, last_lines: Vec::new() })
             }
-            None if running(layout, name).is_none() => Some(failure(layout, name, "ended while starting".to_owned())),
+            None if running(layout, name).is_none() => Some(failure(layout, name, "exited during startup".to_owned())),
             None => None,
         })
         .collect()
@@ -86,7 +86,7 @@ fn missing(settings: &Settings, status: &ClusterStatus, dead: &dyn Fn(&str) -> b
         }
     }
     if missing.is_empty() && status.table.0 == 0 {
-        missing.push(("the cluster".to_owned(), "the leader has made no partition table".to_owned()));
+        missing.push(("the cluster".to_owned(), "the leader has not created a partition table".to_owned()));
     }
     missing
 }
@@ -96,13 +96,13 @@ pub(crate) async fn mount(layout: &Layout, mount: &MountEntry) -> Result<(), Fai
     let start = Instant::now();
     loop {
         if running(layout, &mount.name).is_none() {
-            return Err(failure(layout, &mount.name, format!("ended while mounting {}", mount.path.display())));
+            return Err(failure(layout, &mount.name, format!("exited while mounting {}", mount.path.display())));
         }
         if is_mounted(&mount.path) && probe(&mount.path) == Probe::Alive {
             return Ok(());
         }
         if start.elapsed() > MOUNT_WAIT {
-            let reason = format!("{} did not answer within {}s", mount.path.display(), MOUNT_WAIT.as_secs());
+            let reason = format!("{} did not respond within {}s", mount.path.display(), MOUNT_WAIT.as_secs());
             return Err(failure(layout, &mount.name, reason));
         }
         tokio::time::sleep(PAUSE).await;

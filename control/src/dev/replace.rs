@@ -59,7 +59,7 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
     raise_file_limit();
     start_server(&layout, name, entry.address, &program("cairn-meta")?)?;
 
-    progress.step(format!("node {node} takes the vote of node {lost}"));
+    progress.step(format!("replacing node {lost} with node {node} as a voting member"));
     let new = MetadataMember { node, incarnation: entry.incarnation, name: name.to_owned(), address: entry.address };
     client.replace(leader, lost, new).await?;
     let failures = ready::cluster(&layout, &settings, &client, Vec::new()).await?;
@@ -67,6 +67,6 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
     if !failures.is_empty() {
         return Err(ControlError::NotReady(failures));
     }
-    output::line(format!("{name} is back as node {node}; node {lost} is never used again"));
+    output::line(format!("{name} has rejoined as node {node}; node ID {lost} will not be reused"));
     Ok(())
 }

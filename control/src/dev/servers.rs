@@ -157,7 +157,7 @@ pub(crate) fn format(
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr);
-    let left = if output.status.success() { " and left no identity there" } else { "" };
-    let reason = format!("cairn-meta format ended with {}{left}: {}", output.status, said.trim());
+    let left = if output.status.success() { " but created no identity file" } else { "" };
+    let reason = format!("cairn-meta format exited ({}){left}: {}", output.status, said.trim());
     Err(ControlError::Format { name: server.name.clone(), reason })
 }

@@ -102,13 +102,14 @@ impl Settings {
         let replicas = sizes.replicas.unwrap_or_else(|| chunk.min(3));
         let bad = |flag, wanted, rule| Err(ControlError::BadSize { flag, wanted, rule });
         if !matches!(meta, 1 | 3 | 5) {
-            return bad("meta", meta, "a metadata group has 1, 3 or 5 servers");
+            return bad("meta", meta, "a metadata group must have 1, 3 or 5 servers");
         }
         if chunk == 0 || chunk > MAX_CHUNK_SERVERS {
-            return bad("chunk", chunk, "there are 1 to 64 chunk servers in a local cluster");
+            return bad("chunk", chunk, "a local cluster must have 1 to 64 chunk servers");
         }
         if replicas == 0 || replicas > chunk.min(8) {
-            return bad("replicas", replicas, "every replica needs a chunk server of its own, and there are at most 8");
+            return bad("replicas", replicas, "the replication factor must be between 1 and 8, and each replica needs \
+                its own chunk server");
         }
         let host = wishes.address.unwrap_or_else(random_host);
         let mut addresses = free_addresses(host, (meta + chunk) as usize * 2, &[])?.into_iter();

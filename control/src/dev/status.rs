@@ -67,7 +67,7 @@ async fn request_report(layout: &Layout, settings: &Settings) -> Result<(Report,
     let empty =
         Report { cluster: Some(settings.cluster.to_string()), replicas: Some(settings.replicas), ..Report::default() };
     if settings.metadata.iter().all(|server| running(layout, &server.name).is_none()) {
-        let problem = Some("no metadata server runs; start them with cairnctl dev up".to_owned());
+        let problem = Some("no metadata server is running; start the cluster with cairnctl dev up".to_owned());
         return Ok((Report { problem, ..empty }, HashSet::new()));
     }
     let client = admin_client(layout, settings)?;

@@ -85,7 +85,7 @@ pub(crate) async fn mount(data: &Path, path: &Path) -> Result<(), ControlError> 
         mount_one(&layout, entry).await.map_err(|failure| ControlError::NotReady(vec![failure]))?;
     }
     progress.finish();
-    output::line(format!("{name} is at {}", path.display()));
+    output::line(format!("{name} is mounted at {}", path.display()));
     Ok(())
 }
 
@@ -115,8 +115,8 @@ fn start_servers(layout: &Layout, settings: &mut Settings) -> Result<Vec<Failure
         }
         if folder == Folder::Wiped {
             let reason = format!(
-                "its folder {} was emptied, and a metadata server that forgot its votes must not come back. Replace \
-                 it: cairnctl dev replace --data {} {}",
+                "its data directory {} is empty, and a metadata server that has lost its Raft votes must not rejoin \
+                 the group. Replace it with: cairnctl dev replace --data {} {}",
                 layout.data(&server.name).display(),
                 ShellPath(layout.dir()),
                 server.name

@@ -13,10 +13,10 @@ fn all(text: &str) -> Result<Vec<SocketAddr>, String> {
     }
     let is_whole = text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     if !is_whole {
-        return Err(format!("{text:?} is no HOST:PORT, as in 192.0.2.1:7001 or meta1.example.org:7001"));
+        return Err(format!("{text:?} is not of the form HOST:PORT, such as 192.0.2.1:7001 or meta1.example.org:7001"));
     }
     let found: Vec<SocketAddr> =
-        text.to_socket_addrs().map_err(|error| format!("the host of {text:?} is not known: {error}"))?.collect();
+        text.to_socket_addrs().map_err(|error| format!("cannot resolve the host of {text:?}: {error}"))?.collect();
     if found.is_empty() { Err(format!("the host of {text:?} has no address")) } else { Ok(found) }
 }
 

@@ -71,12 +71,12 @@ impl<R: Read> BackupReader<R> {
         let mut begin = [0; MAGIC.len() + 4];
         let is_one = reader.read(&mut begin).is_ok() && begin.starts_with(MAGIC);
         if !is_one {
-            return Err(damaged("it is no backup of the metadata"));
+            return Err(damaged("it is not a metadata backup"));
         }
         if begin[MAGIC.len()..] != VERSION.to_le_bytes() {
-            return Err(damaged("a newer program has written it: use the metadata server of that release"));
+            return Err(damaged("it was written by a newer release: use the metadata server of that release"));
         }
-        let head = codec::decode(&reader.piece()?).map_err(|_| damaged("its beginning is damaged"))?;
+        let head = codec::decode(&reader.piece()?).map_err(|_| damaged("its header is damaged"))?;
         Ok((reader, head))
     }
 
@@ -88,7 +88,7 @@ impl<R: Read> BackupReader<R> {
         }
         let (expected, mut hash) = (self.hash.finalize(), [0; blake3::OUT_LEN]);
         self.input.read_exact(&mut hash).map_err(cut_off)?;
-        if expected == hash { Ok(None) } else { Err(damaged("it is not as it was written")) }
+        if expected == hash { Ok(None) } else { Err(damaged("its checksum does not match its contents")) }
     }
 
     fn piece(&mut self) -> io::Result<Vec<u8>> {
@@ -112,7 +112,7 @@ impl<R: Read> BackupReader<R> {
 
 fn cut_off(error: io::Error) -> io::Error {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => damaged("its end is missing"),
+        io::ErrorKind::UnexpectedEof => damaged("it is truncated"),
         _ => error,
     }
 }

@@ -29,7 +29,7 @@ const GROUP: u32 = VERIFY_GROUP_BYTES as u32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerifyError {
     /// The data does not consist of whole groups of a block of this length.
-    #[error("{data_bytes} bytes at {data_offset} are not whole groups of a block of {block_bytes} bytes")]
+    #[error("{data_bytes} bytes at offset {data_offset} do not form whole groups of a block of {block_bytes} bytes")]
     Shape {
         /// Length of the block.
         block_bytes: u32,
@@ -39,7 +39,7 @@ pub enum VerifyError {
         data_bytes: usize,
     },
     /// The proof has the wrong length for these groups.
-    #[error("proof of {have} bytes where {want} are needed")]
+    #[error("the proof has {have} bytes, but {want} are needed")]
     ProofLength {
         /// The actual length in bytes.
         have: usize,
@@ -47,7 +47,7 @@ pub enum VerifyError {
         want: usize,
     },
     /// The hash computed from the data and the proof differs from the block hash.
-    #[error("data do not hash to the block's name")]
+    #[error("the data does not match the block hash")]
     Hash,
 }
 

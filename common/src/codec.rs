@@ -16,7 +16,7 @@ pub enum CodecError {
     #[error("cannot decode: {0}")]
     Decode(String),
     /// Bytes are left after the value.
-    #[error("{0} bytes follow the value")]
+    #[error("{0} unexpected bytes follow the value")]
     Trailing(usize),
 }
 

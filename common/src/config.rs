@@ -99,7 +99,7 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// The file is not valid TOML or has the wrong structure. The message includes the line, column and key.
-    #[error("{file} is no valid configuration: {reason}")]
+    #[error("{file} is not a valid configuration: {reason}")]
     Form {
         /// The file.
         file: PathBuf,
@@ -156,7 +156,7 @@ pub fn read(bytes: &[u8], file: &Path) -> Result<NodeConfig, ConfigError> {
 fn text_of(bytes: &[u8]) -> Result<&str, String> {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) || bytes.contains(&0) {
-        return Err("it is saved as UTF-16, or is no text: save it as UTF-8".to_owned());
+        return Err("it is encoded as UTF-16 or is not a text file: save it as UTF-8".to_owned());
     }
     let text = std::str::from_utf8(bytes).map_err(|error| {
         let line = 1 + bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
@@ -188,7 +188,7 @@ fn parse(text: &str, file: &Path) -> Result<NodeConfig, ConfigError> {
     let joining = joining.flat_map(|files| [("certificate", &mut files.certificate), ("key", &mut files.key)]);
     for (key, path) in data.chain(disks).chain(audit_log).chain(own).chain(joining) {
         if path.starts_with("~") {
-            let reason = format!("is {}: only a shell knows what ~ is, write the whole path", path.display());
+            let reason = format!("is {}: only a shell expands ~, so write the full path", path.display());
             return Err(ConfigError::Value { file: file.to_path_buf(), key, reason });
         }
         *path = folder.join(&*path);
@@ -229,13 +229,13 @@ impl NodeConfig {
             return value("partitions", reason);
         }
         if self.metadata.is_empty() {
-            return value("metadata", "is empty: name the addresses of all metadata servers".to_owned());
+            return value("metadata", "is empty: list the addresses of all metadata servers".to_owned());
         }
         if let Some(nowhere) = self.metadata.iter().find(|address| address.port() == 0 || address.ip().is_unspecified())
         {
             return value(
                 "metadata",
-                format!("has {nowhere}, which nobody can reach: name the server's address and port"),
+                format!("has {nowhere}, which is not a reachable address: give the server's address and port"),
             );
         }
         if self.failure_domain.as_ref().is_some_and(|domain| domain.len() > MAX_DOMAIN_BYTES) {
@@ -246,7 +246,7 @@ impl NodeConfig {
         }
         for (place, disk) in self.disks.iter().enumerate() {
             if self.disks[..place].contains(disk) {
-                return value("disks", format!("names {} twice: each disk has one folder", disk.display()));
+                return value("disks", format!("lists {} twice: each disk needs its own directory", disk.display()));
             }
         }
         Ok(())
@@ -318,7 +318,7 @@ key = "/pki/mount1.key"
         let others = named(&format!("{}:7002", "x".repeat(300))).unwrap().metadata;
         assert_eq!(others, ["127.0.0.1:7001".parse().unwrap()], "the others are enough");
         let error = parse_at(&format!("listen = \"localhost\"{SMALLEST}")).unwrap_err().to_string();
-        assert!(error.contains("no HOST:PORT"), "{error}");
+        assert!(error.contains("not of the form HOST:PORT"), "{error}");
     }
 
     #[test]

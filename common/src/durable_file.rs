@@ -135,7 +135,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, DurableFileError> {
 /// failure. Use it for files that an earlier process wrote and that this process acts on.
 pub fn read_settled(path: &Path) -> Result<Vec<u8>, DurableFileError> {
     let file = File::open(path).map_err(failed("open", path))?;
-    page_cache::settle(&file).map_err(failed("read from the disk", path))?;
+    page_cache::settle(&file).map_err(failed("verify the on-disk contents of", path))?;
     sync_folder(parent(path))?;
     read(path)
 }
@@ -166,7 +166,7 @@ pub fn create_folder(path: &Path) -> Result<(), DurableFileError> {
         }
         match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
-            Err(e) => return Err(failed("create the folder", path)(e)),
+            Err(e) => return Err(failed("create the directory", path)(e)),
             Ok(()) => File::open(path)
                 .and_then(|created| undo_umask(&created, DIRECTORY_MODE))
                 .map_err(failed("set the mode of", path))?,
@@ -185,13 +185,14 @@ pub fn create_folder(path: &Path) -> Result<(), DurableFileError> {
 pub fn create_private_folder(path: &Path) -> Result<(), DurableFileError> {
     let existed = path.is_dir();
     create_folder(path)?;
-    let mode = std::fs::metadata(path).map_err(failed("look at", path))?.permissions().mode();
+    let mode = std::fs::metadata(path).map_err(failed("read the attributes of", path))?.permissions().mode();
     if existed && mode & 0o007 == 0 {
         return Ok(());
     }
     match std::fs::set_permissions(path, Permissions::from_mode(0o700)) {
         Err(error) if existed => {
-            tracing::warn!("everybody may look into {}: {error}; run: chmod 700 {}", path.display(), ShellPath(path));
+            tracing::warn!("all users can access {}, and changing its mode \
+                            failed: {error}; run: chmod 700 {}", path.display(), ShellPath(path));
             Ok(())
         }
         changed => changed.map_err(failed("set the mode of", path)),
@@ -200,7 +201,7 @@ pub fn create_private_folder(path: &Path) -> Result<(), DurableFileError> {
 
 /// Makes the entries of a directory durable.
 pub fn sync_folder(path: &Path) -> Result<(), DurableFileError> {
-    File::open(path).and_then(|folder| folder.sync_all()).map_err(failed("fsync the folder", path))
+    File::open(path).and_then(|folder| folder.sync_all()).map_err(failed("fsync the directory", path))
 }
 
 fn parent(path: &Path) -> &Path {

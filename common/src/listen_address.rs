@@ -15,8 +15,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// The machine has no such address.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this machine has no address {}, also after {} s: write the address of one of its interfaces into the \
-     configuration (`ip address` lists them), or bring that interface up",
+    "this machine still does not have the address {} after {} s: write the address of one of its interfaces into \
+     the configuration (`ip address` lists them), or bring that interface up",
     address.ip(),
     PATIENCE.as_secs()
 )]
@@ -49,7 +49,7 @@ async fn wait_until(
     let mut is_logged = false;
     while !exists(address) {
         if !std::mem::replace(&mut is_logged, true) {
-            tracing::warn!(%address, ?patience, "this machine does not have the address yet: waits for it");
+            tracing::warn!(%address, ?patience, "this machine does not have the address yet; waiting for it");
         }
         if Instant::now() >= deadline {
             return Err(NoSuchAddress { address });

@@ -53,7 +53,7 @@ pub fn settle(file: &File) -> io::Result<()> {
     if let Err(error) = file.sync_data() {
         // The error may be transient, or left over from a process that died before seeing it. The pages that could not
         // be written are dropped below. The disk is unusable only if it keeps failing.
-        tracing::warn!(%error, "a file was not written back; what the disk has of it counts");
+        tracing::warn!(%error, "cannot write back a file; using the contents that are on disk");
         file.sync_data()?;
     }
     // An in-memory file system has no disk to compare with.
@@ -75,8 +75,8 @@ pub fn settle(file: &File) -> io::Result<()> {
     Err(io::Error::new(
         io::ErrorKind::ResourceBusy,
         format!(
-            "{differing} bytes in memory are not what the disk has, and another program keeps them there: end the one \
-             that has the file open (see fuser(1)), or restart this machine"
+            "{differing} bytes in the page cache differ from the disk, and another process keeps them cached: stop \
+             the process that has the file open (see fuser(1)), or restart this machine"
         ),
     ))
 }

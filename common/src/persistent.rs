@@ -13,7 +13,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Runs `work` until it returns, and restarts it after each panic.
 pub async fn run<F: Future<Output = ()>>(what: &'static str, mut work: impl FnMut() -> F) {
     while AssertUnwindSafe(async { work().await }).catch_unwind().await.is_err() {
-        tracing::error!(what, "background work panicked, and is begun anew");
+        tracing::error!(what, "a background task panicked; restarting it");
         tokio::time::sleep(PAUSE).await;
     }
 }

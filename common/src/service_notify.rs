@@ -111,7 +111,8 @@ impl Probe {
     pub(crate) async fn answers(&self, patience: Duration) -> bool {
         let answered = tokio::time::timeout(patience, (self.ask)()).await.is_ok();
         if !answered && !self.disks.iter().any(DiskWait::goes_on) {
-            tracing::error!(part = self.name, ?patience, "does not answer: it hangs, or the machine is overloaded");
+            tracing::error!(part = self.name, ?patience, "a part of this process does not respond: it hangs, or the \
+                 machine is overloaded");
             return false;
         }
         true
@@ -123,7 +124,7 @@ impl Probe {
 /// can replace it with one that has other probes, or `None` if no watchdog is enabled.
 pub fn watch(probes: Vec<Probe>) -> Option<JoinHandle<()>> {
     let limit = sd_notify::watchdog_enabled()?;
-    tracing::info!(?limit, "the service manager watches over this program");
+    tracing::info!(?limit, "the service manager's watchdog is enabled");
     Some(tokio::spawn(watch_with(limit / ROUNDS, probes, || notify(&[NotifyState::Watchdog]))))
 }
 

@@ -52,7 +52,7 @@ struct Map {
 pub(crate) fn clear(file: &File) -> io::Result<()> {
     let is_unreadable = |at| file.read_at(&mut [0], at).is_err_and(|error| error.raw_os_error() == Some(libc::EIO));
     for range in without_place(file).into_iter().filter(|range| is_unreadable(range.start)) {
-        tracing::warn!(?range, "bytes of a file never reached the disk; they read as zeros from now on");
+        tracing::warn!(?range, "part of a file never reached the disk; it now reads as zeros");
         let writable = File::options().write(true).open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
         let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         rustix::fs::fallocate(&writable, mode, range.start, range.end - range.start)?;

@@ -34,7 +34,7 @@ const TIMEOUTS: &[&str] = &[
     "no majority has sent its time",
     "no metadata leader answered within",
     "no answer within",
-    "a change has no answer yet",
+    "no response to a mutation yet",
     "no write quorum yet",
     "no replica has answered yet",
     "did not answer a recall in time",

@@ -191,7 +191,7 @@ fn an_address_that_comes_late_is_waited_for() {
     command.args(["--net", "sh", "-c", "ip link set dev lo up && exec \"$0\" \"$@\""]).arg(program("cairn-meta"));
     command.env("NOTIFY_SOCKET", lone.path("notify"));
     let server = lone.start(command);
-    wait_for("the server to miss its address", BOUND, || lone.said("waits for it"));
+    wait_for("the server to miss its address", BOUND, || lone.said("yet; waiting for it"));
     let pid = server.0.id().to_string();
     let address = format!("{ip}/32");
     let add = ["--net", "-t", &pid, "ip", "address", "add", &address, "dev", "lo"];

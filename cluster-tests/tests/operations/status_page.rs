@@ -45,12 +45,12 @@ fn every_metadata_server_shows_the_cluster() {
     cluster.kill9("chunk2");
     wait_for("the page to say what is wrong", Duration::from_secs(60), || {
         seen(&cluster, &follower)
-            .contains("chunk2 is down, and the copies there are missing; other servers cannot take over")
+            .contains("chunk2 is down, so the replicas stored there are unavailable; other servers cannot take over")
             .then_some(())
     });
     let others = cluster.servers().into_iter().filter(|name| name.starts_with("meta") && *name != follower);
     cluster.kill9_all(&others.collect::<Vec<_>>());
     wait_for("the page to say that nobody leads", Duration::from_secs(60), || {
-        seen(&cluster, &follower).contains("no metadata server leads").then_some(())
+        seen(&cluster, &follower).contains("no metadata server is the leader").then_some(())
     });
 }

@@ -41,7 +41,7 @@ pub fn follow_access_list(
     if let Some(file) = file.as_ref().filter(|file| file.exists()) {
         match AccessList::read(cluster, file) {
             Ok(list) => gate.install(Arc::new(list)),
-            Err(error) => tracing::warn!("{error}; the list is fetched from the metadata leader"),
+            Err(error) => tracing::warn!("{error}; fetching the list from the metadata leader"),
         }
     }
     gate.set_awaits_leader(role != Role::Metadata);

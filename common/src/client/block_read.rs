@@ -114,7 +114,7 @@ impl ChunkClient {
             if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.tables.refresh(table.epoch)).await {
                 match error {
                     ClientError::SessionFenced { .. } | ClientError::Refused { .. } => return Err(error),
-                    other => tracing::debug!(%request, error = %other, "no newer table"),
+                    other => tracing::debug!(%request, error = %other, "cannot fetch a newer partition table"),
                 }
             }
         }
@@ -153,13 +153,14 @@ async fn read_round(
             Some(Some((_, Ok(range)))) => return Ok(range),
             Some(Some((disk, Err(miss)))) => {
                 metrics::counter!(MOUNT_FAILOVERS, "kind" => "chunk").increment(1);
-                tracing::debug!(request = %wanted.request, block = %wanted.block, %disk, ?miss, "replica did not help");
+                tracing::debug!(request = %wanted.request, block = %wanted.block, %disk, ?miss, "cannot read from \
+                     this replica");
                 misses.push(miss);
                 try_next = true;
             }
             Some(None) => try_next = true,
             None if patience.left().is_zero() => {
-                misses.push(Miss::Unsure("no answer from the others".into()));
+                misses.push(Miss::Unsure("no answer from the other servers".into()));
                 return Err(misses);
             }
             None => {
@@ -246,13 +247,13 @@ async fn read_replica(
     metrics::counter!(MOUNT_GET_BYTES).increment(payload.len() as u64);
     shared.hedges.answered(payload.len() as u64, begun.elapsed());
     let bad = |what: &str| {
-        tracing::warn!(%request, %block, %disk, server = location.name, what, "bad replica, read around");
+        tracing::warn!(%request, %block, %disk, server = location.name, what, "bad replica; reading from another one");
         shared.report_damage(block, disk);
         Err(Miss::Bad(say(what)))
     };
     let got = match &reply {
         ChunkReply::Got(got) if got.len() == 1 => got[0],
-        _ => return Err(Miss::Unsure(say("an answer to another request"))),
+        _ => return Err(Miss::Unsure(say("the response does not match the request"))),
     };
     match got {
         GotRange::Missing => {
@@ -262,7 +263,7 @@ async fn read_replica(
             Err(Miss::Bad(say("block is missing")))
         }
         GotRange::Damaged => bad("block is damaged"),
-        GotRange::NoDisk => Err(Miss::Unsure(say("disk is not there"))),
+        GotRange::NoDisk => Err(Miss::Unsure(say("disk is not available"))),
         GotRange::Found { data_offset, data_bytes, proof_bytes, .. } => {
             let (data_end, end) = (data_bytes as usize, data_bytes as usize + proof_bytes as usize);
             let covers = data_offset <= offset
@@ -270,7 +271,7 @@ async fn read_replica(
                     >= u64::from(block_bytes).min(u64::from(offset) + u64::from(length));
             if end != payload.len() || !covers {
                 metrics::counter!(MOUNT_VERIFICATION_FAILURES).increment(1);
-                return bad("not the range that was asked for");
+                return bad("the response is not the requested range");
             }
             let (data, proof) = (payload.slice(..data_end), payload.slice(data_end..));
             // The block length comes from the client's own extent, never from the server.

@@ -132,7 +132,8 @@ impl ChunkClient {
             let refresh = match table.row_of(&block) {
                 _ if refused.is_some_and(|refused| table.epoch <= refused) => {
                     put.tried =
-                        vec![format!("a commit by table {} was refused, and no newer one is here", table.epoch)];
+                        vec![format!("a commit based on partition table {} was refused, and the client has no newer \
+                             table yet", table.epoch)];
                     Some(table.epoch)
                 }
                 None => {
@@ -159,7 +160,7 @@ impl ChunkClient {
             let left = patience.left();
             if left.is_zero() {
                 return Err(ClientError::TimedOut {
-                    what: "put a block",
+                    what: "store a block",
                     waited,
                     tried: std::mem::take(&mut put.tried).join("; "),
                 });
@@ -176,7 +177,7 @@ impl ChunkClient {
                 if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.tables.refresh(known)).await {
                     match error {
                         ClientError::SessionFenced { .. } | ClientError::Refused { .. } => return Err(error),
-                        other => tracing::debug!(%request, error = %other, "no newer table"),
+                        other => tracing::debug!(%request, error = %other, "cannot fetch a newer partition table"),
                     }
                 }
             }
@@ -201,7 +202,7 @@ impl ChunkClient {
         if let Round::Quorum(missed) = put.round(&table, row, &patience).await {
             return Some(put.placed(&table, missed));
         }
-        tracing::debug!(%request, %block, tried = ?put.tried, "no write quorum in the folder's pool");
+        tracing::debug!(%request, %block, tried = ?put.tried, "no write quorum in the directory's pool");
         let unsure = row.write_set().into_iter().filter(|disk| !put.confirmed.contains_key(disk));
         unsure.filter_map(address).for_each(|address| health.lags(address));
         None
@@ -303,7 +304,7 @@ impl<'a> Put<'a> {
             match table.disks.get(&disk) {
                 Some(location) => unsent.push((disk, location)),
                 None => {
-                    self.tried.push(format!("disk {disk} is not in the table"));
+                    self.tried.push(format!("disk {disk} is not in the partition table"));
                     refresh = Some(table.epoch);
                 }
             }
@@ -359,7 +360,7 @@ impl<'a> Put<'a> {
                             refresh = Some(table.epoch);
                             "it has no such disk".into()
                         }
-                        Ok(Ok((PutOutcome::HashMismatch, _))) => "the bytes arrived damaged".into(),
+                        Ok(Ok((PutOutcome::HashMismatch, _))) => "the data was corrupted in transit".into(),
                         Ok(Err(_)) if fetching.remove(&disk) => {
                             waiting.push(answered(disk, location, self.send(table.epoch, disk, location, None)));
                             continue;
@@ -380,7 +381,7 @@ impl<'a> Put<'a> {
                             }
                             error.to_string()
                         }
-                        Err(_) => "the request was given up".to_string(),
+                        Err(_) => "the request was abandoned".to_string(),
                     };
                     self.tried.push(format!("{} (disk {disk}): {said}", location.name));
                     if let Some((next, location)) = behind.pop() {
@@ -397,7 +398,7 @@ impl<'a> Put<'a> {
                     return Round::Quorum(unsure);
                 }
                 None => {
-                    self.tried.push("no answer from the others".into());
+                    self.tried.push("no answer from the other servers".into());
                     return Round::Failed { refresh };
                 }
             }

@@ -104,7 +104,7 @@ impl Channel {
                 }
             };
             metrics::counter!(MOUNT_FAILOVERS, "kind" => "metadata").increment(1);
-            tracing::debug!(%request, what, tried, "metadata attempt failed");
+            tracing::debug!(%request, what, tried, "a request to a metadata server failed");
             let mut found = self.route.subscribe_found();
             if wait || back_off > BACK_OFF.0 {
                 let jitter = back_off.mul_f64(0.5 + rand::random::<f64>() / 2.0);
@@ -216,10 +216,10 @@ impl Channel {
         let answer = tokio::select! {
             answer = self.transport.call(address, call) => answer,
             _ = route.wait_for(|current| *current != address) => {
-                return Attempt::GivenUp("another server is asked now");
+                return Attempt::GivenUp("the client switched to another server");
             }
             () = tokio::time::sleep(timeout) => {
-                Err(TransportError::NoAnswer { address, reason: format!("{timeout:?} are over") })
+                Err(TransportError::NoAnswer { address, reason: format!("timed out after {timeout:?}") })
             }
         };
         let decoded = answer.and_then(|answer| {
@@ -229,7 +229,7 @@ impl Channel {
         match decoded {
             Ok(reply) => Attempt::Answered(reply),
             Err(TransportError::NoAnswer { .. } | TransportError::Unreachable { .. }) if timeout < SILENCE => {
-                Attempt::GivenUp("the time of the call was over")
+                Attempt::GivenUp("the request reached its deadline")
             }
             Err(error) => Attempt::Failed(error),
         }

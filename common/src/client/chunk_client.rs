@@ -127,7 +127,7 @@ impl Shared {
         let shared = self.clone();
         tokio::spawn(async move {
             if let Err(error) = shared.tables.report_damage(vec![(block, disk)]).await {
-                tracing::warn!(%block, %disk, %error, "damage could not be reported");
+                tracing::warn!(%block, %disk, %error, "cannot report a damaged replica");
                 shared.reported.lock().remove(&(block, disk));
             }
         });

@@ -35,9 +35,9 @@ pub(super) async fn tell(session: Arc<Session>) {
         };
         // A leader of an older release rejects this request.
         if let Err(error) =
-            session.done("tell distances", RequestId::random(), &message, session.channel.deadline()).await
+            session.done("report round-trip times", RequestId::random(), &message, session.channel.deadline()).await
         {
-            tracing::debug!(%error, "the leader does not know how far this mount is");
+            tracing::debug!(%error, "cannot report this client's round-trip times to the leader");
         }
     }
 }

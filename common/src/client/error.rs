@@ -23,7 +23,7 @@ pub enum ClientError {
         tried: String,
     },
     /// The cluster ended the session, so everything that depended on the session is invalid.
-    #[error("session {session} was ended by the cluster (silent for too long, or evicted)")]
+    #[error("session {session} was ended by the cluster (the client was unresponsive for too long, or was evicted)")]
     SessionFenced {
         /// The session.
         session: SessionId,
@@ -35,7 +35,7 @@ pub enum ClientError {
         reason: String,
     },
     /// Every owner of a block was asked, and none has an intact replica.
-    #[error("no replica of block {block} gives its bytes: {tried}")]
+    #[error("no replica of block {block} is readable: {tried}")]
     NoReplica {
         /// The block.
         block: BlockId,
@@ -62,7 +62,7 @@ pub enum ClientError {
         reason: String,
     },
     /// A server's response does not match the request, which indicates a bug.
-    #[error("unexpected answer: {reason}")]
+    #[error("unexpected response: {reason}")]
     Protocol {
         /// A description of the unexpected response.
         reason: String,

@@ -29,11 +29,11 @@ pub(super) async fn tell(session: Arc<Session>) {
             continue;
         }
         let message = MetadataRequest::Describe { session: session.id, program: Program::own(None) };
-        match session.done("tell the program", RequestId::random(), &message, session.channel.deadline()).await {
+        match session.done("report the version", RequestId::random(), &message, session.channel.deadline()).await {
             Ok(()) => {}
             Err(ClientError::TimedOut { .. }) => continue,
             // A leader of an older release rejects this request.
-            Err(error) => tracing::debug!(%error, "the leader does not know which program this mount runs"),
+            Err(error) => tracing::debug!(%error, "cannot report this client's version to the leader"),
         }
         told = generation;
     }

@@ -69,7 +69,8 @@ impl KnownServers {
         if let (Some(file), Ok(text)) = (&self.file, toml::to_string(&*lists))
             && let Err(error) = durable_file::write(file, text.as_bytes())
         {
-            tracing::info!(%error, servers = ?lists.learned, "write these as `metadata` into the configuration");
+            tracing::info!(%error, servers = ?lists.learned, "cannot save the list of metadata servers; set \
+                 `metadata` in the configuration to these addresses");
         }
     }
 }

@@ -62,9 +62,9 @@ async fn learn_time(session: &Session) -> Result<(), ClientError> {
     let (leases, reserve) = (LeaseGeneration::default(), ReserveReport::default());
     let message = MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases, reserve };
     let deadline = session.channel.deadline();
-    match session.call("learn the time", RequestId::random(), &message, deadline).await? {
+    match session.call("get the cluster time", RequestId::random(), &message, deadline).await? {
         MetadataReply::KeptAlive { time, .. } => session.leases.set_cluster_time(time, sent),
-        other => return Err(unexpected("learn the time", &other)),
+        other => return Err(unexpected("get the cluster time", &other)),
     }
     Ok(())
 }
@@ -86,7 +86,7 @@ impl MetadataClient {
         events: mpsc::UnboundedSender<ClientEvent>,
     ) -> Result<Self, ClientError> {
         let route = LeaderRoute::new(settings.servers.clone())
-            .ok_or_else(|| ClientError::Refused { reason: "no address of a metadata server is given".into() })?;
+            .ok_or_else(|| ClientError::Refused { reason: "no metadata server address is configured".into() })?;
         let message = MetadataRequest::OpenSession { client: settings.client.clone() };
         let channel = Channel::new(transport, route, settings);
         let deadline = channel.deadline();
@@ -142,12 +142,12 @@ impl MetadataClient {
         let session = self.session.id;
         for message in [MetadataRequest::Grant { session }, MetadataRequest::Rights { session }] {
             let deadline = self.session.channel.deadline();
-            match self.session.call("ask for the grant", RequestId::random(), &message, deadline).await {
+            match self.session.call("fetch the grant", RequestId::random(), &message, deadline).await {
                 Ok(MetadataReply::Grant(known)) => return Ok(known),
                 Ok(MetadataReply::Rights { read_only }) => {
                     return Ok(KnownGrant { grant: Grant { read_only, ..Grant::ALL }, ..KnownGrant::ALL });
                 }
-                Ok(other) => return Err(unexpected("ask for the grant", &other)),
+                Ok(other) => return Err(unexpected("fetch the grant", &other)),
                 Err(ClientError::TooOld { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -160,7 +160,7 @@ impl MetadataClient {
     pub async fn pool_of(&self, request: RequestId, inodes: Vec<InodeId>) -> PoolId {
         let message = MetadataRequest::PoolOf { session: self.session.id, inodes };
         let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
-        match self.session.call("ask for a pool", request, &message, deadline).await {
+        match self.session.call("look up a file's pool", request, &message, deadline).await {
             Ok(MetadataReply::Pool(pool)) => pool,
             Ok(_) | Err(_) => PoolId::DEFAULT,
         }
@@ -208,7 +208,7 @@ impl MetadataClient {
     ) -> Result<(), ClientError> {
         let number = self.session.returns.fetch_add(1, Ordering::Relaxed) + 1;
         let message = MetadataRequest::ReturnLeases { session: self.session.id, generation, number, inodes };
-        self.session.done("return leases", request, &message, self.session.channel.deadline()).await
+        self.session.done("release leases", request, &message, self.session.channel.deadline()).await
     }
 
     /// Performs a mutation. After `TimedOut`, the mutation remains in flight and may still take effect, at most once.
@@ -259,14 +259,15 @@ impl MetadataClient {
                     | ClientError::NoReplica { .. }
                     | ClientError::OutOfSequence { .. }),
                 ) => {
-                    tracing::error!(%request, slot = %slot.id, %error, "outcome of a change is unknown, its slot is retired");
+                    tracing::error!(%request, slot = %slot.id, %error, "the outcome of a mutation is unknown; its \
+                         slot will not be reused");
                 }
             }
             let _ = answer_to.send(result);
         });
         Box::pin(async move {
             answer.await.unwrap_or_else(|_| {
-                Err(ClientError::Protocol { reason: "the task of a change ended without an answer".into() })
+                Err(ClientError::Protocol { reason: "the task that sent a mutation ended without a result".into() })
             })
         })
     }
@@ -283,14 +284,14 @@ impl MetadataClient {
     pub async fn still_sending(&self) -> Result<(), ClientError> {
         let message = MetadataRequest::StillSending { session: self.session.id };
         let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
-        self.session.done("say that data is on its way", RequestId::random(), &message, deadline).await
+        self.session.done("report that data is still being sent", RequestId::random(), &message, deadline).await
     }
 
     /// Acknowledges a recall. `open` is true if an application has the file open and the open is not registered with
     /// the cluster.
     pub async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError> {
         let message = MetadataRequest::RecallDone { session: self.session.id, ticket, open };
-        self.session.done("answer a recall", RequestId::random(), &message, self.session.channel.deadline()).await
+        self.session.done("respond to a recall", RequestId::random(), &message, self.session.channel.deadline()).await
     }
 
     /// Waits for at most `wait` until no other lock conflicts with `lock`. To continue waiting, call this again with
@@ -313,7 +314,7 @@ impl MetadataClient {
     /// Cancels the wait for a lock.
     pub async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError> {
         let message = MetadataRequest::LeaveLockQueue { session: self.session.id, ticket };
-        self.session.done("give a wait up", request, &message, self.session.channel.deadline()).await
+        self.session.done("cancel a lock request", request, &message, self.session.channel.deadline()).await
     }
 
     /// Closes the session and releases its open files, waiting for at most `bound`. The client is unusable afterward.

@@ -105,7 +105,7 @@ impl PutQueues {
             queue.under_way += 1;
             let queues = self.clone();
             // The task counts toward `under_way` until it finds the queue empty.
-            tokio::spawn(persistent::run("puts of blocks", move || queues.clone().drain(address)));
+            tokio::spawn(persistent::run("block uploads", move || queues.clone().drain(address)));
         }
     }
 
@@ -178,7 +178,7 @@ impl PutQueues {
                 if !matches!(error, TransportError::Refused { .. }) {
                     self.health.failed(address);
                 }
-                tracing::debug!(request = %id, %error, blocks = batch.len(), "put failed");
+                tracing::debug!(request = %id, %error, blocks = batch.len(), "cannot store a batch of blocks");
                 for job in batch {
                     let _ = job.outcome.send(Err(error.clone()));
                 }
@@ -197,7 +197,7 @@ impl PutQueues {
         let sent = request(&*self.transport, address, Service::Chunk, id, timeout, message, payload);
         match Patience::new(&*self.transport, Some(address), timeout).wait(sent).await {
             Some(answer) => answer.map(|(reply, _)| reply),
-            None => Err(TransportError::NoAnswer { address, reason: format!("put not durable within {timeout:?}") }),
+            None => Err(TransportError::NoAnswer { address, reason: format!("the blocks were not stored durably within {timeout:?}") }),
         }
     }
 
@@ -220,7 +220,7 @@ impl PutQueues {
         };
         let probe = ChunkRequest::Held { table, disk, blocks: Vec::new() };
         if !matches!(self.ask(address, id, &probe, Vec::new()).await, Err(TransportError::TooOld { .. })) {
-            return Err(TransportError::NoAnswer { address, reason: "the server was updated meanwhile".into() });
+            return Err(TransportError::NoAnswer { address, reason: "the server was upgraded in the meantime".into() });
         }
         let age = |(outcome, at_least): (PutOutcome, Generation)| match outcome {
             PutOutcome::Durable => (outcome, known.max(at_least)),
@@ -231,7 +231,7 @@ impl PutQueues {
 }
 
 fn other_outcomes(address: SocketAddr) -> TransportError {
-    TransportError::Invalid { address, reason: "not the outcomes of the put that was sent".into() }
+    TransportError::Invalid { address, reason: "the results do not match the blocks that were sent".into() }
 }
 
 fn next_batch(waiting: &mut VecDeque<PutJob>) -> Vec<PutJob> {

@@ -47,10 +47,10 @@ pub fn keep_renewed(
                 match renew(&*transport, &servers, &own).await {
                     Ok(certificate) => match durable_file::write(&file, certificate.as_bytes()) {
                         Ok(()) => {
-                            tracing::info!(file = %file.display(), "a new certificate");
+                            tracing::info!(file = %file.display(), "renewed the certificate");
                             pause = LONGEST_PAUSE;
                         }
-                        Err(error) => tracing::warn!(%error, "the new certificate cannot be kept"),
+                        Err(error) => tracing::warn!(%error, "cannot save the renewed certificate"),
                     },
                     Err(reason) => tracing::info!(%reason, "the certificate was not renewed"),
                 }
@@ -70,7 +70,7 @@ async fn renew(transport: &dyn Transport, servers: &[SocketAddr], own: &Renewabl
             Ok((JoiningReply::Renewed { certificate }, _)) if own.is_followed_by(&certificate) => {
                 return Ok(certificate);
             }
-            Ok(_) => reason = format!("{server} cannot extend it; its joining authority may be about to expire"),
+            Ok(_) => reason = format!("{server} cannot extend the certificate; its joining authority may be about to expire"),
             Err(error) => reason = error.to_string(),
         }
     }

@@ -121,7 +121,7 @@ impl Session {
                 Ok(MetadataReply::NotCovered { inodes }) => memory.suspend(inodes).await,
                 Ok(other) => return Err(unexpected("change", &other)),
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {
-                    tracing::warn!(%request, slot = %slot.id, tried, "a change has no answer yet, it is sent again");
+                    tracing::warn!(%request, slot = %slot.id, tried, "no response to a mutation yet; sending it again");
                 }
                 Err(ClientError::TooOld { .. }) if user.is_some() => user = None,
                 // This retry also keeps the stamp, because it is still the same mutation.
@@ -173,5 +173,5 @@ pub(super) fn unexpected(what: &str, reply: &MetadataReply) -> ClientError {
         MetadataReply::Pool(_) => "Pool",
         MetadataReply::Grant(_) => "Grant",
     };
-    ClientError::Protocol { reason: format!("{what}: the server answered {kind}") }
+    ClientError::Protocol { reason: format!("{what}: the server responded with {kind}") }
 }

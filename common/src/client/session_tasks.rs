@@ -37,8 +37,8 @@ impl SessionTasks {
         let (renewed, polling) = (session.clone(), session.clone());
         let renewal_events = events.clone();
         let renewal =
-            persistent::run("renewal of the session", move || keep_alive(renewed.clone(), renewal_events.clone()));
-        let polls = persistent::run("polls for events", move || poll_events(polling.clone(), events.clone()));
+            persistent::run("session renewal", move || keep_alive(renewed.clone(), renewal_events.clone()));
+        let polls = persistent::run("event polling", move || poll_events(polling.clone(), events.clone()));
         let distances = tokio::spawn(distances::tell(session.clone()));
         let introduction = tokio::spawn(introduction::tell(session.clone()));
         Self { tasks: vec![tokio::spawn(renewal), tokio::spawn(polls), distances, introduction] }
@@ -104,7 +104,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
                     fetch_table_aside(&session);
                 }
             }
-            Ok(_) => tracing::error!("a keep-alive was answered with something else"),
+            Ok(_) => tracing::error!("unexpected response to a keep-alive request"),
             Err(ClientError::SessionFenced { .. }) => return,
             Err(error) => tracing::warn!(%error, "the session could not be renewed"),
         }
@@ -147,7 +147,7 @@ async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<Client
                 }
             }
             Ok(_) => {
-                tracing::error!("a poll for events was answered with something else");
+                tracing::error!("unexpected response to a poll for events");
                 tokio::time::sleep(POLL_PAUSE).await;
             }
             Err(ClientError::SessionFenced { .. }) => return,

@@ -234,7 +234,7 @@ impl WriteGrant {
                 && sent > since + FULL_AT_LEAST
             {
                 state.full_since = None;
-                tracing::info!("the cluster has room again: writes are buffered");
+                tracing::info!("the cluster has free space again; buffering of writes resumes");
             }
             state.granted = if state.full_since.is_some() { 0 } else { share.granted };
         }

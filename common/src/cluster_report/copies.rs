@@ -48,7 +48,7 @@ impl CopiesView {
         let others: Vec<String> = self.folder_replicas.iter().map(u8::to_string).collect();
         match others.is_empty() {
             true => self.replicas.to_string(),
-            false => format!("{} (in some folders {})", self.replicas, others.join(" or ")),
+            false => format!("{} (in some directories {})", self.replicas, others.join(" or ")),
         }
     }
 }

@@ -305,7 +305,7 @@ impl Report {
             if let Some(drain) = &node.drain {
                 write!(f, "  {drain}")?;
             } else if let Some(percent) = node.weight_percent.filter(|percent| *percent < FULL_WEIGHT) {
-                write!(f, "  counts {percent}%")?;
+                write!(f, "  weight {percent}%")?;
             }
             writeln!(f)?;
             for (disk, failure) in node.disks.iter().filter_map(|d| Some((d.disk, d.failure.as_ref()?))) {
@@ -366,8 +366,8 @@ impl fmt::Display for Report {
         for session in &self.sessions {
             write!(f, "  {}  {}, {} files open", session.session, Printable(&session.client), session.open_files)?;
             match session.silent_ms {
-                Some(silent) => writeln!(f, ", heard {:.1}s ago", silent as f64 / 1000.0)?,
-                None => writeln!(f, ", not heard since the leader changed")?,
+                Some(silent) => writeln!(f, ", last contact {:.1}s ago", silent as f64 / 1000.0)?,
+                None => writeln!(f, ", no contact since the leader changed")?,
             }
         }
         match &self.problem {
@@ -385,7 +385,7 @@ impl ReserveView {
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let budget = self.budget_bytes.map_or_else(|| "?".to_owned(), bytes);
-        writeln!(f, "reserve   {} of {budget} given to mounts", bytes(self.granted_bytes))
+        writeln!(f, "reserve   {} of {budget} reserved by clients", bytes(self.granted_bytes))
     }
 }
 

@@ -34,11 +34,11 @@ impl SpaceView {
 impl fmt::Display for SpaceView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.collecting {
-            return writeln!(f, "space     deleted files take space");
+            return writeln!(f, "space     deleted data is not reclaimed");
         }
-        write!(f, "space     {} in blocks, {} to give back", bytes(self.live_bytes), bytes(self.dead_bytes))?;
+        write!(f, "space     {} in blocks, {} to reclaim", bytes(self.live_bytes), bytes(self.dead_bytes))?;
         if let Some(seconds) = self.seconds_left.filter(|_| self.dead_bytes > 0) {
-            write!(f, " ({} a second, {seconds} s left)", bytes(self.returned_bytes_per_second))?;
+            write!(f, " ({} per second, {seconds} s left)", bytes(self.returned_bytes_per_second))?;
         }
         writeln!(f)
     }
@@ -51,10 +51,10 @@ mod tests {
     #[test]
     fn space_is_told_with_what_comes_back() {
         let report = SpaceReport { is_collecting: true, live_bytes: 3 << 30, ..SpaceReport::default() };
-        assert_eq!(SpaceView::of(report).to_string(), "space     3.0 GiB in blocks, 0 B to give back\n");
+        assert_eq!(SpaceView::of(report).to_string(), "space     3.0 GiB in blocks, 0 B to reclaim\n");
         let busy = SpaceReport { dead_bytes: 4 << 20, returned_bytes_per_second: 2 << 20, ..report };
         let text = SpaceView::of(busy).to_string();
-        assert!(text.contains("4.0 MiB to give back (2.0 MiB a second, 2 s left)"), "{text}");
-        assert_eq!(SpaceView::of(SpaceReport::default()).to_string(), "space     deleted files take space\n");
+        assert!(text.contains("4.0 MiB to reclaim (2.0 MiB per second, 2 s left)"), "{text}");
+        assert_eq!(SpaceView::of(SpaceReport::default()).to_string(), "space     deleted data is not reclaimed\n");
     }
 }

@@ -134,7 +134,7 @@ impl Authority {
         let public = pair.subject_public_key_info();
         let der = certificates(certificate, "authority certificate")?.into_iter().find(|der| has_key(der, &public));
         let der = der.ok_or_else(|| {
-            let reason = format!("it has no certificate of the key {}", key.display());
+            let reason = format!("it contains no certificate for the key {}", key.display());
             content(certificate, "authority certificate", reason)
         })?;
         let issuer = Issuer::from_ca_cert_der(&der, pair)
@@ -222,7 +222,7 @@ impl Authority {
             }
             Role::Mount | Role::Admin => vec![ExtendedKeyUsagePurpose::ClientAuth],
             Role::Guest => {
-                let reason = "a guest is who has no certificate".to_owned();
+                let reason = "the guest role cannot have a certificate".to_owned();
                 return Err(IdentityError::Name { reason });
             }
         };

@@ -34,13 +34,13 @@ pub(super) fn authority_uri(cluster: ClusterId) -> String {
 /// that URI has the form for a member.
 pub fn peer_of_certificate(certificate: &CertificateDer<'_>) -> Result<PeerIdentity, IdentityError> {
     let uri = cairn_uri(certificate)?;
-    parse_member(&uri).ok_or_else(|| IdentityError::Name { reason: format!("it says {uri:?}") })
+    parse_member(&uri).ok_or_else(|| IdentityError::Name { reason: format!("its name is {uri:?}") })
 }
 
 pub(super) fn cluster_of_authority(certificate: &CertificateDer<'_>) -> Result<ClusterId, IdentityError> {
     let uri = cairn_uri(certificate)?;
     uri.strip_prefix(SCHEME).and_then(|cluster| cluster.parse().ok()).ok_or_else(|| IdentityError::Name {
-        reason: format!("an authority says cairn://<cluster>, this says {uri:?}"),
+        reason: format!("the name of a CA must be cairn://<cluster>, but this one is {uri:?}"),
     })
 }
 

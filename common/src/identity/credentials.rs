@@ -68,7 +68,7 @@ impl Credentials {
         let signing = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key)?;
         let certified = rustls::sign::CertifiedKey::new(vec![certificate.clone()], signing.clone());
         if certified.keys_match().is_err() {
-            return Err(mismatch("the key is not this certificate's".to_owned()));
+            return Err(mismatch("the private key does not match the certificate".to_owned()));
         }
         let trusted = authorities(&files.ca, &peer, mismatch)?;
         check_access(&files.key, &trusted)?;
@@ -133,7 +133,7 @@ fn authorities(
                 trusted.push(authority);
                 continue;
             }
-            Ok(cluster) => format!("it is of cluster {}, the authority of cluster {cluster}", peer.cluster),
+            Ok(cluster) => format!("it belongs to cluster {}, but the certificate authority belongs to cluster {cluster}", peer.cluster),
             Err(error) => error.to_string(),
         };
         refused.get_or_insert(reason);
@@ -141,7 +141,7 @@ fn authorities(
     match refused {
         Some(reason) if trusted.is_empty() => return Err(mismatch(reason)),
         Some(reason) => {
-            tracing::warn!("an authority in {} is not this cluster's and not trusted: {reason}", path.display())
+            tracing::warn!("ignoring a CA in {} that does not belong to this cluster: {reason}", path.display())
         }
         None => {}
     }
@@ -164,7 +164,7 @@ fn authority_period(authorities: &[CertificateDer<'static>], chain: &[Certificat
 /// Returns the certificates in a file, stopping at the first one that cannot be parsed. Fails if there is none.
 pub(super) fn certificates(path: &Path, expected: &'static str) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let pem = durable_file::read(path)?;
-    let (mut found, mut reason) = (Vec::new(), "it has no certificate".to_owned());
+    let (mut found, mut reason) = (Vec::new(), "it contains no certificate".to_owned());
     for certificate in CertificateDer::pem_slice_iter(&pem) {
         match certificate {
             Ok(certificate) => found.push(certificate),

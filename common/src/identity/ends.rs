@@ -78,8 +78,9 @@ pub(super) async fn watch(newest: impl Fn() -> CertificateEnds, clock: Arc<dyn C
 pub(super) fn renewal(role: Role, name: &str, place: &str) -> String {
     let role = role.as_str();
     format!(
-        "make a new one where the authority's key is (mkdir -p old && mv {name}.pem {name}.key old/ && cairnctl cluster \
-         issue --dir . --role {role} --name {name}), put both files in the place of {place}"
+        "issue a new certificate in the directory that has the CA's key (mkdir -p old && mv {name}.pem {name}.key \
+         old/ && cairnctl cluster issue --dir . --role {role} --name {name}), then install both files in place of \
+         {place}"
     )
 }
 
@@ -89,14 +90,15 @@ pub(super) fn warning(period: Period, now_s: i64, what: &str, advice: &str) -> O
     let left_s = period.left_s(now_s);
     let (refused, text) = if now_s < period.from_s {
         let text = format!(
-            "{what} is not valid before {from}, and this machine's clock says {today}: set the clock. If it is right, the \
-             clock of the machine that made the certificate was wrong: {advice}"
+            "{what} is not valid before {from}, and this machine's clock says {today}: set the clock. If it is \
+             correct, the clock of the machine that issued the certificate was wrong: {advice}"
         );
         (true, text)
     } else if left_s < 0 {
-        (true, format!("{what} ended on {until}, and nobody accepts it (this machine's clock says {today}): {advice}"))
+        (true, format!("{what} expired on {until} and is no longer accepted (this machine's clock says {today}): \
+                        {advice}"))
     } else if left_s < WARNING_S.min(period.until_s.saturating_sub(period.from_s) / 3) {
-        (false, format!("{what} ends on {until}, in {} days, and nobody accepts it then: {advice}", left_s / DAY_S))
+        (false, format!("{what} expires on {until}, in {} days, and will be rejected after that: {advice}", left_s / DAY_S))
     } else {
         return None;
     };
@@ -122,7 +124,7 @@ mod tests {
         );
         let over = at(3700).expect("an error");
         assert!(
-            over.refused && over.text.contains("ended on 1979-12-30") && over.text.contains("1980-02-18"),
+            over.refused && over.text.contains("expired on 1979-12-30") && over.text.contains("1980-02-18"),
             "{over:?}"
         );
         let early = at(-1).expect("an error");

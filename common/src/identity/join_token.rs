@@ -97,7 +97,7 @@ pub enum TokenError {
     #[error("a token begins with {PREFIX}: copy the whole line again, or create one with `cairnctl token create`")]
     NoPrefix,
     /// The checksum does not match.
-    #[error("it is cut off, or has a typing error or letters in the wrong case: copy the whole line again")]
+    #[error("it is truncated, or has a typing error or letters in the wrong case: copy the whole line again")]
     Damaged,
     /// The text contains different tokens.
     #[error("the text contains several tokens: give only the one for this machine")]
@@ -106,7 +106,7 @@ pub enum TokenError {
     #[error("the text is longer than {MAX_TEXT_BYTES} bytes: give only the line with the token")]
     TooLong,
     /// The checksum matches, but the content is unknown.
-    #[error("it is of a newer version: update this program")]
+    #[error("it was created by a newer version: update this program")]
     Newer,
 }
 

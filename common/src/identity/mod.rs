@@ -48,10 +48,11 @@ use crate::printable::ShellPath;
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file cannot be read or written.
-    #[error("{0}; identities are made by `cairnctl cluster init` and named in [identity] of the configuration")]
+    #[error("{0}; `cairnctl cluster init` creates the identity files, and [identity] in the configuration gives \
+             their paths")]
     File(#[from] DurableFileError),
     /// A file does not contain PEM data of the expected kind.
-    #[error("{path} holds no valid {expected}: {reason}; issue it again with cairnctl")]
+    #[error("{path} contains no valid {expected}: {reason}; issue it again with cairnctl")]
     Content {
         /// The file.
         path: PathBuf,
@@ -61,13 +62,13 @@ pub enum IdentityError {
         reason: String,
     },
     /// A certificate does not name a member of a Cairn cluster.
-    #[error("the certificate names no member of a Cairn cluster: {reason}")]
+    #[error("the certificate does not identify a member of a Cairn cluster: {reason}")]
     Name {
         /// What is wrong.
         reason: String,
     },
     /// The certificate does not match its key or its CA.
-    #[error("{certificate} does not fit: {reason}; issue it again with cairnctl")]
+    #[error("cannot use {certificate}: {reason}; issue it again with cairnctl")]
     Mismatch {
         /// The certificate's file.
         certificate: PathBuf,
@@ -84,7 +85,7 @@ pub enum IdentityError {
         reason: String,
     },
     /// The private key is world-readable, so any local user could impersonate its owner.
-    #[error("everybody on this machine can read the key {path}; run: chmod 600 {}", ShellPath(path))]
+    #[error("all users of this machine can read the key {path}; run: chmod 600 {}", ShellPath(path))]
     Exposed {
         /// The key's file.
         path: PathBuf,
@@ -101,6 +102,6 @@ pub enum IdentityError {
     #[error("cannot set up TLS: {0}")]
     Tls(#[from] rustls::Error),
     /// A certificate could not be generated.
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Generate(#[from] rcgen::Error),
 }

@@ -89,14 +89,15 @@ impl Identity {
         match Credentials::load(&self.files, self.renewed.as_deref()) {
             Ok(new) if new.peer != self.peer => {
                 let file = self.files.certificate.display();
-                tracing::error!("{file} is for {:?} now: restart this program if it is to be that", new.peer.name);
+                tracing::error!("{file} now contains a certificate for {:?}: restart this process if it should use \
+                     that identity", new.peer.name);
             }
             Ok(new) if new.is_like(&self.current.get()) => {}
             Ok(new) => {
-                tracing::info!(authorities = new.trusted.len(), "other certificates are in use from now on");
+                tracing::info!(authorities = new.trusted.len(), "loaded the changed certificates");
                 self.current.set(new);
             }
-            Err(error) => tracing::error!("the certificates of before stay in use: {error}"),
+            Err(error) => tracing::error!("the previous certificates stay in use: {error}"),
         }
     }
 

@@ -71,16 +71,16 @@ pub enum FsError {
     NoSuchOffset,
     /// The owners of the block's partition have changed since the block was stored. The client stores the block again
     /// using a newer partition table, and never returns this error to an application.
-    #[error("owners of a block have changed")]
+    #[error("the owners of a block have changed")]
     PutAgain,
     /// EIO: no replica could supply the data, or the state is inconsistent.
     #[error("input/output error")]
     Io,
     /// EAGAIN: another owner holds a conflicting lock.
-    #[error("locked by another")]
+    #[error("another owner holds a conflicting lock")]
     Locked,
     /// EDEADLK: the holders of the conflicting locks are themselves waiting for the owner that requests this lock.
-    #[error("waiting would be for ever: those in the way wait for this owner")]
+    #[error("deadlock detected")]
     Deadlock,
     /// ENOLCK: there are too many locks, or too many waiting lock requests.
     #[error("no locks available")]
@@ -92,7 +92,7 @@ pub enum FsError {
     PutNewer(Generation),
     /// A block is in a directory pool whose replication factor is lower than its file requires. The client stores the
     /// block in the default pool instead, and never returns this error to an application.
-    #[error("a block has fewer replicas than its folder asks for")]
+    #[error("a block has fewer replicas than its directory requires")]
     TooFewReplicas,
 }
 
@@ -100,7 +100,7 @@ pub enum FsError {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ServiceError {
     /// This metadata server is not the leader. The caller should try the given leader or another server.
-    #[error("this server does not lead the metadata group (leader: {leader:?})")]
+    #[error("this server is not the metadata leader (leader: {leader:?})")]
     NotLeader {
         /// The leader's address, if known.
         leader: Option<SocketAddr>,
@@ -122,7 +122,7 @@ pub enum ServiceError {
     #[error("slot sequence out of order")]
     BadSequence,
     /// The sender's partition table differs from this server's. The sender should fetch the table again.
-    #[error("partition table epoch {have} is asked for, the sender has another")]
+    #[error("the server has partition table epoch {have}, but the sender used a different one")]
     StaleTable {
         /// The epoch that the server has.
         have: TableEpoch,

@@ -20,7 +20,7 @@ pub(super) fn unnested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deseriali
         }
     }
     if IS_WITHIN.replace(true) {
-        return Err(D::Error::custom("a message within a message within a message"));
+        return Err(D::Error::custom("messages are nested too deeply"));
     }
     let _restore = Restore;
     T::deserialize(deserializer)

@@ -141,7 +141,7 @@ impl Writer {
         if let Err(error) = &written {
             metrics::counter!(AUDIT_LOST).increment(1);
             if !self.fails {
-                tracing::error!(%error, "the audit log cannot be written: lines are lost until it can");
+                tracing::error!(%error, "the audit log cannot be written: lines are lost until writing succeeds again");
             }
         }
         self.fails = written.is_err();

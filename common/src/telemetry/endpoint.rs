@@ -30,7 +30,7 @@ const PAGE_RIGHTS: &str = "default-src 'none'; connect-src 'self'; img-src data:
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     /// The address cannot be bound.
-    #[error("cannot serve metrics on {address}: {source}; change `metrics` in the configuration, or leave it out")]
+    #[error("cannot serve metrics on {address}: {source}; change or remove `metrics` in the configuration")]
     Bind {
         /// The address that could not be bound.
         address: SocketAddr,
@@ -38,7 +38,7 @@ pub enum TelemetryError {
         source: std::io::Error,
     },
     /// `telemetry::init` was not called, or another metrics recorder was already installed.
-    #[error("metrics are not recorded in this process: telemetry::init must come first")]
+    #[error("metrics are not recorded in this process: telemetry::init must be called first")]
     NotInstalled,
 }
 

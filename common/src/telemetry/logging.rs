@@ -52,7 +52,7 @@ pub fn init(program: &'static str, name: &str) {
         panics::log_and_count(json);
         tracing::info!(program, name, version = crate::program_version::text(), pid = std::process::id(), "starting");
         if let Some(error) = invalid {
-            tracing::warn!(%error, "CAIRN_LOG={wish:?} is no valid filter; logging at info");
+            tracing::warn!(%error, "CAIRN_LOG={wish:?} is not a valid filter; logging at level info");
         }
     }
 }

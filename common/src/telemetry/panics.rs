@@ -14,9 +14,9 @@ pub(super) fn log_and_count(json: bool) {
         let (thread, place) = (thread.name().unwrap_or("?"), info.location().map(ToString::to_string));
         let (message, backtrace) = (message_of(info), Backtrace::force_capture());
         if json {
-            tracing::error!(thread, place, message, "a defect: what was under way here has ended\n{backtrace}");
+            tracing::error!(thread, place, message, "a defect: a panic aborted the current operation\n{backtrace}");
         } else {
-            tracing::error!(thread, place, message, "a defect: what was under way here has ended");
+            tracing::error!(thread, place, message, "a defect: a panic aborted the current operation");
             // The backtrace is printed directly because the log would escape its line breaks. This is safe because it
             // contains no untrusted text.
             stderr::print_error(backtrace);

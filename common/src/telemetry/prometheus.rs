@@ -49,7 +49,8 @@ fn fold_regularly(handle: PrometheusHandle) {
         }
     };
     if let Err(error) = std::thread::Builder::new().name("metrics".to_owned()).spawn(folding) {
-        tracing::error!(%error, "no thread for the upkeep of metrics: this program's memory grows with every request");
+        tracing::error!(%error, "cannot start the thread that maintains the metrics: memory usage will grow with \
+             every request");
     }
 }
 

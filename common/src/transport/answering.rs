@@ -26,7 +26,7 @@ pub(super) async fn handle(
     // A panic fails only this request. The panic hook has already logged its location.
     AssertUnwindSafe(handler.handle(peer, incoming)).catch_unwind().await.unwrap_or_else(|_| {
         tracing::error!("the handler panicked");
-        Err(ServiceError::Internal { reason: "the handler panicked; the server's log says where".to_owned() })
+        Err(ServiceError::Internal { reason: "the handler panicked; the server's log has the details".to_owned() })
     })
 }
 
@@ -39,7 +39,7 @@ pub(super) fn outgoing(result: Result<Answer, ServiceError>) -> Option<(Status, 
     match codec::encode(&error) {
         Ok(bytes) => Some((Status::Error, Answer { header: bytes.into(), payload: Vec::new() })),
         Err(error) => {
-            tracing::error!(%error, "an error cannot be encoded");
+            tracing::error!(%error, "cannot encode an error response");
             None
         }
     }

@@ -35,19 +35,19 @@ pub const ANSWER_BYTES: usize = 12;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The peer uses another frame layout.
-    #[error("frame version {0} is not {FRAME_VERSION}: upgrade the older of the two programs")]
+    #[error("the frame has version {0} instead of {FRAME_VERSION}: upgrade the older of the two programs")]
     Version(u8),
     /// No service has this number.
-    #[error("no service has the number {0}")]
+    #[error("unknown service number {0}")]
     Service(u8),
     /// No status has this number.
-    #[error("no status has the number {0}")]
+    #[error("unknown status number {0}")]
     Status(u8),
     /// Bytes that must be zero are not.
     #[error("reserved bytes are not zero")]
     Reserved,
     /// The message or the payload exceeds its size limit.
-    #[error("the {part} has {bytes} bytes, at most {limit} are allowed")]
+    #[error("the {part} has {bytes} bytes, but at most {limit} are allowed")]
     TooLarge {
         /// The name of the oversized part.
         part: &'static str,
@@ -57,7 +57,7 @@ pub enum FrameError {
         limit: usize,
     },
     /// The stream ended too early or too late.
-    #[error("the stream has {have} bytes, the frame says {want}")]
+    #[error("the stream has {have} bytes, but the frame declares {want}")]
     Length {
         /// A lower bound on the number of bytes received.
         have: usize,

@@ -106,7 +106,7 @@ pub enum TransportError {
         reason: String,
     },
     /// One side's certificate is missing, or belongs to another cluster or the wrong role.
-    #[error("{address} refuses this certificate, or shows a wrong one: {reason}")]
+    #[error("{address} refuses this certificate, or presents a wrong one: {reason}")]
     Identity {
         /// The server's address.
         address: SocketAddr,
@@ -130,7 +130,7 @@ pub enum TransportError {
         reason: String,
     },
     /// The server supports no wire version that includes this message, so the message was not sent.
-    #[error("{address} speaks {speaks}, this needs {needs}: update the program there first")]
+    #[error("{address} uses wire version {speaks}, but this request needs {needs}: update the program there first")]
     TooOld {
         /// The server's address.
         address: SocketAddr,

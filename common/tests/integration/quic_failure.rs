@@ -111,7 +111,7 @@ async fn where_nobody_listens_calls_fail_at_once() {
     for _ in 0..20 {
         let error = transport.call(free, call(Service::Metadata, "", vec![])).await.unwrap_err();
         assert!(
-            matches!(&error, TransportError::Unreachable { reason, .. } if reason.contains("nobody listens")),
+            matches!(&error, TransportError::Unreachable { reason, .. } if reason.contains("nothing is listening")),
             "{error}"
         );
     }
@@ -159,12 +159,12 @@ async fn a_killed_server_fails_fast_and_a_restarted_one_serves_at_once() {
     server.kill();
     // The closed port gives it away, not its silence.
     let error = waiting.await.unwrap_err();
-    assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("nobody listens")), "{error}");
+    assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("nothing is listening")), "{error}");
 
     for _ in 0..50 {
         let error = transport.call(address, call(Service::Metadata, "", vec![])).await.unwrap_err();
         assert!(
-            matches!(&error, TransportError::Unreachable { reason, .. } if reason.contains("nobody listens")),
+            matches!(&error, TransportError::Unreachable { reason, .. } if reason.contains("nothing is listening")),
             "{error}"
         );
         // The calls span several back-off periods.
@@ -191,7 +191,7 @@ async fn a_server_restarted_between_two_requests_costs_at_most_one_of_them() {
     if let Err(error) = transport.call(address, call(Service::Metadata, "two", vec![])).await {
         // A keep-alive may have met the closed port.
         let said = error.to_string();
-        assert!(said.contains("was restarted") || said.contains("nobody listens"), "{error}");
+        assert!(said.contains("was restarted") || said.contains("nothing is listening"), "{error}");
         transport.call(address, call(Service::Metadata, "three", vec![])).await.expect("only one request fails");
     }
 }
@@ -207,7 +207,7 @@ async fn a_stopped_server_is_noticed_by_its_silence() {
     let stopped = Instant::now();
     let long = Call { timeout: 4 * LIMIT, ..call(Service::Metadata, "two", vec![]) };
     let error = transport.call(server.1, long).await.unwrap_err();
-    assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("silent")), "{error}");
+    assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("unresponsive")), "{error}");
     assert!(stopped.elapsed() < tuning().idle_timeout + Duration::from_secs(2), "{:?}", stopped.elapsed());
     tokio::time::resume();
     server.signal(rustix::process::Signal::CONT);

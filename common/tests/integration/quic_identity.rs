@@ -98,7 +98,7 @@ async fn a_client_of_another_cluster_is_refused_and_both_sides_say_why() {
         let transport = QuicTransport::with_tuning(&loaded.unwrap(), tuning()).unwrap();
         let reason = identity_reason(transport.call(server.local_address(), call(Service::Metadata, "", vec![])).await);
         assert!(reason.contains("certificate"), "{reason}");
-        log.says("connection refused: its certificate is of another cluster's authority").await;
+        log.says("connection refused: its certificate was issued by another cluster's certificate authority").await;
     }
     assert_eq!(echo.started.load(Ordering::SeqCst), 0);
 }
@@ -116,7 +116,7 @@ async fn a_client_without_certificate_is_refused() {
         let reason = identity_reason(transport.call(server.local_address(), call(Service::Metadata, "", vec![])).await);
         assert!(reason.contains("demands a certificate"), "{reason}");
     }
-    log.says("connection refused: it showed no certificate").await;
+    log.says("connection refused: it presented no certificate").await;
     assert_eq!(echo.started.load(Ordering::SeqCst), 0);
 }
 

@@ -23,7 +23,7 @@ async fn requests_are_counted_and_served() {
     let text = scrape(metrics.local_address(), "GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert!(text.starts_with("HTTP/1.1 200 OK\r\n"), "{text}");
     for line in [
-        "# HELP cairn_requests_total Requests answered, by service and outcome (ok, error).",
+        "# HELP cairn_requests_total Requests served, by service and outcome (ok, error).",
         "# TYPE cairn_request_seconds histogram",
         "cairn_requests_total{program=\"cairn-test\",name=\"test1\",service=\"chunk\",outcome=\"ok\"} 2",
         "cairn_requests_total{program=\"cairn-test\",name=\"test1\",service=\"chunk\",outcome=\"error\"} 1",

@@ -5,12 +5,12 @@ use crate::cluster_report::report::{NodeReport, Report};
 use crate::cluster_report::text::{duration, some_of};
 
 /// The general rule, for a leader that does not report what it waits for.
-const RULE: &str = "other chunk servers take over from one that has been down for 10 minutes, if as many are up as there \
-                    are replicas";
+const RULE: &str = "other chunk servers take over from a server that has been down for 10 minutes, if the number of \
+                    running servers is at least the replication factor";
 
 /// Describes when missing replicas will be repaired, or what the repair needs first.
 pub(super) fn repair(report: &Report) -> String {
-    let Some(repair) = &report.repair else { return format!("missing copies are repaired automatically; {RULE}") };
+    let Some(repair) = &report.repair else { return format!("missing replicas are repaired automatically; {RULE}") };
     match repair.state {
         RepairState::Idle => repair.to_string(),
         RepairState::Blocked if repair.missing_servers > 0 => {
@@ -23,16 +23,16 @@ pub(super) fn repair(report: &Report) -> String {
                 parts.push(format!("{} starts it now", report.command("repair")));
             }
             if repair.missing_disks > 0 {
-                parts.push(format!("the copies of some directories also need {}", repair.need()));
+                parts.push(format!("the replicas of some directories also need {}", repair.need()));
             }
             let full = full_disks(report);
             if !full.is_empty() {
-                parts.push(format!("copies that belong on {} wait for free space", some_of(&full)));
+                parts.push(format!("replicas that belong on {} wait for free space", some_of(&full)));
             }
             let opening: Vec<String> =
                 report.nodes.iter().filter(|node| is_opening(node)).map(|node| node.name.clone()).collect();
             if !opening.is_empty() {
-                parts.push(format!("copies on {} wait for a disk that is being opened", some_of(&opening)));
+                parts.push(format!("replicas on {} wait for a disk that is being opened", some_of(&opening)));
             }
             parts.join("; ")
         }

@@ -19,13 +19,13 @@ pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
         let files = copies.damaged_files.iter().take(NAMED_FILES).map(|inode| format!("`find MOUNT -inum {inode}`"));
         let files = files.collect::<Vec<_>>().join(", ");
         let named = if files.is_empty() { String::new() } else { format!(" (some of them: {files})") };
-        let text = format!("{} blocks have no copy on a disk that works: their files cannot be read{named}.", with(0));
-        let action = "start the servers and mount the disks that had them: the blocks are found by themselves. What is \
-                      lost for good: restore the files from a backup, or delete them";
+        let text = format!("{} blocks have no replica on a working disk: their files cannot be read{named}.", with(0));
+        let action = "start the servers and mount the disks that held them; the cluster then finds the blocks \
+                      automatically. If they are permanently lost, restore the files from a backup, or delete them";
         findings.push(Finding::new("lost-blocks", Severity::Affected, Vec::new(), text, action));
     }
     if with(1) > 0 {
-        let text = format!("{} blocks have 1 copy of {}: the next failure may cost them.", with(1), copies.wanted());
+        let text = format!("{} blocks have only 1 replica of {}: one more failure may destroy them.", with(1), copies.wanted());
         findings.push(Finding::new("one-copy", Severity::Affected, Vec::new(), text, advice::repair(report)));
     }
 }
@@ -38,12 +38,12 @@ pub(super) fn add_few(report: &Report, findings: &mut Vec<Finding>) {
         None => report.under_replicated.unwrap_or(0),
     };
     if few > 0 {
-        let text = format!("{few} blocks have fewer copies than they should.");
+        let text = format!("{few} blocks have too few replicas.");
         findings.push(Finding::new("few-copies", Severity::Degraded, Vec::new(), text, advice::repair(report)));
     }
     if report.copies.as_ref().is_some_and(|copies| !copies.counted) {
-        let text = "it is not known yet whether all blocks have their copies: they are being counted.";
-        let action = "ask again in a few seconds; a large cluster with a server down takes longer";
+        let text = "it is not known yet whether all blocks are fully replicated: the replicas are being counted.";
+        let action = "check again in a few seconds; counting takes longer in a large cluster with a server down";
         findings.push(Finding::new("copies-unknown", Severity::Degraded, Vec::new(), text, action));
     }
 }
@@ -52,12 +52,12 @@ pub(super) fn add_few(report: &Report, findings: &mut Vec<Finding>) {
 pub(super) fn add_writes(report: &Report, findings: &mut Vec<Finding>) {
     let Some(availability) = &report.availability else { return };
     if availability.partitions == 0 {
-        let text = "there is no place for data yet: files of more than 4 KiB cannot be written.";
+        let text = "the cluster has no storage for blocks yet: files of more than 4 KiB cannot be written.";
         let action = first_table_advice(report);
         findings.push(Finding::new("no-chunk-servers", Severity::Affected, Vec::new(), text, action));
     } else if availability.unwritable_partitions > 0 {
         let share = (availability.unwritable_partitions * 100).div_ceil(availability.partitions);
-        let text = format!("writes wait: for {share}% of all data too few of the servers that keep it are up.");
+        let text = format!("writes wait: for {share}% of the data, too few of the servers that store it are up.");
         let is_any_down = report.nodes.iter().any(|node| node.role == "chunk" && node.is_down());
         let action = match is_any_down {
             true => format!("start the chunk servers that are down; {}", advice::takeover(report)),
@@ -75,14 +75,15 @@ fn first_table_advice(report: &Report) -> String {
     let replicas = report.replicas.unwrap_or(1);
     let quorum = usize::from(replicas) / 2 + 1;
     if disks >= quorum {
-        return "nothing: enough chunk servers have joined, and data can be written in a few seconds".to_owned();
+        return "no action is needed: enough chunk servers have joined, and \
+                data can be written in a few seconds".to_owned();
     }
     let (join, down): (_, Vec<String>) = (advice::join(report), down.iter().map(|node| node.name.clone()).collect());
     match (up.len() as u64, down.is_empty()) {
-        (0, true) => format!("start the chunk servers and see their logs, or {join}"),
+        (0, true) => format!("start the chunk servers and check their logs, or {join}"),
         (_, false) => format!("start {}, or {join}", some_of(&down)),
         (servers, true) => format!(
-            "{join}. The cluster has {}; it needs {quorum} to accept data, and {replicas} for all copies",
+            "{join}. The cluster has {}; it needs {quorum} to accept data, and {replicas} for full replication",
             counted(servers, "chunk server")
         ),
     }
@@ -107,8 +108,8 @@ pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
         return;
     }
     let text = format!(
-        "the disks are full, or too few of them report ({} mounts have met that): writes are slow and may fail with \
-         ENOSPC.",
+        "the disks are full, or too few of them report to the leader ({} clients are affected): writes are slow and \
+         may fail with ENOSPC.",
         reserve.full_mounts
     );
     findings.push(Finding::new("disks-full", Severity::Affected, Vec::new(), text, make_room(report)));
@@ -131,8 +132,8 @@ fn make_room(report: &Report) -> String {
         _ => String::new(),
     };
     format!(
-        "delete files, or add disks or chunk servers{weight}; space of deleted files is back after some seconds \
-         (docs/operations.md, \"Full disks\")"
+        "delete files, or add disks or chunk servers{weight}; the space of deleted files is reclaimed after a few \
+         seconds (docs/operations.md, \"Full disks\")"
     )
 }
 
@@ -159,7 +160,7 @@ pub(super) fn add_room(report: &Report, findings: &mut Vec<Finding>) {
     let mut text = format!("less than {LEAST_FREE_PERCENT}% is free on {}.", some_of(&named));
     let full = advice::full_disks(report);
     if !full.is_empty() {
-        text = format!("{}, so new blocks may lack a copy; {text}", are_full(&full));
+        text = format!("{}, so new blocks may lack a replica; {text}", are_full(&full));
     }
     let action = make_room(report);
     findings.push(Finding::new("disks-nearly-full", Severity::Degraded, subjects, text, action));
@@ -168,17 +169,18 @@ pub(super) fn add_room(report: &Report, findings: &mut Vec<Finding>) {
 /// Adds informational notices.
 pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
     if let Some(moving) = report.moving_partitions.filter(|moving| *moving > 0) {
-        let text = format!("{moving} partitions are on their way to other disks.");
+        let text = format!("{moving} partitions are moving to other disks.");
         let awaited = report.repair.as_ref().map(|repair| repair.awaited()).unwrap_or_default();
         let action = match awaited.is_empty() {
-            true => "nothing; ask `cairnctl node may-stop` before you stop a server".to_owned(),
+            true => "no action is needed; run `cairnctl node may-stop` before you stop a server".to_owned(),
             false => format!("some of them may wait for {}; {}", some_of(&awaited), advice::takeover(report)),
         };
         findings.push(Finding::new("moving", Severity::Notice, Vec::new(), text, action));
     }
     if report.copies.as_ref().is_some_and(|copies| copies.converting) {
-        let text = "some files do not have as many copies as their folder asks for yet.";
-        let action = "nothing; `cairnctl replicas list` shows how far that is, and what it waits for";
+        let text = "some files do not have their directory's replication factor yet.";
+        let action = "no action is needed; `cairnctl replicas list` shows the progress and what the conversion is \
+                      waiting for";
         findings.push(Finding::new("converting", Severity::Notice, Vec::new(), text, action));
     }
     for node in &report.nodes {
@@ -187,16 +189,16 @@ pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
         let (id, text, action) = match (drain.state, &drain.waits_for) {
             ("drained", _) => {
                 let action = format!(
-                    "`cairnctl node remove {name}` takes it out of the cluster, `undrain` lets it have data again"
+                    "`cairnctl node remove {name}` removes it from the cluster, and `undrain` lets it store data again"
                 );
                 ("drained", format!("{name} is drained: all of its data is on other servers."), action)
             }
             (_, None) => {
                 let text = format!("{name} is being drained: {}% of its data has moved.", drain.moved_percent);
-                ("draining", text, format!("nothing; `cairnctl node drain --wait {name}` shows how long it takes"))
+                ("draining", text, format!("no action is needed; `cairnctl node drain --wait {name}` shows how long it takes"))
             }
             (_, Some(reason)) => {
-                ("drain-waits", format!("{name} is being drained, and nothing moves now."), reason.clone())
+                ("drain-waits", format!("{name} is being drained, but no data is moving at the moment."), reason.clone())
             }
         };
         findings.push(Finding::new(id, Severity::Notice, vec![name.clone()], text, action));
@@ -206,14 +208,14 @@ pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
     if let (Some(level), Some(newest)) = (report.feature_level, newest)
         && level < newest
     {
-        let text = format!("the cluster's feature level is {level}, and all metadata servers can {newest}.");
-        let action = "`cairnctl feature-level --raise`, once you are sure not to go back to older programs";
+        let text = format!("the cluster's feature level is {level}, but all metadata servers support level {newest}.");
+        let action = "run `cairnctl feature-level --raise` once you are sure that you will not downgrade";
         findings.push(Finding::new("feature-level", Severity::Notice, Vec::new(), text, action));
     }
     let different = report.programs.different();
     if !different.is_empty() {
-        let text = format!("not all programs are of one version: {}.", different.join("; "));
-        let action = "finish the update (docs/operations.md, \"Upgrade\")";
+        let text = format!("the servers and clients run different versions: {}.", different.join("; "));
+        let action = "finish the upgrade (docs/operations.md, \"Upgrade\")";
         findings.push(Finding::new("versions-differ", Severity::Notice, Vec::new(), text, action));
     }
 }

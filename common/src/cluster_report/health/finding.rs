@@ -93,9 +93,9 @@ impl Health {
 impl fmt::Display for Health {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.state {
-            "ok" => writeln!(f, "OK        all servers and disks work, and all data has its copies")?,
-            "degraded" => writeln!(f, "DEGRADED  all works, and something is missing or will be")?,
-            _ => writeln!(f, "AFFECTED  programs wait or fail, or data is at risk")?,
+            "ok" => writeln!(f, "OK        all servers and disks work, and all data is fully replicated")?,
+            "degraded" => writeln!(f, "DEGRADED  the cluster works, but needs attention")?,
+            _ => writeln!(f, "AFFECTED  applications block or fail, or data is at risk")?,
         }
         for (index, finding) in self.findings.iter().enumerate() {
             let word = match finding.severity {

@@ -51,20 +51,20 @@ pub(super) fn add_mounts(report: &Report, findings: &mut Vec<Finding>) {
     let silent = report.sessions.iter().filter(|session| is_silent(session.silent_ms));
     let silent: Vec<String> = silent.map(|session| Printable(&session.client).to_string()).collect();
     if !silent.is_empty() {
-        let text = format!("no sign of life from the mount {}.", some_of(&silent));
+        let text = format!("the leader has lost contact with the client {}.", some_of(&silent));
         let longest_ms = report.sessions.iter().filter_map(|session| session.silent_ms).max().unwrap_or(0);
         let left = duration(SESSION_TIMEOUT.as_secs().saturating_sub(longest_ms / 1000));
         let action = format!(
-            "look at that machine and its network. The session ends in {left}, and others get its locks; `cairnctl session \
-             evict --session N` ends it now"
+            "check that machine and its network. The session expires in {left}, which releases its locks; `cairnctl \
+             session evict --session N` ends it now"
         );
         findings.push(Finding::new("mount-silent", Severity::Degraded, silent, text, action));
     }
     let dead = report.mounts.iter().flatten().filter(|mount| mount.state == "dead");
     for mount in dead {
         let path = mount.path.display();
-        let text = format!("the mount at {path} has no process any more: calls on it fail.");
-        let action = format!("`umount -l {path}`, then `cairnctl dev up`");
+        let text = format!("the client process of the mount at {path} has exited: operations on the mount fail.");
+        let action = format!("run `umount -l {path}`, then `cairnctl dev up`");
         findings.push(Finding::new("mount-dead", Severity::Affected, vec![mount.name.clone()], text, action));
     }
 }

@@ -21,13 +21,14 @@ pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
     }
     let down = names(report, "metadata", |node| node.state == "down");
     let who = if down.is_empty() { String::new() } else { format!(" ({} down)", they_are("metadata server", &down)) };
-    let text = format!("no metadata server leads{who}: every call on a mount waits.");
+    let text = format!("no metadata server is the leader{who}: all file system operations block.");
     let action = match down.len() * 2 < names(report, "metadata", |_| true).len() {
         true => {
             "most metadata servers are running, so check the network between them: UDP must pass in both directions, with \
              round trips of at most 150 ms. Their logs may name another cause"
         }
-        false => "start the metadata servers: a majority must run and reach each other. Their logs say what keeps them",
+        false => "start the metadata servers: a majority must be running and able to reach each other. Their logs \
+                  show what prevents this",
     };
     findings.push(Finding::new("no-leader", Severity::Affected, down, text, action));
 }
@@ -37,7 +38,7 @@ pub(super) fn add_revoked(report: &Report, findings: &mut Vec<Finding>) {
     for (role, kind) in [("metadata", "metadata server"), ("chunk", "chunk server")] {
         let revoked = names(report, role, |node| is_revoked(report, node));
         if !revoked.is_empty() {
-            let text = format!("{} revoked, and refused by all others.", they_are(kind, &revoked));
+            let text = format!("{} revoked and can no longer connect to the cluster.", they_are(kind, &revoked));
             let action = "issue a new certificate for it, or replace it (docs/security.md)";
             findings.push(Finding::new("server-revoked", Severity::Degraded, revoked, text, action));
         }
@@ -58,8 +59,8 @@ pub(super) fn add_metadata(report: &Report, findings: &mut Vec<Finding>) {
         let voters = names(report, "metadata", |node| node.state != "learner").len();
         let spare = (voters - down.len()).saturating_sub(voters / 2 + 1);
         let rest = match spare {
-            0 => "if one more goes, everything stops".to_owned(),
-            spare => format!("{spare} more can go until everything stops"),
+            0 => "if one more fails, the cluster stops".to_owned(),
+            spare => format!("the cluster tolerates the failure of {spare} more"),
         };
         let text = format!("{} down: {rest}.", they_are("metadata server", &down));
         let action = start(report, "metadata", &down);
@@ -73,8 +74,8 @@ pub(super) fn add_metadata(report: &Report, findings: &mut Vec<Finding>) {
         let lags = report.nodes.iter().filter(|node| behind.contains(&node.name)).filter_map(|node| node.lag_entries);
         let left = lags.max().map_or_else(String::new, |lag| format!(" ({lag} entries are left)"));
         let action = format!(
-            "wait: this usually takes less than a minute{left}. If it does not progress, look at its log, its disk and its \
-             network"
+            "wait: this usually takes less than a minute{left}. If it does not progress, check its log, its disk \
+             and its network"
         );
         findings.push(Finding::new("metadata-server-behind", Severity::Degraded, behind, text, action));
     }
@@ -93,7 +94,7 @@ pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
     let down = names(report, "chunk", |node| node.is_down() && owns(node));
     if !down.is_empty() {
         let text = format!(
-            "{} down, and the copies there are missing; {}.",
+            "{} down, so the replicas stored there are unavailable; {}.",
             they_are("chunk server", &down),
             advice::takeover(report)
         );
@@ -103,14 +104,16 @@ pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
     let empty = names(report, "chunk", |node| node.is_down() && !owns(node));
     if !empty.is_empty() {
         let servers = they_are("chunk server", &empty);
-        let text = format!("{servers} down and out of use: any blocks that are still there do not count as copies.");
+        let text = format!("{servers} down and no longer in use: any blocks that are still stored there do not \
+                            count as replicas.");
         let action = match report.under_replicated {
             Some(0) => {
-                "start it, and it gets its share again. If it is gone for good: `cairnctl node drain NAME`, then `cairnctl \
-                 node remove NAME`"
+                "start it, and it will receive its share of the data again. If it is permanently lost, run \
+                 `cairnctl node drain NAME`, then `cairnctl node remove NAME`"
             }
             _ => {
-                "start it, or keep its disks until every block has its copies again: it may have some that are missing"
+                "start it, or keep its disks until every block is fully replicated again: they may hold some of the \
+                 missing replicas"
             }
         };
         findings.push(Finding::new("empty-server-down", Severity::Notice, empty, text, action));
@@ -143,23 +146,24 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
     }
     if damaged > 0 {
         let subjects = names(report, "chunk", |node| node.disks.iter().any(|disk| disk.damaged_blocks > 0));
-        let text = format!("{damaged} copies of blocks on {} are damaged.", some_of(&subjects));
+        let text = format!("{damaged} replicas on {} are damaged.", some_of(&subjects));
         let action =
-            "nothing: they are being repaired from good copies now. Replace a disk on which this happens again";
+            "no action is needed: they are being repaired from intact replicas. Replace a disk on which this \
+             happens again";
         findings.push(Finding::new("damaged-copies", Severity::Degraded, subjects, text, action));
     }
     let opening = names(report, "chunk", advice::is_opening);
     if !opening.is_empty() {
         let text = format!("a disk of {} is still being opened.", some_of(&opening));
-        let action = "wait; the server's log says how far it is. After 10 minutes the disk counts as failed, and its \
-                      copies are made elsewhere";
+        let action = "wait; the server's log shows the progress. After 10 minutes the disk counts as failed, and \
+                      its blocks are copied to other disks";
         findings.push(Finding::new("disk-opening", Severity::Degraded, opening, text, action));
     }
     let slow = report.slow_disks.iter().flatten();
     let (subjects, named): (Vec<_>, Vec<_>) = slow.map(|slow| (slow.server.clone(), slow.to_string())).unzip();
     if !named.is_empty() {
         let text = format!("every write waits for a slow disk: {}.", some_of(&named));
-        let action = "look at the disk, and at what else runs on that machine";
+        let action = "check the disk, and what else is running on that machine";
         findings.push(Finding::new("slow-disk", Severity::Degraded, subjects, text, action));
     }
 }
@@ -173,7 +177,8 @@ pub(super) fn add_clocks(report: &Report, findings: &mut Vec<Finding>) {
     }
     let leader = report.leader.as_deref().unwrap_or("the leader");
     let text = format!("the clocks of {} and of {leader} are more than a second apart.", some_of(&wrong));
-    let action = "set them right (NTP); the time of most metadata servers counts meanwhile";
+    let action = "synchronize the clocks with NTP; until then, the cluster uses the time of the majority of the \
+                  metadata servers";
     findings.push(Finding::new("clocks-apart", Severity::Degraded, wrong, text, action));
 }
 
@@ -190,11 +195,11 @@ pub(super) fn add_data_folders(report: &Report, findings: &mut Vec<Finding>) {
     let is_close = report.nodes.iter().any(|node| share(node).is_some_and(|percent| percent < LAST_FREE_PERCENT));
     let severity = if is_close { Severity::Affected } else { Severity::Degraded };
     let text = format!(
-        "less than {LEAST_FREE_PERCENT}% is free on the disk with the data folder of {}: a metadata server stops when that \
-         is full.",
+        "less than {LEAST_FREE_PERCENT}% is free on the disk with the data directory of {}: a metadata server stops \
+         when its disk is full.",
         some_of(&low)
     );
-    let action = "make room there, or move the data folder to a larger disk while the server is stopped";
+    let action = "free up space on that disk, or move the data directory to a larger disk while the server is stopped";
     findings.push(Finding::new("metadata-disk-full", severity, low, text, action));
 }
 
@@ -211,8 +216,8 @@ fn start(report: &Report, role: &str, down: &[String]) -> String {
         _ => "NAME",
     };
     format!(
-        "`systemctl start {unit}@{name}` there (a local cluster: `cairnctl dev up`); the log says why it ended. Lost for \
-         good: docs/operations.md, \"Replace what is lost\""
+        "run `systemctl start {unit}@{name}` on its machine (for a local cluster, `cairnctl dev up`); its log shows \
+         why it stopped. If it is permanently lost, see docs/operations.md, \"Replace what is lost\""
     )
 }
 

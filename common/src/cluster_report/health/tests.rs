@@ -195,7 +195,7 @@ fn a_server_down_says_how_many_more_may_go() {
         assess(&report).to_string()
     };
     let one = text(&|r| r.nodes[1].state = "down");
-    assert!(one.contains("the metadata server meta2 is down: if one more goes, everything stops"), "{one}");
+    assert!(one.contains("the metadata server meta2 is down: if one more fails, the cluster stops"), "{one}");
     let both = text(&|r| (r.nodes[1].state, r.nodes[4].state, r.copies) = ("down", "down", Some(copies(&[0, 0, 7]))));
     assert!(
         both.starts_with("DEGRADED") && both.contains("  3. ") && both.contains("the chunk server chunk2 is down"),

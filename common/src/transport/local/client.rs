@@ -77,11 +77,11 @@ impl LocalTransport {
             }
             Ok(Err(error)) => {
                 // One cause is that the server closes the connection when this client's certificate loses its rights.
-                tracing::debug!(%address, %error, "a connection on this machine broke: the network is taken");
+                tracing::debug!(%address, %error, "a local connection failed; using the network instead");
                 self.remember_absent(address);
                 return None;
             }
-            Err(_) => Err(TransportError::NoAnswer { address, reason: format!("nothing within {:?}", call.timeout) }),
+            Err(_) => Err(TransportError::NoAnswer { address, reason: format!("timed out after {:?}", call.timeout) }),
         };
         metric_names::record_call(call.service, outcome(&result), began.elapsed());
         Some(result)

@@ -83,7 +83,7 @@ impl LocalServer {
                 let Attachment { peer, withdrawn } = attachment(&mut stream, socket, namespace, pending).await?;
                 tokio::select! {
                     biased;
-                    () = withdrawn => Err(io::Error::other("the client's certificate has lost its rights")),
+                    () = withdrawn => Err(io::Error::other("the client's certificate is no longer authorized")),
                     served = serve(stream, peer) => served,
                 }
             }

@@ -144,7 +144,7 @@ impl Transport for QuicTransport {
             None => {
                 let within = format!("within {} ms", call.timeout.as_millis());
                 Err(if sent.load(Ordering::Relaxed) {
-                    TransportError::NoAnswer { address, reason: format!("none came {within}") }
+                    TransportError::NoAnswer { address, reason: format!("none arrived {within}") }
                 } else {
                     TransportError::Unreachable { address, reason: format!("no connection {within}") }
                 })
@@ -204,11 +204,11 @@ async fn exchange(
     let (status, header, payload) = answer.await.map_err(|error| match error {
         ReadFrameError::Stream(ReadError::ConnectionLost(error)) => link.sent(&error),
         ReadFrameError::Stream(ReadError::Reset(code)) if code == STREAM_NOT_ACCEPTED => {
-            TransportError::Unreachable { address, reason: "it is ending; the request was not looked at".to_owned() }
+            TransportError::Unreachable { address, reason: "it is shutting down and did not process the request".to_owned() }
         }
         ReadFrameError::Stream(ReadError::Reset(_)) => TransportError::NoAnswer {
             address,
-            reason: "it gave the request up (late, or not a valid frame)".to_owned(),
+            reason: "it abandoned the request (too late, or not a valid frame)".to_owned(),
         },
         ReadFrameError::Stream(error) => invalid(error.to_string()),
         ReadFrameError::Frame(error) => invalid(error.to_string()),

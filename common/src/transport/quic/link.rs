@@ -57,8 +57,10 @@ impl Path {
         }
         let socket = TunedSocket::connect(server, &self.tuning, self.closed_port.clone());
         match socket.and_then(|socket| self.endpoint.rebind_abstract(socket)) {
-            Ok(()) => tracing::info!(%server, %from, "this machine has another address: the connection goes on"),
-            Err(error) => tracing::warn!(%server, %from, %error, "cannot go over to another address"),
+            Ok(()) => tracing::info!(%server, %from, "this machine's address has changed; the connection continues \
+                 from the new address"),
+            Err(error) => tracing::warn!(%server, %from, %error, "cannot move the connection to this machine's new \
+                 address"),
         }
     }
 }
@@ -105,9 +107,9 @@ impl LinkMaker {
         let unreachable = |reason: String| TransportError::Unreachable { address, reason };
         let closed_port = Arc::new(Notify::new());
         let socket = TunedSocket::connect(address, &self.tuning, closed_port.clone())
-            .map_err(|e| unreachable(format!("no UDP socket towards it: {e}")))?;
+            .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
         let endpoint = Endpoint::new_with_abstract_socket(self.endpoint.clone(), None, socket, Arc::new(TokioRuntime))
-            .map_err(|e| unreachable(format!("no UDP socket towards it: {e}")))?;
+            .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
         let config = if address.ip().is_loopback() { &self.loopback } else { &self.network };
         let connecting = endpoint
             .connect_with(config.clone(), address, server_name)
@@ -116,8 +118,8 @@ impl LinkMaker {
             result = tokio::time::timeout(self.tuning.connect_timeout, connecting) => match result {
                 Ok(Ok(connection)) => connection,
                 Ok(Err(error)) => return Err(unsent(address, &error)),
-                Err(_) => return Err(unreachable(format!("no answer to a handshake within {} ms; \
-                    is the server running, and UDP let through?", self.tuning.connect_timeout.as_millis()))),
+                Err(_) => return Err(unreachable(format!("no answer to a handshake within {} ms; is the server \
+                     running, and does the firewall allow UDP?", self.tuning.connect_timeout.as_millis()))),
             },
             () = closed_port.notified() => return Err(unreachable(NOBODY.to_owned())),
         };
@@ -154,7 +156,7 @@ impl LinkMaker {
     }
 }
 
-const NOBODY: &str = "nobody listens there (port unreachable); is the server running?";
+const NOBODY: &str = "nothing is listening there (port unreachable); is the server running?";
 
 /// Returns the error for a request that was not sent.
 pub(super) fn unsent(address: SocketAddr, error: &ConnectionError) -> TransportError {

@@ -37,7 +37,8 @@ use crate::protocol::WireVersion;
 #[derive(Debug, thiserror::Error)]
 pub enum QuicError {
     /// The UDP socket could not be opened.
-    #[error("cannot open UDP socket {address}: {source}; is the address this machine's, and free?")]
+    #[error("cannot open UDP socket {address}: {source}; check that the address belongs to this machine and is not \
+             in use")]
     Socket {
         /// The address of the socket.
         address: std::net::SocketAddr,

@@ -28,7 +28,7 @@ pub(super) fn explain(error: &ConnectionError) -> Refusal {
             Refusal::Identity(remote(u64::from(close.error_code) - CRYPTO.start, &text))
         }
         ConnectionError::ApplicationClosed(close) if close.error_code == super::CLOSE_NOBODY => {
-            Refusal::Identity(format!("it says: {}", String::from_utf8_lossy(&close.reason)))
+            Refusal::Identity(format!("it reports: {}", String::from_utf8_lossy(&close.reason)))
         }
         ConnectionError::ApplicationClosed(close) if close.error_code == super::CLOSE_REVOKED => Refusal::Identity(
             "this process's certificate was revoked; if that was a mistake, issue a new one with cairnctl".to_owned(),
@@ -37,27 +37,27 @@ pub(super) fn explain(error: &ConnectionError) -> Refusal {
             Refusal::Broken(format!("it closed the connection: {}", String::from_utf8_lossy(&close.reason)))
         }
         ConnectionError::Reset => Refusal::Broken("it was restarted and no longer knows the connection".to_owned()),
-        ConnectionError::TimedOut => Refusal::Broken("it is silent".to_owned()),
+        ConnectionError::TimedOut => Refusal::Broken("it is unresponsive".to_owned()),
         other => Refusal::Broken(other.to_string()),
     }
 }
 
-const ANOTHER_CLUSTER: &str = "its certificate is of another cluster's authority; \
-    check the address, and that `ca` of [identity] is this cluster's";
+const ANOTHER_CLUSTER: &str = "its certificate was issued by another cluster's certificate authority; check the \
+     address, and that `ca` in [identity] is this cluster's";
 
 fn local(alert: u64, text: &str) -> String {
     let advice = if text.contains("UnknownIssuer") || text.contains("BadSignature") {
         ANOTHER_CLUSTER
     } else if text.contains("not valid for name") || text.contains("NotValidForName") {
-        "its certificate is of another role or cluster; check that the address is a server of the wanted kind"
+        "its certificate is for another role or cluster; check that the address belongs to the right kind of server"
     } else if text.contains("expired") || text.contains("Expired") || alert == 45 {
         "its certificate has expired or the clocks differ; issue a new one with cairnctl, or set the clocks"
     } else if text.contains("NotValidYet") || text.contains("not valid yet") {
         "its certificate is not valid yet; set the clocks"
     } else if text.contains("sent no certificates") || alert == 116 {
-        "it showed no certificate; give it one of this cluster ([identity] of its configuration)"
+        "it presented no certificate; give it a certificate of this cluster ([identity] in its configuration)"
     } else if alert == 120 {
-        "it speaks no common wire version; upgrade the older of the two programs"
+        "it has no wire version in common with this process; upgrade the older of the two programs"
     } else {
         return format!("TLS failed: {text}");
     };
@@ -67,15 +67,15 @@ fn local(alert: u64, text: &str) -> String {
 fn remote(alert: u64, text: &str) -> String {
     let advice = match alert {
         48 => {
-            "it does not know the authority of this process's certificate: this certificate is of another cluster; \
-             use one that this cluster issued (cairnctl)"
+            "it does not trust the issuing authority of this process's certificate, so the certificate belongs to \
+             another cluster; use a certificate that this cluster issued (cairnctl)"
         }
-        116 => "it demands a certificate and this process showed none; set [identity] in the configuration",
+        116 => "it demands a certificate and this process presented none; set [identity] in the configuration",
         45 => {
             "this process's certificate has expired, or the clocks differ; issue a new one with cairnctl, or set the clocks"
         }
         42 | 43 | 46 | 51 => "it does not accept this process's certificate; issue a new one with cairnctl",
-        120 => "it speaks no common wire version; upgrade the older of the two programs",
+        120 => "it has no wire version in common with this process; upgrade the older of the two programs",
         _ => "TLS failed",
     };
     format!("{advice} (alert {alert}{}{text})", if text.is_empty() { "" } else { ": " })

@@ -144,17 +144,18 @@ impl QuicServerHandle {
         let mut active = self.shared.active.subscribe();
         let drained = active.wait_for(|n| *n == 0);
         if tokio::time::timeout(grace, drained).await.is_err() {
-            tracing::warn!(requests = *self.shared.active.borrow(), "ending although requests are under way");
+            tracing::warn!(requests = *self.shared.active.borrow(), "shutting down although requests are still in \
+                 progress");
         }
         tokio::time::sleep(LEAVE_TIME).await;
-        self.endpoint.close(CLOSE_DONE, b"the server is ending");
+        self.endpoint.close(CLOSE_DONE, b"the server is shutting down");
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
     }
 }
 
 impl Drop for QuicServerHandle {
     fn drop(&mut self) {
-        self.endpoint.close(CLOSE_DONE, b"the server is ending");
+        self.endpoint.close(CLOSE_DONE, b"the server is shutting down");
     }
 }
 
@@ -185,7 +186,7 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
             }
             return;
         }
-        Err(_) => return tracing::debug!(%from, "handshake too slow"),
+        Err(_) => return tracing::debug!(%from, "handshake timed out"),
     };
     let (peer, certificate) = match identify(&connection, &shared) {
         Ok((peer, certificate)) => (Arc::new(peer), certificate.map(Arc::new)),
@@ -197,7 +198,7 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
     };
     let Some(member) = shared.budgets.join(&peer, &connection).map(Arc::new) else {
         metrics::counter!(names::TRANSPORT_REFUSED).increment(1);
-        tracing::debug!(%from, peer = %peer.name, "connection refused: there are too many");
+        tracing::debug!(%from, peer = %peer.name, "connection refused: too many connections");
         return connection.close(CLOSE_TOO_MANY, b"too many connections");
     };
     if let Some(certificate) = &certificate
@@ -253,11 +254,11 @@ fn identify(connection: &Connection, shared: &Shared) -> Result<(PeerIdentity, O
     let Some(certificate) = shown_by(connection).map_err(|error| error.to_string())? else {
         return match shared.handler.admits_guests() {
             true => Ok((PeerIdentity { cluster, role: Role::Guest, name: "a guest".to_owned() }, None)),
-            false => Err("no certificate was shown".to_owned()),
+            false => Err("no certificate was presented".to_owned()),
         };
     };
     if certificate.cluster != cluster {
-        return Err(format!("the certificate is of cluster {}, this is cluster {cluster}", certificate.cluster));
+        return Err(format!("the certificate is for cluster {}, but this is cluster {cluster}", certificate.cluster));
     }
     let peer = PeerIdentity { cluster, role: certificate.key.role, name: certificate.key.name.clone() };
     Ok((peer, Some(certificate)))
@@ -319,7 +320,7 @@ async fn serve_stream(
     let took = started.elapsed();
     names::record_request(frame.service, result.is_ok(), took);
     if took > frame.timeout {
-        tracing::debug!(peer = %peer.name, request = frame.request.0, "the answer comes too late and is dropped");
+        tracing::debug!(peer = %peer.name, request = frame.request.0, "dropping a response that is too late");
         let _ = send.reset(STREAM_GIVEN_UP);
         return;
     }
@@ -357,7 +358,7 @@ async fn answer(send: &mut SendStream, result: Result<Answer, ServiceError>, tim
     let Some((status, answer)) = outgoing(result) else { return };
     match tokio::time::timeout(timeout, write_answer(send, status, &answer.header, &answer.payload)).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "the answer was not taken"),
+        Ok(Err(error)) => tracing::debug!(%error, "the peer did not accept the response"),
         Err(_) => {
             let _ = send.reset(STREAM_GIVEN_UP);
         }

@@ -88,7 +88,7 @@ fn start() -> anyhow::Result<()> {
             let runtime = runtime.worker_threads(workers::count()).enable_all().build()?;
             runtime.block_on(run(config))
         }
-        (None, None) => bail!("no configuration: give --config FILE (see cairn-meta --help)"),
+        (None, None) => bail!("no configuration file was given; use --config FILE (see cairn-meta --help)"),
     }
 }
 
@@ -97,7 +97,9 @@ fn format(arguments: &FormatArguments) -> anyhow::Result<()> {
     locked_storage::check(config.data()?)?;
     let members = arguments.members.as_deref().map(node_identity::read_members).transpose()?.unwrap_or_default();
     let listed = members.iter().find(|member| member.name == config.name);
-    let unlisted = || format!("the list of members has no {:?}: give --node-id and --incarnation", config.name);
+    let unlisted = || format!(
+        "the member list does not contain {:?}; specify --node-id and --incarnation",
+        config.name);
     let identity = NodeIdentity {
         cluster: match arguments.cluster {
             Some(cluster) => cluster,
@@ -122,17 +124,18 @@ fn recover(arguments: &RecoverArguments) -> anyhow::Result<()> {
         false => runtime.block_on(recovery::look(data))?,
     };
     let (name, file) = (&config.name, ShellPath(&arguments.config));
-    let newest = end.newest.map_or_else(|| "at a time that is not known".to_owned(), |time| time.to_string());
-    let mut text = format!("{name} knows of changes up to entry {} of term {}, made {newest}\n", end.index, end.term);
+    let newest = end.newest.map_or_else(|| "at an unknown time".to_owned(), |time| time.to_string());
+    let mut text = format!("{name} has the changes up to entry {} of term {}, made {newest}\n", end.index, end.term);
     text += &match arguments.alone {
         true => {
-            "It is the only metadata server now: start it. Disable the others, or empty their data directories and \
-                 add them with `cairnctl join` or `cairnctl node add`\n"
+            "This server is now the only metadata server. Start it. Disable the other metadata servers, or empty \
+             their data directories and add them again with `cairnctl join` or `cairnctl node add`\n"
                 .to_owned()
         }
         false => format!(
-            "Later changes are lost with the others, also those that fsync had acknowledged. If several servers are left, \
-             go on with the one that has the highest term, then the highest entry:\n  cairn-meta recover --alone --config {file}\n"
+            "Later changes are lost with the other servers, including changes that fsync had acknowledged. If \
+             several servers remain, choose the server with the highest term and, among those, the highest entry. To \
+             recover from this server, run:\n  cairn-meta recover --alone --config {file}\n"
         ),
     };
     Ok(std::io::stdout().write_all(text.as_bytes())?)
@@ -146,7 +149,9 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
     let is_piped = arguments.backup == Path::new("-");
     let within = || if is_piped { "standard input".to_owned() } else { arguments.backup.display().to_string() };
     let file: Box<dyn Read> = match is_piped {
-        true if std::io::stdin().is_terminal() => bail!("standard input is a terminal: pipe the backup into it"),
+        true if std::io::stdin().is_terminal() => bail!(
+            "standard input is a terminal; pipe the backup into this command"
+        ),
         true => Box::new(std::io::stdin().lock()),
         false => Box::new(BufReader::new(File::open(&arguments.backup).with_context(within)?)),
     };
@@ -155,15 +160,17 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
     let restoring = restore::restore(data, file, access_list.as_ref(), cluster, config.name.clone(), address);
     let head = runtime.block_on(restoring).with_context(within)?;
     let mut text = format!(
-        "{} has the metadata of {}. Disable the former metadata servers, start this one, and add others with `cairnctl join` \
-         or `cairnctl node add`, with empty data directories. Changes since the backup are lost, and all tokens were removed.\n",
+        "{} has the metadata of the backup made at {}. Disable the former metadata servers and start this server. \
+         Then add other servers, with empty data directories, using `cairnctl join` or `cairnctl node add`. Changes \
+         made since the backup are lost, and all tokens were removed.\n",
         config.name, head.made
     );
     if access_list.is_none() {
-        text += "WARNING: revocations and grants are those of the backup, and machines that joined later are refused. \
-                 Certificates that were revoked since must be revoked again. To avoid this, empty the data directory \
-                 before you start the server, and restore again with --access-list and the file access-list.json of a \
-                 chunk server.\n";
+        text +=
+            "WARNING: revocations and grants were reset to their state in the backup, and machines that joined \
+             later will be refused. You must revoke again any certificates that were revoked after the backup. \
+             To avoid this, empty the data directory before you start the server, and restore again with \
+             --access-list and the file access-list.json from a chunk server.\n";
     }
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }
@@ -283,7 +290,7 @@ impl Server {
             metrics.show(service.status_page(), config.status_page_hosts.as_deref());
         }
         let endpoint = QuicServer::serve(listen, &identity, service.clone())
-            .with_context(|| format!("cannot serve on {listen}"))?;
+            .with_context(|| format!("cannot listen on {listen}"))?;
         let running = running.get_or_init(|| Arc::downgrade(&group)).clone();
         let servers = move || running.upgrade().map(|group| group.addresses()).unwrap_or_default();
         keep_renewed(&identity, transport.clone(), servers, renewed, Arc::new(SystemClock));
@@ -347,12 +354,15 @@ fn check_identity(
     let peer = identity.peer();
     let certificate = config.identity.certificate.display();
     let reason = if peer.role != Role::Metadata {
-        format!("{certificate} is for the role {}; a metadata server needs `metadata`", peer.role.as_str())
+        format!("{certificate} is for the role {}, but a metadata server needs the role `metadata`", peer.role.as_str())
     } else if peer.name != config.name {
-        format!("{certificate} is for {:?}, the configuration names this server {:?}", peer.name, config.name)
+        format!(
+            "{certificate} was issued for {:?}, but the configuration names this server {:?}",
+            peer.name, config.name)
     } else if peer.cluster != node.cluster {
         format!(
-            "{certificate} belongs to cluster {}, the data folder {} to cluster {}: check `data` and `[identity]`",
+            "{certificate} belongs to cluster {}, but the data directory {} belongs to cluster {}; check `data` and \
+             `[identity]` in the configuration",
             peer.cluster,
             data.display(),
             node.cluster

@@ -56,7 +56,7 @@ fn the_disks_hold_as_many_copies_as_folders_ask_for() {
     let old = write_files(&mount.join("top/few/old"), &mut rng);
     until_copies(&cluster, 3 * FILES);
     cluster.assert_refused(&["replicas", "set", "/top", "5"], "add chunk servers first");
-    cluster.assert_refused(&["replicas", "set", "/top/few/old/0", "2"], "is no folder");
+    cluster.assert_refused(&["replicas", "set", "/top/few/old/0", "2"], "is not a directory");
     cluster.assert_refused(&["replicas", "set", "/nowhere", "2"], "there is no");
 
     // Under its exclusive lease the mount keeps the names of the old blocks.

@@ -130,7 +130,7 @@ fn a_revoked_key_stays_revoked_whatever_the_clocks_say() {
     let file = ahead.with_extension("pem");
     assert!(
         failed(&cairnctl(&administrator, &["certificate", "admit", file.to_str().expect("UTF-8")]))
-            .contains("for good")
+            .contains("permanently revoked")
     );
 
     // A new certificate from an issuer whose clock is behind looks revoked, until the administrator admits it.

@@ -63,7 +63,7 @@ fn the_printed_command_starts_repair_and_servers_that_return_bring_their_blocks_
     cluster.assert_refused(&["repair", "meta1"], "there is no chunk server meta1");
 
     assert!(until_it_says(&cluster, &["repair"], &["the data of chunk1, chunk2", "Keep the disks"]));
-    assert!(cluster.log("meta1").contains("starts repair early"));
+    assert!(cluster.log("meta1").contains("starting repair early"));
     status_when(&cluster, "the end of the repair", |status| {
         absent_servers(status) == Some(0) && status["moving_partitions"] == 0 && status["repair"]["state"] == "idle"
     });

@@ -60,7 +60,10 @@ impl Access {
             }
         };
         grant.ok_or_else(|| ServiceError::Forbidden {
-            reason: format!("the certificate {certificate} opens nothing (`cairnctl grant add` changes that)"),
+            reason: format!(
+                "the certificate {certificate} has no grant, so it authorizes no access; add one with `cairnctl \
+                 grant add`"
+            ),
         })
     }
 
@@ -82,7 +85,7 @@ impl Access {
         match is_owner.unwrap_or(true) {
             true => Ok(()),
             false => Err(ServiceError::Forbidden {
-                reason: format!("session {session} is not of the certificate {certificate}"),
+                reason: format!("session {session} does not belong to the certificate {certificate}"),
             }),
         }
     }

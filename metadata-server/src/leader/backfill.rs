@@ -77,7 +77,7 @@ impl Backfill {
                 // `done` is sorted, so a binary search works.
                 self.moves.retain(|partition, _| done.binary_search(partition).is_err());
                 leader.copies.queued(epoch, self.queued());
-                tracing::info!(partitions = done.len(), left = self.moves.len(), "moves are finished");
+                tracing::info!(partitions = done.len(), left = self.moves.len(), "finished partition moves");
             }
         }
         Ok(true)

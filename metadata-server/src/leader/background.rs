@@ -59,12 +59,12 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) {
         match begin(context, term).await {
             Ok(leader) => break leader,
             Err(error) => {
-                tracing::warn!(term, %error, "cannot begin to lead yet; tries again");
+                tracing::warn!(term, %error, "cannot take over as the leader yet; retrying");
                 tokio::time::sleep(RETRY).await;
             }
         }
     };
-    tracing::info!(term, "leads the metadata group");
+    tracing::info!(term, "this server now leads the metadata group");
     current.set(Some(leader.clone()));
     tokio::join!(
         session_end::expire_silent(context, &leader),
@@ -99,10 +99,13 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
         (cluster::cluster(&*view).map_err(broken)?, cluster::sessions(&*view).map_err(broken)?)
     };
     let record =
-        record.ok_or_else(|| ServiceError::Internal { reason: "the cluster has no record after Initialize".into() })?;
+        record.ok_or_else(|| ServiceError::Internal { reason:
+            "the cluster record is missing after Initialize"
+        .into() })?;
     if record.cluster != cluster {
         let reason = format!(
-            "the state belongs to cluster {}, this server to {cluster}: the data folder is another cluster's",
+            "the stored state belongs to cluster {}, but this server belongs to {cluster}: the data directory is \
+             from another cluster",
             record.cluster
         );
         return Err(ServiceError::Internal { reason });
@@ -129,7 +132,7 @@ async fn place(context: &Arc<Context>, leader: &Leader) {
             Ok(true) => MOVE_INTERVAL,
             Ok(false) => PLACEMENT_INTERVAL,
             Err(error) => {
-                tracing::warn!(%error, "the partition table cannot be brought up to date yet; tries again");
+                tracing::warn!(%error, "cannot update the partition table yet; retrying");
                 PLACEMENT_INTERVAL
             }
         };
@@ -147,7 +150,7 @@ async fn walk_repair_queue(context: &Context, leader: &Leader) {
             Ok(true) => WALK_INTERVAL,
             Ok(false) => PAGE_INTERVAL,
             Err(error) => {
-                tracing::warn!(%error, "the repair queue cannot be read; tries again");
+                tracing::warn!(%error, "cannot read the repair queue; retrying");
                 WALK_INTERVAL
             }
         };

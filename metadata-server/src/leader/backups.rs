@@ -46,7 +46,8 @@ impl Backups {
         let mut read = self.read.lock();
         let reading = read.get_mut(&backup).ok_or_else(|| ServiceError::Invalid {
             reason: format!(
-                "this leader does not know backup {backup}: another one led, or nobody asked for long. Begin again"
+                "the leader does not know backup {backup}, because the leader has changed or the backup was idle for \
+                 too long; start the backup again"
             ),
         })?;
         reading.asked = now;
@@ -65,7 +66,10 @@ pub(crate) async fn begin(
     let backup = match context.group.propose(request, Action::BeginBackup { until }).await? {
         Outcome::Backup(backup) => backup,
         Outcome::Done => {
-            let reason = "the cluster keeps no blocks for backups yet: `cairnctl feature-level --raise`".to_owned();
+            let reason =
+                "the cluster's feature level is too low to retain blocks for backups; run `cairnctl \
+                 feature-level --raise`"
+            .to_owned();
             return Err(ServiceError::Invalid { reason });
         }
         other => return Err(unexpected(&other)),
@@ -98,7 +102,7 @@ pub(crate) async fn end(
 ) -> Result<(), ServiceError> {
     match context.group.propose(request, Action::EndBackup { backup }).await? {
         Outcome::Done => {}
-        _ => return Err(ServiceError::Invalid { reason: format!("backup {backup} took too long, and is forgotten") }),
+        _ => return Err(ServiceError::Invalid { reason: format!("backup {backup} took too long and was discarded") }),
     }
     being_read.read.lock().remove(&backup);
     Ok(())
@@ -111,7 +115,7 @@ pub(crate) async fn forget_old(context: &Arc<Context>, being_read: &Backups, gro
     let mut settled = None;
     loop {
         if let Err(error) = look(context, being_read, group, &mut settled).await {
-            tracing::warn!(%error, "old backups of the metadata cannot be forgotten yet; tries again");
+            tracing::warn!(%error, "cannot remove the records of old metadata backups yet; retrying");
         }
         tokio::time::sleep(INTERVAL).await;
     }
@@ -136,7 +140,7 @@ async fn look(
         let is_given_up = !status.is_complete && !read.contains(&status.backup) && status.made.plus(PATIENCE) < time;
         // If this group was superseded, its backup may be what the cluster was restored from.
         if (status.until < time && group.is_confirmed()) || is_given_up {
-            tracing::info!(backup = %status.backup, made = %status.made, "keeps no blocks for a backup any more");
+            tracing::info!(backup = %status.backup, made = %status.made, "stopped retaining blocks for a backup");
             context.propose(Action::ForgetBackup { backup: status.backup }).await?;
         } else {
             kept.push((status.backup, status.is_complete));

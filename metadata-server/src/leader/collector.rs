@@ -68,7 +68,7 @@ pub(crate) async fn condemn(context: &Arc<Context>, leader: &Leader) {
             Ok(true) => STEP.max((context.clock.monotonic().saturating_sub(begun) * REST).min(IDLE)),
             Ok(false) => IDLE,
             Err(error) => {
-                tracing::warn!(%error, "blocks cannot be condemned yet; tries again");
+                tracing::warn!(%error, "cannot mark unreferenced blocks for deletion yet; retrying");
                 IDLE
             }
         };

@@ -52,7 +52,9 @@ impl Context {
 
     /// Returns the CA with which this server issues certificates.
     pub(crate) fn joining_authority(&self) -> Result<&JoiningAuthority, ServiceError> {
-        let reason = "this metadata server has no [joining] in its configuration: `cairnctl cluster joining` says how";
+        let reason =
+            "this metadata server has no [joining] section in its configuration; run `cairnctl cluster joining` \
+             for instructions";
         self.joining.get().ok_or_else(|| ServiceError::Invalid { reason: reason.to_owned() })
     }
 
@@ -76,13 +78,13 @@ impl Context {
 
 /// Logs a storage error and converts it to an error for the caller.
 pub(crate) fn broken(error: StorageError) -> ServiceError {
-    tracing::error!(%error, "the state cannot be read");
-    ServiceError::Internal { reason: format!("the metadata state cannot be read: {error}; see this server's log") }
+    tracing::error!(%error, "cannot read the metadata state");
+    ServiceError::Internal { reason: format!("cannot read the metadata state: {error}; see this server's log") }
 }
 
 /// Returns the error for an outcome that does not match the proposed action.
 pub(crate) fn unexpected(outcome: &Outcome) -> ServiceError {
-    ServiceError::Internal { reason: format!("the state machine answered with {outcome:?}") }
+    ServiceError::Internal { reason: format!("the state machine returned an unexpected result: {outcome:?}") }
 }
 
 /// Runs a large read of the state on a thread that may block.
@@ -91,6 +93,6 @@ pub(crate) async fn read_state<T: Send + 'static>(
 ) -> Result<T, ServiceError> {
     match cairn_common::blocking::run(read).await {
         Ok(result) => result.map_err(broken),
-        Err(error) => Err(ServiceError::Internal { reason: format!("reading the metadata state: {error}") }),
+        Err(error) => Err(ServiceError::Internal { reason: format!("cannot read the metadata state: {error}") }),
     }
 }

@@ -43,7 +43,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
     loop {
         let goes_on = round(context, leader).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "files cannot get the replicas of their folders yet; tries again");
+            tracing::warn!(%error, "cannot convert files to the replication factor of their directory yet; retrying");
             false
         });
         tokio::time::sleep(if goes_on { PAUSE } else { IDLE }).await;
@@ -168,16 +168,18 @@ impl NewOwners<'_> {
         let row = self
             .table
             .row_of(&block)
-            .ok_or_else(|| format!("disks for {replicas} copies are chosen when so many servers are up"))?;
+            .ok_or_else(|| format!(
+                "no disks are assigned for {replicas} replicas until that many chunk servers are up"
+            ))?;
         if row.current.len() < replicas.min(self.table.replicas_of(from)).into() {
-            return Err(format!("too few disks are there for {replicas} copies: add a chunk server"));
+            return Err(format!("there are too few disks for {replicas} replicas; add a chunk server"));
         }
         let mut owners = Vec::new();
         for disk in row.write_set() {
-            let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the table"))?;
+            let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the partition table"))?;
             if !self.live.contains(&disk) {
                 return Err(format!(
-                    "{} is down: start it; `cairnctl status` says when others take its place",
+                    "{} is down; start it, or see `cairnctl status` for when other servers will replace it",
                     at.name
                 ));
             }
@@ -188,11 +190,11 @@ impl NewOwners<'_> {
                 match request(transport, at.address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new()).await {
                     Ok((ChunkReply::PutNewer(stored), _)) => match stored[..] {
                         [(PutOutcome::Durable, generation)] if generation >= self.generation => Ok(()),
-                        [(PutOutcome::NoSpace, _)] => Err(format!("{} is full: delete files, or add disks", at.name)),
-                        _ => Err(format!("{} does not store {block}: {stored:?}", at.name)),
+                        [(PutOutcome::NoSpace, _)] => Err(format!("{} is full; delete files or add disks", at.name)),
+                        _ => Err(format!("{} did not store {block}: {stored:?}", at.name)),
                     },
-                    Ok(_) => Err(format!("{} answers something else", at.name)),
-                    Err(error) => Err(format!("{} does not store {block}: {error}", at.name)),
+                    Ok(_) => Err(format!("{} sent an unexpected response", at.name)),
+                    Err(error) => Err(format!("{} did not store {block}: {error}", at.name)),
                 }
             });
         }

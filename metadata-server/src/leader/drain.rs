@@ -33,7 +33,7 @@ pub(crate) async fn set_weight(
 ) -> Result<(), ServiceError> {
     check_level(context)?;
     if percent > FULL_WEIGHT {
-        return Err(invalid(format!("{percent}% is more than all of the capacity")));
+        return Err(invalid(format!("the weight cannot exceed the full capacity, but {percent}% was given")));
     }
     let servers = leader.chunk_servers.servers();
     let disks: Vec<BTreeSet<DiskId>> = of.iter().map(|of| disks_of(&servers, of)).collect::<Result<_, _>>()?;
@@ -83,7 +83,7 @@ pub(crate) async fn remove(
     let of = Weighed::Server(name.clone());
     disks_of(&leader.chunk_servers.servers(), &of)?;
     if weights::weight_of(&*context.fresh_view().await?, &of).map_err(broken)? > 0 {
-        let reason = format!("its data has not moved to others: call `cairnctl node drain --wait {name}` first");
+        let reason = format!("the chunk server has not been drained; run `cairnctl node drain --wait {name}` first");
         return Err(invalid(reason));
     }
     check_copies(context, leader, &name).await?;
@@ -98,7 +98,8 @@ pub(crate) async fn remove(
     let partitions = partitions_of(&table, &disks);
     if partitions > 0 {
         let reason = format!(
-            "{partitions} of {} partitions are still on it: wait until `cairnctl status` shows it as drained",
+            "{partitions} of {} partitions have not moved to other disks yet; wait until `cairnctl status` shows \
+             that the drain is complete",
             table.all_rows().count()
         );
         return Err(invalid(reason));
@@ -107,7 +108,7 @@ pub(crate) async fn remove(
     match context.group.propose(request, Action::RemoveChunkServer { base: table.epoch, name, nodes }).await? {
         Outcome::TableInstalled { installed: true, .. } => leader.reload_chunk_servers(context),
         Outcome::TableInstalled { installed: false, .. } => {
-            Err(ServiceError::Unavailable { reason: "the partition table has changed just now: ask again".to_owned() })
+            Err(ServiceError::Unavailable { reason: "the partition table has just changed; try again".to_owned() })
         }
         other => Err(unexpected(&other)),
     }
@@ -124,11 +125,13 @@ pub(crate) async fn check_disk_removal(
     let known =
         lives.into_iter().filter(|life| life.name == server).flat_map(|life| life.disks).find(|disk| disk.1 == uuid);
     let Some((disk, _, _)) = known else {
-        return Err(invalid(format!("{server} has not told the cluster of this disk: start it with the disk first")));
+        return Err(invalid(format!(
+            "{server} has not reported this disk to the cluster; start the server with the disk first"
+        )));
     };
     let partitions = partitions_of(&*context.partition_table()?, &BTreeSet::from([disk]));
     if partitions > 0 || !leader.chunk_servers.drained_disks().contains(&disk) {
-        return Err(invalid(format!("it is not drained: call `cairnctl disk drain --wait {disk}` first")));
+        return Err(invalid(format!("the disk has not been drained; run `cairnctl disk drain --wait {disk}` first")));
     }
     check_copies(context, leader, &format!("disk {disk}")).await
 }
@@ -143,7 +146,8 @@ fn check_level(context: &Context) -> Result<(), ServiceError> {
         return Ok(());
     }
     let reason = format!(
-        "this needs feature level {WEIGHTS_LEVEL}, the cluster is at {level}: raise it with `cairnctl feature-level --raise`"
+        "this operation requires feature level {WEIGHTS_LEVEL}, but the cluster is at level {level}; raise it with \
+         `cairnctl feature-level --raise`"
     );
     Err(invalid(reason))
 }
@@ -154,7 +158,9 @@ fn disks_of(servers: &[Server], of: &Weighed) -> Result<BTreeSet<DiskId>, Servic
         Weighed::Server(name) => {
             let known = || servers.iter().map(|server| server.record.name.as_str()).collect::<Vec<_>>().join(", ");
             let server = servers.iter().find(|server| server.record.name == *name);
-            server.map(disks).ok_or_else(|| invalid(format!("there is no chunk server {name}; there are: {}", known())))
+            server.map(disks).ok_or_else(|| invalid(format!(
+                "there is no chunk server {name}; the chunk servers are: {}",
+                known())))
         }
         Weighed::Disk(disk) => match servers.iter().any(|server| disks(server).contains(disk)) {
             true => Ok(BTreeSet::from([*disk])),
@@ -193,10 +199,12 @@ fn check_others(
     if !may_drain(&then, replicas) {
         let left = others.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
         let folders =
-            if replicas > leader.cluster.replicas { ", or ask for fewer with `cairnctl replicas`" } else { "" };
+            if replicas > leader.cluster.replicas {
+                ", or lower the replication factor with `cairnctl replicas`"
+            } else { "" };
         return Err(format!(
-            "{left} other chunk servers would take data, and the {replicas} copies of a block need a server each: add a chunk \
-             server first, or start one that is down{folders}"
+            "only {left} other chunk servers would accept data, but each of the {replicas} replicas of a block needs \
+             its own server; add a chunk server first, or start a server that is down{folders}"
         ));
     }
     let space = leader.collection.space();
@@ -210,8 +218,8 @@ fn check_others(
             && share > report.free_bytes - report.free_bytes / SPARE_PART
         {
             return Err(format!(
-                "about {} MiB would come to disk {} of {}, which has {} MiB free: add disks or chunk servers, or delete \
-                 files first",
+                "about {} MiB would move to disk {} of {}, which has only {} MiB free; add disks or chunk servers, \
+                 or delete files first",
                 share >> 20,
                 other.disk,
                 server.record.name,
@@ -225,11 +233,13 @@ fn check_others(
 /// Returns the reason why data cannot currently move away from drained disks, if there is one.
 fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Result<Option<String>, ServiceError> {
     if !may_drain(&placement_disks(context, leader)?, table.most_replicas()) {
-        let reason = "too few other chunk servers are left for all copies: add one, or start one that is down";
+        let reason =
+            "too few other chunk servers remain to store all replicas; add a chunk server, or start a server \
+             that is down";
         return Ok(Some(reason.to_owned()));
     }
     if leader.reserve.status().full {
-        return Ok(Some("the disks are full: delete files, or add disks or chunk servers".to_owned()));
+        return Ok(Some("the disks are full; delete files, or add disks or chunk servers".to_owned()));
     }
     let live = leader.chunk_servers.live_disks(context.options.timings.chunk_timeout, context.clock.monotonic());
     let drained = leader.chunk_servers.drained_disks();
@@ -237,7 +247,10 @@ fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Resu
     let silent = leaving.flat_map(|row| &row.next).find(|disk| !live.contains(disk));
     let location = silent.and_then(|disk| table.disks.get(disk));
     Ok(location.map(|at| {
-        format!("{}, which takes data over, is down: start it; `cairnctl status` says when others do", at.name)
+        format!(
+            "{}, which is to receive the data, is down; start it, or see `cairnctl status` for when other \
+             servers will replace it",
+            at.name)
     }))
 }
 
@@ -254,19 +267,19 @@ async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<
     let lost = copies.blocks_by_copies.first().copied().unwrap_or(0);
     let few: u64 = copies.blocks_by_copies.iter().sum();
     if !copies.is_complete {
-        let reason = "the copies of blocks are still being counted: ask again in a while".to_owned();
+        let reason = "the leader is still counting the replicas of blocks; try again later".to_owned();
         return Err(ServiceError::Unavailable { reason });
     }
     if lost > 0 {
         return Err(invalid(format!(
-            "{lost} blocks have no copy on the other servers, and {name} may have one: it is copied from there if so. If it \
-             is lost, restore or delete the files that `cairnctl fsck` names"
+            "{lost} blocks have no replica on the other servers. If {name} has replicas of them, they will be copied \
+             from there. If it is permanently lost, restore or delete the files that `cairnctl fsck` lists"
         )));
     }
     if few > 0 {
         return Err(invalid(format!(
-            "{few} blocks have fewer copies than they should, and {name} may be needed to make them again: wait until \
-             `cairnctl status` shows that every block has its copies"
+            "{few} blocks have too few replicas, and {name} may be needed to repair them; wait until `cairnctl \
+             status` shows that every block is fully replicated"
         )));
     }
     Ok(())

@@ -28,7 +28,7 @@ pub(crate) fn start(context: &Context, leader: &Leader, names: &[String]) -> Res
     leader.second_group.check()?;
     let (table, timings, now) = (context.partition_table()?, &context.options.timings, context.clock.monotonic());
     if leader.chunk_servers.is_learning(timings.chunk_timeout, |disk| table.disks.contains_key(&disk), now) {
-        let reason = "not all chunk servers have reported to this leader yet: try again in a few seconds".to_owned();
+        let reason = "not all chunk servers have reported to this leader yet; try again in a few seconds".to_owned();
         return Err(ServiceError::Unavailable { reason });
     }
     let servers = leader.chunk_servers.servers();
@@ -76,7 +76,7 @@ pub(super) fn choose<'s>(
     for name in names {
         let Some(server) = servers.iter().find(|server| server.record.name == *name) else {
             let known: Vec<&str> = servers.iter().map(|server| server.record.name.as_str()).collect();
-            return Err(format!("there is no chunk server {name}; there are: {}", known.join(", ")));
+            return Err(format!("there is no chunk server {name}; the chunk servers are: {}", known.join(", ")));
         };
         if server.silence(now) <= timings.chunk_timeout {
             return Err(format!("{name} is up; to move its data to other servers, run `cairnctl node drain {name}`"));
@@ -88,7 +88,7 @@ pub(super) fn choose<'s>(
     let missing = outlook_of(servers, table, timings, now).missing_servers;
     if missing > 0 && !chosen.is_empty() {
         return Err(format!(
-            "too few chunk servers are up for {} replicas: start {missing} more, or add as many with `cairnctl join`",
+            "too few chunk servers are up for {} replicas; start {missing} more, or add that many with `cairnctl join`",
             table.replicas
         ));
     }

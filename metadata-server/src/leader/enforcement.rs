@@ -32,9 +32,12 @@ pub(crate) async fn enforce(context: &Context, leader: &Leader) {
                 leader.access.forget_grants();
                 let mut is_done = true;
                 for session in sessions {
-                    tracing::warn!(%session, "ends a session: what its certificate may do has changed");
+                    tracing::warn!(
+                        %session,
+                        "ending a session because the access rights of its certificate have changed"
+                    );
                     if let Err(error) = session_end::evict(context, leader, RequestId::random(), session).await {
-                        tracing::warn!(%session, %error, "cannot end the session yet; tries again");
+                        tracing::warn!(%session, %error, "cannot end the session yet; retrying");
                         is_done = false;
                     }
                 }
@@ -42,7 +45,8 @@ pub(crate) async fn enforce(context: &Context, leader: &Leader) {
                     enforced = changes;
                 }
             }
-            Err(error) => tracing::warn!(%error, "cannot read what certificates may do; tries again"),
+            Err(error) => tracing::warn!(
+                %error, "cannot read the access rights of certificates; retrying"),
         }
         tokio::time::sleep(INTERVAL).await;
     }

@@ -45,7 +45,9 @@ pub(crate) async fn raise(context: &Context, request: RequestId) -> Result<Featu
     let mut level = before.newest;
     for (name, newest) in &before.older {
         let Some(newest) = newest else {
-            let reason = format!("{name} does not say which feature level it can: start or replace it, then ask again");
+            let reason = format!(
+                "{name} has not reported which feature level it supports; start or replace it, then try again"
+            );
             return Err(ServiceError::Unavailable { reason });
         };
         level = level.min(*newest);
@@ -54,7 +56,7 @@ pub(crate) async fn raise(context: &Context, request: RequestId) -> Result<Featu
         return Ok(before);
     }
     context.group.propose(request, Action::RaiseFeatureLevel { level }).await?;
-    tracing::info!(request = request.0, before = before.level, level, "the feature level has been raised");
+    tracing::info!(request = request.0, before = before.level, level, "raised the feature level");
     Ok(FeatureLevelStatus { level, ..before })
 }
 
@@ -64,7 +66,8 @@ pub(crate) async fn raise_while_empty(context: &Context) {
     while is_behind_and_empty(context).unwrap_or(true) {
         match raise(context, RequestId::random()).await {
             Ok(_) => return,
-            Err(error) => tracing::debug!(%error, "the feature level cannot be raised yet; tries again"),
+            Err(error) => tracing::debug!(
+                %error, "cannot raise the feature level yet; retrying"),
         }
         tokio::time::sleep(RETRY).await;
     }

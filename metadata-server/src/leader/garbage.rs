@@ -31,7 +31,7 @@ pub(super) async fn run(context: &Context, leader: &Leader) {
             Ok(true) => (context.clock.monotonic().saturating_sub(begun) * REST).clamp(PAUSE, INTERVAL),
             Ok(false) => INTERVAL,
             Err(error) => {
-                tracing::warn!(%error, "garbage records cannot be removed yet; tries again");
+                tracing::warn!(%error, "cannot remove garbage records yet; retrying");
                 INTERVAL
             }
         };

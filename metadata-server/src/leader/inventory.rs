@@ -57,14 +57,20 @@ pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
         let servers = leader.chunk_servers.servers();
         rounds.note_silence(&servers, now);
         if let Err(error) = condemn(context, leader, rounds.take_old(timings.orphan_age, now)).await {
-            tracing::warn!(%error, "blocks without files cannot be condemned yet; the next round finds them again");
+            tracing::warn!(
+                %error,
+                "cannot mark unreferenced blocks for deletion yet; the next round will find them again"
+            );
         }
         let Some((disk, address)) = rounds.next(&servers, now) else { continue };
         let pause = match compare(context, leader, &mut rounds, disk, address).await {
             Ok(true) => timings.inventory_interval,
             Ok(false) => AGAIN,
             Err(error) => {
-                tracing::debug!(%disk, %error, "what a disk has cannot be compared now; tries again later");
+                tracing::debug!(
+                    %disk, %error,
+                    "cannot compare the inventory of a disk with the metadata; retrying later"
+                );
                 RETRY
             }
         };
@@ -203,7 +209,7 @@ async fn compare(
         tokio::time::sleep(PAGE_INTERVAL).await;
     }
     if missed > 0 {
-        tracing::warn!(%disk, blocks = missed, "a disk lacks blocks that it should have: they are repaired");
+        tracing::warn!(%disk, blocks = missed, "a disk is missing blocks that it should store; repairing them");
     }
     Ok(is_complete)
 }
@@ -215,7 +221,7 @@ pub(crate) enum CompareError {
     State(#[from] ServiceError),
     #[error(transparent)]
     Disk(#[from] TransportError),
-    #[error("{0} answers a request for an inventory with something else")]
+    #[error("{0} sent an unexpected response to an inventory request")]
     Other(SocketAddr),
 }
 

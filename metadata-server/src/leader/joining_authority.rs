@@ -18,7 +18,9 @@ impl JoiningAuthority {
         let authority = ClusterAuthority::load(&files.certificate, &files.key)?;
         let own = identity.peer().cluster;
         if authority.cluster() != own {
-            let reason = format!("it is of cluster {}, this server of cluster {own}", authority.cluster());
+            let reason = format!(
+                "it belongs to cluster {}, but this server belongs to cluster {own}",
+                authority.cluster());
             return Err(IdentityError::Mismatch { certificate: files.certificate.clone(), reason });
         }
         Ok(Self { authority, identity: identity.clone() })
@@ -29,8 +31,8 @@ impl JoiningAuthority {
         let identity = self.refreshed();
         identity.pin().ok_or_else(|| ServiceError::Invalid {
             reason: format!(
-                "the certificate of {} has expired, or its authority is not in that server's `ca.pem`: issue a new one \
-                 with `cairnctl cluster issue`",
+                "the certificate of {} has expired, or its certificate authority is not in that server's `ca.pem`; \
+                 issue a new certificate with `cairnctl cluster issue`",
                 identity.peer().name
             ),
         })
@@ -52,7 +54,9 @@ impl JoiningAuthority {
                 return Ok(certificate);
             }
             let name = &identity.peer().name;
-            let reason = format!("the authority that signed it is not in the `ca.pem` of {name}, or a clock is wrong");
+            let reason = format!(
+                "the certificate authority that signed it is not in the `ca.pem` of {name}, or a clock is wrong"
+            );
             Err(IdentityError::Joining { reason })
         });
         checked.map_err(|error| ServiceError::Invalid { reason: error.to_string() })

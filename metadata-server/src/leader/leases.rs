@@ -62,7 +62,10 @@ impl Leases {
                     self.evict_notify.notify_one();
                 }
                 Output::GaveUp(session) => {
-                    tracing::warn!(%session, "a mount did not answer a recall in time: all its shared leases are void");
+                    tracing::warn!(
+                        %session,
+                        "a client did not answer a recall in time; invalidated all of its shared leases"
+                    );
                     metrics::counter!(names::LEASE_GIVEN_UP).increment(1);
                 }
             }

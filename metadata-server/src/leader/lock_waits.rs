@@ -40,7 +40,8 @@ impl LockWaits {
                 }
             }
             // Each poll checks again later, so logging the error is enough.
-            Err(error) => tracing::error!(%error, %inode, "the locks of a file cannot be read"),
+            Err(error) => tracing::error!(
+                %error, %inode, "cannot read the locks of a file"),
         }
     }
 

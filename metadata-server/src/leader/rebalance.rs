@@ -46,13 +46,15 @@ impl Rebalance {
         let compute = move || plan_pools(&input, partitions, &before, &pools);
         let Plan { changes, is_part, .. } = cairn_common::blocking::run(compute)
             .await
-            .map_err(|e| ServiceError::Internal { reason: format!("placement: {e}") })?;
+            .map_err(|e| ServiceError::Internal { reason: format!(
+                "cannot compute the placement of partitions: {e}"
+            ) })?;
         if !changes.is_empty() {
             tracing::info!(
                 disks = disks.len(),
                 partitions = changes.len(),
                 first = table.rows.is_empty(),
-                "the set of disks has changed: partitions get other owners"
+                "the set of disks has changed; reassigning partitions"
             );
         }
         if install(context, table.epoch, changes).await?.is_some() && !is_part {
@@ -127,7 +129,9 @@ pub(crate) async fn are_leaving(
     let disks =
         leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now);
     let compute = move || leave(&table, &disks, &gone);
-    cairn_common::blocking::run(compute).await.map_err(|e| ServiceError::Internal { reason: format!("placement: {e}") })
+    cairn_common::blocking::run(compute).await.map_err(|e| ServiceError::Internal { reason: format!(
+        "cannot compute the placement of partitions: {e}"
+    ) })
 }
 
 /// Returns whether a table computed for `disks` would remove partitions from the disks in `gone`.

@@ -106,7 +106,7 @@ impl CopyCounter {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "copies of blocks cannot be counted; tries again");
+                    tracing::warn!(%error, "cannot count the replicas of blocks; retrying");
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -180,10 +180,11 @@ fn log_lost_blocks(result: &Redundancy, logged: u64) -> u64 {
     match result.lost.first() {
         Some(LostBlock { block, files }) => tracing::error!(
             blocks = lost, example = %block, ?files,
-            "no disk that works and reports has these blocks. Bring back the disks that had them: mount them, start \
-             their servers. What is lost for good must be restored from a backup, or deleted"
+            "no available disk has a replica of these blocks. Mount the disks that stored them and start their chunk \
+             servers. If the disks are permanently lost, restore the affected files from a backup or delete them"
         ),
-        None => tracing::info!("every block has a copy again"),
+        None => tracing::info!(
+            "every block has at least one replica again"),
     }
     lost
 }

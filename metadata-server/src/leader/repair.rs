@@ -209,6 +209,6 @@ async fn drop_obsolete(
     context.group.linearize().await?;
     let table = context.partition_table()?;
     entries.retain(|(block, disk)| table.row_of(block).is_some_and(|row| !row.owns(*disk)));
-    tracing::info!(entries = entries.len(), "drops repairs of replicas that no row of the table asks for");
+    tracing::info!(entries = entries.len(), "dropping repairs of replicas that the partition table no longer requires");
     record_repair(context, leader, RequestId::random(), entries).await
 }

@@ -22,9 +22,10 @@ use tokio::time::Instant;
 /// The time within which running chunk servers find a new leader.
 const FIRST_LINEAGE_WAIT: Duration = Duration::from_secs(1);
 
-const SUPERSEDED: &str = "the chunk servers follow a metadata group that was restored or recovered later than this one, so \
-                          this one serves nobody. Stop these metadata servers. If they were just restored, restore again \
-                          with --access-list (\"After a restore or a recovery\" in docs/operations.md)";
+const SUPERSEDED: &str =
+    "the chunk servers follow a metadata group that was restored or recovered later than this one, so this group \
+     serves no requests. Stop these metadata servers. If you have just restored them, restore again with \
+     --access-list (see \"After a restore or a recovery\" in docs/operations.md)";
 
 /// The evidence from the chunk servers about this group.
 pub(crate) struct SecondGroup {
@@ -51,10 +52,10 @@ impl SecondGroup {
         if table == TableEpoch(0) && disks.iter().any(|disk| disk.blocks > 0) {
             self.empty.get_or_init(|| {
                 let reason = format!(
-                    "{server} has blocks of this cluster, of which the metadata servers know nothing: their data folders \
-                     were wiped or are not mounted, and they have founded an empty group. Stop them all, bring the data \
-                     folders of most of them back, and start them again. Until then nothing is served and no block is \
-                     touched"
+                    "{server} has blocks of this cluster, but the metadata servers have no record of them: their \
+                     data directories were wiped or are not mounted, so they have formed an empty group. Stop all \
+                     metadata servers, bring back the data directories of a majority of them, and start them again. \
+                     Until then, the cluster serves no requests and changes no blocks"
                 );
                 tracing::error!("{reason}");
                 reason

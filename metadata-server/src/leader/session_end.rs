@@ -67,9 +67,9 @@ pub(crate) async fn evict(
 pub(crate) async fn evict_stuck(context: &Context, leader: &Leader) {
     loop {
         let session = leader.leases.next_eviction().await;
-        tracing::warn!(%session, "a mount has not given up an exclusive lease in time: its session is ended");
+        tracing::warn!(%session, "a client did not release an exclusive lease in time; ending its session");
         while let Err(error) = evict(context, leader, RequestId::random(), session).await {
-            tracing::warn!(%session, %error, "cannot evict the session; tries again");
+            tracing::warn!(%session, %error, "cannot evict the session; retrying");
             tokio::time::sleep(RETRY).await;
         }
     }
@@ -99,7 +99,11 @@ pub(crate) async fn expire_silent(context: &Context, leader: &Leader) {
         let gap = now.saturating_sub(last).saturating_sub(pause);
         last = now;
         if gap > AWAY {
-            tracing::warn!(?gap, "this server did not run: no silence during that time counts");
+            tracing::warn!(
+                ?gap,
+                "this server did not run for a while; extending the deadlines of clients and chunk servers by \
+                 that time"
+            );
             leader.sessions.extend_deadlines(gap);
             leader.chunk_servers.extend_deadlines(gap);
             continue;
@@ -110,10 +114,14 @@ pub(crate) async fn expire_silent(context: &Context, leader: &Leader) {
             tracing::warn!(%error, "cannot read the sessions");
         }
         for (session, silence) in leader.sessions.expired(timeout, SUPERSEDED_TIMEOUT.min(timeout), now) {
-            tracing::warn!(%session, ?silence, "ends a silent session: its open files are released");
+            tracing::warn!(
+                %session, ?silence,
+                "ending the session of an unresponsive client and releasing its open files"
+            );
             match end(context, leader, RequestId::random(), session).await {
                 Ok(()) => metrics::counter!(names::SESSIONS_EXPIRED).increment(1),
-                Err(error) => tracing::warn!(%session, %error, "cannot end the session; tries again"),
+                Err(error) => tracing::warn!(
+                    %session, %error, "cannot end the session; retrying"),
             }
         }
     }

@@ -17,7 +17,7 @@ pub enum TestTimeoutsError {
     #[error("{0:?} is not of the form NAME=MILLISECONDS")]
     Malformed(String),
     /// An entry has an unknown name.
-    #[error("{0:?} is not a timeout; the names are session_ms and exclusive_lease_ms")]
+    #[error("{0:?} is not a timeout name; the valid names are session_ms and exclusive_lease_ms")]
     UnknownName(String),
     /// An exclusive lease would expire before the shared lease that it includes.
     #[error("the exclusive lease ({exclusive:?}) must be longer than the shared lease ({shared:?})")]

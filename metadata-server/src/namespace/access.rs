@@ -64,7 +64,7 @@ pub fn session_owner(view: &dyn ReadView, session: SessionId) -> Result<Option<S
 }
 
 fn text(bytes: &[u8]) -> Result<String, StorageError> {
-    String::from_utf8(bytes.to_vec()).map_err(|error| corrupt(format!("the name of a certificate: {error}")))
+    String::from_utf8(bytes.to_vec()).map_err(|error| corrupt(format!("invalid certificate name: {error}")))
 }
 
 /// Returns whether `Action::IndexNames` has no work left.
@@ -141,7 +141,9 @@ pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, S
     while at != InodeId::ROOT {
         let Some((parent, cookie)) = names_of(view, at, 1)?.into_iter().next() else { return Ok(None) };
         let entry = read::latest::<OrderedEntry>(view, &keys::entry_order(parent, cookie))?;
-        let (_, entry) = entry.ok_or_else(|| corrupt(format!("inode {at} has a name that is gone")))?;
+        let (_, entry) = entry.ok_or_else(|| corrupt(format!(
+            "a directory entry recorded for inode {at} does not exist"
+        )))?;
         names.push(entry.name);
         at = parent;
         if names.len() == MAX_DEPTH {
@@ -159,7 +161,7 @@ pub fn facts(view: &dyn ReadView, session: SessionId, id: InodeId) -> Result<Opt
     if inode.access_acl {
         let value = read::latest::<Opaque>(view, &keys::xattr(id, AclKind::Access.xattr_name().as_bytes()))?;
         let acl = value.and_then(|(_, Opaque(value))| PosixAcl::from_xattr(&value).ok().flatten());
-        facts.acl = Some(acl.ok_or_else(|| corrupt(format!("inode {id} has an access control list that is gone")))?);
+        facts.acl = Some(acl.ok_or_else(|| corrupt(format!("the access control list of inode {id} is missing")))?);
     }
     if inode.is_file() {
         let open = read::plain::<Open>(view, &keys::open(id, session))?.unwrap_or_default();

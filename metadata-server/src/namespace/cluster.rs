@@ -139,12 +139,12 @@ fn rows_of(view: &dyn ReadView, pool: PoolId, partitions: u32) -> Result<Vec<Par
 fn location(view: &dyn ReadView, disk: DiskId) -> Result<DiskLocation, StorageError> {
     let Disk { node, .. } = known_disk(view, disk)?;
     let server = read::plain::<ChunkNode>(view, &keys::chunk_node(node))?
-        .ok_or_else(|| corrupt(format!("disk {disk} is of chunk server {node}, which is not known")))?;
+        .ok_or_else(|| corrupt(format!("disk {disk} belongs to unknown chunk server {node}")))?;
     Ok(DiskLocation { node, name: server.name, address: server.address })
 }
 
 fn known_disk(view: &dyn ReadView, disk: DiskId) -> Result<Disk, StorageError> {
-    read::plain(view, &keys::disk(disk))?.ok_or_else(|| corrupt(format!("disk {disk} is named and not known")))
+    read::plain(view, &keys::disk(disk))?.ok_or_else(|| corrupt(format!("disk {disk} is referenced but has no record")))
 }
 
 /// Returns the epoch of the partition table, which is 0 before any rows are installed.

@@ -12,7 +12,7 @@ pub(crate) enum Fault {
     #[error(transparent)]
     Fs(#[from] FsError),
     /// The command, as it was proposed, may not affect these inodes.
-    #[error("outside of the mutation fence: {0:?}")]
+    #[error("the mutation affects inodes outside its fence: {0:?}")]
     OutsideFence(Vec<InodeId>),
     /// The storage failed or is corrupt, and the server must stop.
     #[error(transparent)]
@@ -25,7 +25,9 @@ impl Fault {
         match result {
             Ok(value) => Ok(Ok(value)),
             Err(Self::Fs(error)) => Ok(Err(error)),
-            Err(Self::OutsideFence(inodes)) => Err(corrupt(format!("a read wants a mutation fence on {inodes:?}"))),
+            Err(Self::OutsideFence(inodes)) => Err(corrupt(format!(
+                "a read unexpectedly requires a mutation fence on {inodes:?}"
+            ))),
             Err(Self::Storage(error)) => Err(error),
         }
     }

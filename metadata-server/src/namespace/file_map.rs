@@ -105,7 +105,7 @@ pub(crate) fn remove(
     inode.allocated = inode
         .allocated
         .checked_sub(extent.length)
-        .ok_or_else(|| corrupt(format!("extents of inode {id} are longer than what is allocated")))?;
+        .ok_or_else(|| corrupt(format!("the extents of inode {id} exceed its allocated size")))?;
     Ok(())
 }
 

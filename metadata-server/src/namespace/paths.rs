@@ -62,7 +62,7 @@ pub fn paths_of(
     }
     let next = last.map(|(parent, name)| match Name::new(name) {
         Ok(name) => Ok((parent, name)),
-        Err(error) => Err(corrupt(format!("a name in directory {parent}: {error}"))),
+        Err(error) => Err(corrupt(format!("invalid file name in directory {parent}: {error}"))),
     });
     Ok(Paths { found, next: next.transpose()? })
 }

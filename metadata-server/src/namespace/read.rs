@@ -36,7 +36,7 @@ pub(crate) fn inode(view: &dyn ReadView, inode: InodeId) -> Result<Option<Inode>
 
 /// Returns an inode that an entry or another record references. If it is missing, the state is corrupt.
 pub(crate) fn named_inode(view: &dyn ReadView, id: InodeId) -> Result<Inode, StorageError> {
-    inode(view, id)?.ok_or_else(|| corrupt(format!("inode {id} is named and not there")))
+    inode(view, id)?.ok_or_else(|| corrupt(format!("inode {id} is referenced but does not exist")))
 }
 
 /// Returns an inode that a request specifies. Fails with `Stale` if it no longer exists.

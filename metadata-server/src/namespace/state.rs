@@ -163,7 +163,7 @@ impl<'t, 'base> State<'t, 'base> {
     pub(crate) fn next(&mut self, counter: Counter, initial: u64) -> Result<u64, StorageError> {
         let next = read::counter(self.view(), counter, initial)?
             .checked_add(1)
-            .ok_or_else(|| corrupt(format!("{counter:?} is at its end")))?;
+            .ok_or_else(|| corrupt(format!("the counter {counter:?} would overflow")))?;
         self.put(keys::counter(counter), &Number(next));
         Ok(next)
     }
@@ -172,7 +172,7 @@ impl<'t, 'base> State<'t, 'base> {
     pub(crate) fn count_down(&mut self, counter: Counter) -> Result<(), StorageError> {
         let next = read::counter(self.view(), counter, 0)?
             .checked_sub(1)
-            .ok_or_else(|| corrupt(format!("{counter:?} falls below zero")))?;
+            .ok_or_else(|| corrupt(format!("the counter {counter:?} would become negative")))?;
         self.put(keys::counter(counter), &Number(next));
         Ok(())
     }

@@ -20,14 +20,14 @@ pub fn weights(view: &dyn ReadView) -> Result<Vec<(Weighed, u32, u32)>, StorageE
         let of = match fields.u8()? {
             1 => {
                 let name = String::from_utf8(fields.rest().to_vec());
-                Weighed::Server(name.map_err(|error| corrupt(format!("the name of a chunk server: {error}")))?)
+                Weighed::Server(name.map_err(|error| corrupt(format!("invalid chunk server name: {error}")))?)
             }
             2 => {
                 let disk = DiskId(fields.u32()?);
                 fields.end()?;
                 Weighed::Disk(disk)
             }
-            _ => return Err(corrupt(format!("key {key:02x?} names neither a server nor a disk"))),
+            _ => return Err(corrupt(format!("key {key:02x?} identifies neither a server nor a disk"))),
         };
         let Weight { percent, partitions } = records::decode(value)?;
         all.push((of, percent, partitions));

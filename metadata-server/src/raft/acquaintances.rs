@@ -67,7 +67,7 @@ impl Acquaintances {
             Ok(text) => {
                 let text: Text = toml::from_str(&text).map_err(|e| broken(e.to_string()))?;
                 if text.version != 1 {
-                    return Err(broken(format!("version {} is unknown to this program", text.version)));
+                    return Err(broken(format!("this program does not support format version {}", text.version)));
                 }
                 for member in text.member {
                     let incarnation: Incarnation = member.incarnation.parse().map_err(|e| broken(format!("{e}")))?;

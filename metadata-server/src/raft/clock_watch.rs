@@ -43,7 +43,7 @@ impl Compared {
         }
         let mut compared = self.0.subscribe();
         if tokio::time::timeout(PATIENCE, compared.wait_for(|compared| *compared)).await.is_err() {
-            tracing::warn!("no majority has sent its time: this server's own clock counts");
+            tracing::warn!("no majority has sent its time; using this server's own clock");
             self.0.send_replace(true);
         }
     }
@@ -74,7 +74,8 @@ pub(super) fn start(
             if error != 0 && !std::mem::replace(&mut logged, true) {
                 tracing::error!(
                     seconds_ahead = (error / 1_000_000_000) as i64,
-                    "this machine's clock is wrong: the other metadata servers' time is used. Set it right (NTP)"
+                    "this machine's clock is wrong; using the time of the other metadata servers. Correct the clock, \
+                     for example with NTP"
                 );
             }
             logged &= error != 0;

@@ -67,9 +67,11 @@ impl MetadataGroup {
     /// Opens the log and the state, replays the committed entries, and joins the group. Does not wait for a leader.
     pub async fn start(options: GroupOptions) -> Result<Arc<Self>, GroupError> {
         // Start the compaction threads first. At the group's priority, a compaction would delay requests until it ends.
-        RocksEngine::start_compactions().map_err(|e| io_error("starting threads", io::Error::other(e)))?;
-        let runtime = GroupRuntime::start().map_err(|source| io_error("starting threads", source))?;
-        let Some(handle) = runtime.handle() else { return Err(GroupError::Raft("no runtime".into())) };
+        RocksEngine::start_compactions().map_err(|e| io_error("cannot start threads", io::Error::other(e)))?;
+        let runtime = GroupRuntime::start().map_err(|source| io_error("cannot start threads", source))?;
+        let Some(handle) = runtime.handle() else { return Err(GroupError::Raft(
+            "the runtime is not available"
+        .into())) };
         match handle.spawn(Self::start_inside(options)).await {
             Ok(Ok(group)) => {
                 *group.runtime.lock() = Some(runtime);
@@ -98,13 +100,15 @@ impl MetadataGroup {
         let (data, cache_bytes) = (options.data.clone(), options.timings.cache_bytes);
         let (store, mut log) = cairn_common::blocking::run(move || {
             let open = RocksEngine::opener(Cache::new_hyper_clock_cache(cache_bytes, 0));
-            if let Some(reason) = lineage::superseded(&data).map_err(|e| io_error("checking the data folder", e))? {
+            if let Some(reason) = lineage::superseded(&data).map_err(|e| io_error(
+                "cannot use the data directory",
+                e))? {
                 return Err(GroupError::Refused(reason));
             }
-            state_store::refuse_lost(&data).map_err(|e| io_error("checking the data folder", e))?;
-            let store = StateStore::open(&data, open).map_err(|e| io_error("opening the state", e))?;
-            let log = RaftLog::open(&data.join("log")).map_err(|e| io_error("opening the raft log", e))?;
-            state_store::mark_created(&data).map_err(|e| io_error("marking the data folder", e))?;
+            state_store::refuse_lost(&data).map_err(|e| io_error("cannot use the data directory", e))?;
+            let store = StateStore::open(&data, open).map_err(|e| io_error("cannot open the metadata state", e))?;
+            let log = RaftLog::open(&data.join("log")).map_err(|e| io_error("cannot open the raft log", e))?;
+            state_store::mark_created(&data).map_err(|e| io_error("cannot mark the data directory as initialized", e))?;
             Ok::<_, GroupError>((Arc::new(store), log))
         })
         .await
@@ -125,9 +129,13 @@ impl MetadataGroup {
         let machine_clock = clock.clone();
         let clock = Arc::new(HybridClock::new(clock));
         let state =
-            StateMachine::new(store.clone(), logic, clock.clone()).map_err(|e| io_error("reading the state", e))?;
-        last_stamp::observe(&clock, &mut log).await.map_err(|e| io_error("reading the raft log", e))?;
-        let acquaintances = Acquaintances::open(&data).map_err(|e| io_error("reading whom this server knows", e))?;
+            StateMachine::new(store.clone(), logic, clock.clone()).map_err(|e| io_error(
+                "cannot read the metadata state",
+                e))?;
+        last_stamp::observe(&clock, &mut log).await.map_err(|e| io_error("cannot read the raft log", e))?;
+        let acquaintances = Acquaintances::open(&data).map_err(|e| io_error(
+            "cannot read the list of known metadata servers",
+            e))?;
         let acquaintances = Arc::new(acquaintances);
         let own = member.clone();
         let network = Arc::new(Network {
@@ -317,9 +325,16 @@ impl MetadataGroup {
         }
         let engine = self.store.engine();
         match cairn_common::blocking::run(move || engine.flush()).await {
-            Ok(Ok(durable)) => tracing::info!(durable, "state flushed"),
-            Ok(Err(error)) => tracing::error!(%error, "the state was not flushed; the log supplies the rest"),
-            Err(error) => tracing::error!(%error, "the state was not flushed; the log supplies the rest"),
+            Ok(Ok(durable)) => tracing::info!(
+                durable, "flushed the metadata state"),
+            Ok(Err(error)) => tracing::error!(
+                %error,
+                "cannot flush the metadata state; the missing changes will be replayed from the log"
+            ),
+            Err(error) => tracing::error!(
+                %error,
+                "cannot flush the metadata state; the missing changes will be replayed from the log"
+            ),
         }
         runtime.stop().await;
     }
@@ -347,7 +362,9 @@ impl MetadataGroup {
             }
             Ok(())
         };
-        let late = || ServiceError::Unavailable { reason: "this server leads but has no majority".into() };
+        let late = || ServiceError::Unavailable { reason:
+            "this server is the leader but cannot reach a majority"
+        .into() };
         tokio::time::timeout(self.timings.propose_timeout, ready).await.unwrap_or_else(|_| Err(late()))
     }
 }

@@ -103,7 +103,10 @@ impl RaftHandle {
     pub(super) fn not_leader(&self) -> ServiceError {
         match self.leader() {
             Some(leader) if leader.node == self.own.node => ServiceError::Unavailable {
-                reason: format!("{} has just become leader and is not ready, or is losing its majority", leader.name),
+                reason: format!(
+                    "{} has just become the leader and is not ready yet, or it is losing contact with the \
+                     majority",
+                    leader.name),
             },
             leader => ServiceError::NotLeader { leader: leader.map(|leader| leader.address) },
         }

@@ -124,7 +124,10 @@ impl Handover {
         let (own, members) = (fitness(&self.raft, &self.network), self.raft.voters().len());
         let (is_slow, distance) = (late >= SLOW_PERMILLE, own.to_majority(members));
         if is_slow {
-            tracing::warn!(late_permille = late, "this server is much slower than it should be, and leads");
+            tracing::warn!(
+                late_permille = late,
+                "this server is the leader but is running much slower than it should be"
+            );
         }
         if !is_slow && distance.is_none_or(|distance| distance < FAR) {
             return None;
@@ -160,9 +163,9 @@ impl Handover {
 async fn give_away(raft: &RaftHandle, lease: &LeaderLease, callers: &Callers, term: u64, successor: &MetadataMember) {
     lease.retire(term);
     callers.clear();
-    tracing::info!(to = %successor.name, term, "gives the leadership away");
+    tracing::info!(to = %successor.name, term, "transferring the leadership");
     if let Err(error) = raft.raft().trigger().transfer_leader(successor.node.0).await {
-        tracing::warn!(%error, "the leadership was not given away");
+        tracing::warn!(%error, "cannot transfer the leadership");
     }
 }
 
@@ -191,9 +194,10 @@ pub(super) async fn hand_over(
     let Some(successor) = fit.min_by_key(|member| member.lag_entries) else {
         let reason = match to.and_then(|to| raft.known_member(to)) {
             Some(MetadataMember { name, .. }) => format!(
-                "{name} cannot lead now: it must be up, have a vote, and have caught up (see `cairnctl status`)"
+                "{name} cannot become the leader now: it must be running, be a voting member, and have caught up \
+                 with the log (see `cairnctl status`)"
             ),
-            None => "no other metadata server can lead now: see `cairnctl status`".to_owned(),
+            None => "no other metadata server can become the leader now; see `cairnctl status`".to_owned(),
         };
         return Err(ServiceError::Invalid { reason });
     };
@@ -201,7 +205,9 @@ pub(super) async fn hand_over(
     let begun = Instant::now();
     while status::of(raft, 0).leader.is_none_or(|leader| leader.node != successor.member.node) {
         if begun.elapsed() > ELECTION {
-            let reason = format!("{} was not elected in time: see who leads, and ask again", successor.member.name);
+            let reason = format!(
+                "{} was not elected in time; check which server is the leader, and try again",
+                successor.member.name);
             return Err(ServiceError::Unavailable { reason });
         }
         tokio::time::sleep(TICK).await;

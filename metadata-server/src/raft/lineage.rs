@@ -28,9 +28,10 @@ pub(super) fn first_term_after(lineage: u64) -> u64 {
 /// Returns the error message for a server that finds the metadata server `successor` in a later lineage.
 pub(super) fn superseded_message(data: &Path, successor: &str) -> String {
     format!(
-        "this metadata server was superseded: the cluster was restored or recovered without it, and {successor} belongs \
-         to the new group. Its data is unchanged, but it must not run. Disable its unit, or move {} away and add the \
-         server again (\"After a restore or a recovery\" in docs/operations.md)",
+        "this metadata server was superseded: the cluster was restored or recovered without it, and {successor} \
+         belongs to the new group. This server's data is unchanged, but the server must not run. Disable its systemd \
+         unit, or move {} elsewhere and add the server again (see \"After a restore or a recovery\" in \
+         docs/operations.md)",
         ShellPath(data)
     )
 }

@@ -33,7 +33,7 @@ pub(super) fn start(
                 remembered = Instant::now();
                 let known = acquaintances.clone();
                 if let Ok(Err(error)) = cairn_common::blocking::run(move || known.write()).await {
-                    tracing::warn!(%error, "cannot write down how far the logs of others go");
+                    tracing::warn!(%error, "cannot record the log positions of the other metadata servers");
                 }
             }
             let (applied, snapshot) = {
@@ -61,9 +61,12 @@ pub(super) fn start(
                 engine.flush()
             };
             match cairn_common::blocking::run(flush).await {
-                Ok(Ok(durable)) => tracing::debug!(durable, "state flushed"),
-                Ok(Err(error)) => tracing::error!(%error, "the state cannot be flushed; the log is kept"),
-                Err(error) => tracing::error!(%error, "the flush of the state failed"),
+                Ok(Ok(durable)) => tracing::debug!(
+                    durable, "flushed the metadata state"),
+                Ok(Err(error)) => tracing::error!(
+                    %error, "cannot flush the metadata state; keeping the log"),
+                Err(error) => tracing::error!(
+                    %error, "the task that flushes the metadata state failed"),
             }
             flushed = Instant::now();
             if snapshot_due {

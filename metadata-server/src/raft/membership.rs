@@ -39,10 +39,10 @@ pub(super) async fn replace(raft: &RaftHandle, lost: MetadataNodeId, new: Metada
         next.remove(&lost.0);
         next.insert(new.node.0);
         let change = raft.raft().change_membership(ChangeMembers::ReplaceAllVoters(next), false);
-        finish(raft, deadline, "moving the vote", change).await?;
+        finish(raft, deadline, "transferring the vote to the new server", change).await?;
     }
     forget(raft, deadline, lost).await?;
-    tracing::info!(%lost, new = %new.node, "a metadata server was replaced");
+    tracing::info!(%lost, new = %new.node, "replaced a metadata server");
     Ok(())
 }
 
@@ -55,12 +55,14 @@ pub(super) async fn add(raft: &RaftHandle, new: MetadataMember) -> Result<(), Se
         return Ok(());
     }
     if voters.len() >= MOST_VOTERS {
-        return invalid(format!("there are {} metadata servers already, and more only make it slower", voters.len()));
+        return invalid(format!(
+            "there are already {} metadata servers, and more would only slow the cluster down",
+            voters.len()));
     }
     learn(raft, deadline, &new).await?;
     let change = raft.raft().change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([new.node.0])), false);
-    finish(raft, deadline, "giving the new server a vote", change).await?;
-    tracing::info!(new = %new.node, name = %new.name, "a metadata server has a vote");
+    finish(raft, deadline, "making the new server a voting member", change).await?;
+    tracing::info!(new = %new.node, name = %new.name, "a metadata server became a voting member");
     Ok(())
 }
 
@@ -72,14 +74,16 @@ pub(super) async fn remove(raft: &RaftHandle, node: MetadataNodeId) -> Result<()
     let Some(member) = group.members.iter().find(|member| member.member.node == node) else { return Ok(()) };
     check_remove(raft, member).await?;
     if node == group.member.node {
-        return invalid(format!("{} leads the group: another one must lead first", member.member.name));
+        return invalid(format!(
+            "{} is the leader; transfer the leadership to another server first",
+            member.member.name));
     }
     if member.role == MemberRole::Voter {
         let change = raft.raft().change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([node.0])), false);
-        finish(raft, deadline, "taking the vote away", change).await?;
+        finish(raft, deadline, "removing the server's vote", change).await?;
     }
     forget(raft, deadline, node).await?;
-    tracing::info!(%node, name = %member.member.name, "a metadata server was removed");
+    tracing::info!(%node, name = %member.member.name, "removed a metadata server");
     Ok(())
 }
 
@@ -127,7 +131,10 @@ async fn forget(raft: &RaftHandle, deadline: Instant, node: MetadataNodeId) -> R
 /// Adds a server as a learner, unless it is already a member, and waits until it has caught up.
 async fn learn(raft: &RaftHandle, deadline: Instant, new: &MetadataMember) -> Result<(), ServiceError> {
     if raft.known_member(new.node).is_none() {
-        tracing::info!(new = %new.node, name = %new.name, address = %new.address, "a new metadata server becomes a learner");
+        tracing::info!(
+            new = %new.node, name = %new.name, address = %new.address,
+            "adding a new metadata server as a learner"
+        );
         let added = raft.raft().add_learner(new.node.0, Member(new.clone()), false);
         finish(raft, deadline, "adding the learner", added).await?;
     }
@@ -145,14 +152,14 @@ pub(super) fn check_leads(raft: &RaftHandle) -> Result<(), ServiceError> {
 fn check(raft: &RaftHandle, lost: MetadataNodeId, new: &MetadataMember) -> Result<(), ServiceError> {
     check_leads(raft)?;
     if lost == new.node {
-        return invalid(format!("metadata server {lost} cannot replace itself: the new one needs a new id"));
+        return invalid(format!("metadata server {lost} cannot replace itself; the new server needs a new ID"));
     }
     if lost == raft.member().node {
-        return invalid(format!("metadata server {lost} leads the group, so it is not lost"));
+        return invalid(format!("metadata server {lost} is the leader, so it is not lost"));
     }
     check_new(raft, new, Some(lost))?;
     if raft.known_member(lost).is_none() && raft.known_member(new.node).is_none() {
-        return invalid(format!("metadata server {lost} is no member of the group"));
+        return invalid(format!("metadata server {lost} is not a member of the group"));
     }
     Ok(())
 }
@@ -163,11 +170,11 @@ fn check_new(raft: &RaftHandle, new: &MetadataMember, lost: Option<MetadataNodeI
     for member in raft.members() {
         let (node, same) = (member.node, member.node == new.node);
         if same && member != *new {
-            return invalid(format!("metadata server {node} is already a member, with other data: {member:?}"));
+            return invalid(format!("metadata server {node} is already a member, with different details: {member:?}"));
         }
         let is_taken = member.address == new.address || (lost.is_none() && member.name == new.name);
         if !same && (member.incarnation == new.incarnation || (is_taken && Some(node) != lost)) {
-            return invalid(format!("{} has the name, the address or the incarnation of member {node}", new.name));
+            return invalid(format!("{} has the same name, address or incarnation as member {node}", new.name));
         }
     }
     Ok(())
@@ -183,9 +190,11 @@ async fn catch_up(raft: &RaftHandle, deadline: Instant, new: &MetadataMember) ->
             return Ok(());
         }
         if Instant::now() >= deadline {
-            let nothing = "nothing has arrived there yet: it must run, and its `metadata` must name a server that runs";
+            let nothing =
+                "it has received no entries yet; it must be running, and its `metadata` setting must list a \
+                 running server";
             let state = matched.map_or(nothing.into(), |matched| format!("it has {matched} of {last} entries"));
-            let reason = format!("{} at {} is still catching up ({state}); ask again", new.name, new.address);
+            let reason = format!("{} at {} is still catching up ({state}); try again", new.name, new.address);
             return Err(ServiceError::Unavailable { reason });
         }
         tokio::time::sleep(PERIOD).await;
@@ -201,12 +210,12 @@ async fn finish(
     let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_secs(1));
     let unavailable = |reason: String| Err(ServiceError::Unavailable { reason: format!("{what}: {reason}") });
     match tokio::time::timeout(left, change).await {
-        Err(_) => unavailable("no majority confirmed it in time; ask again".into()),
+        Err(_) => unavailable("no majority confirmed the change in time; try again".into()),
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Err(raft.not_leader()),
         Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
             error @ (ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)),
-        )))) => unavailable(format!("{error}; ask again")),
+        )))) => unavailable(format!("{error}; try again")),
         Ok(Err(error)) => unavailable(error.to_string()),
     }
 }

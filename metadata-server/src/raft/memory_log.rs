@@ -214,7 +214,7 @@ impl MemoryLog {
     fn write(&self, change: Change, waiting: Option<Waiting>) -> io::Result<()> {
         let mut state = self.disk.state.lock();
         if state.run != self.run {
-            return Err(io::Error::other("the server of this log has crashed"));
+            return Err(io::Error::other("the server that owns this log has crashed"));
         }
         state.now.take(change.copy());
         state.unsynced.push_back(change);
@@ -228,7 +228,7 @@ impl MemoryLog {
     async fn write_through(&self, change: Change) -> io::Result<()> {
         let (done, synced) = oneshot::channel();
         self.write(change, Some(Waiting::Done(done)))?;
-        synced.await.map_err(|_| io::Error::other("the server of this log has crashed"))?
+        synced.await.map_err(|_| io::Error::other("the server that owns this log has crashed"))?
     }
 }
 
@@ -326,7 +326,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
         if let Some(first) = entries.first() {
             let last = self.disk.state.lock().now.last();
             if last.is_some_and(|last| last.index + 1 != first.index()) {
-                return Err(io::Error::other(format!("raft log: a hole before entry {}", first.index())));
+                return Err(io::Error::other(format!("raft log: entries are missing before entry {}", first.index())));
             }
         }
         if self.disk.bug == Some(Bug::AcknowledgesEarly) {
@@ -346,7 +346,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
         if upto.index > limit {
             let index = upto.index;
             return Err(io::Error::other(format!(
-                "raft log: purging up to {index}, the state is durable up to {limit}"
+                "raft log: cannot purge up to entry {index}, because the state is durable only up to entry {limit}"
             )));
         }
         self.write_through(Change::Purge(upto)).await

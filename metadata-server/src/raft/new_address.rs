@@ -41,7 +41,8 @@ pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured
         }
         if configured.contains(&known) || !configured.contains(&address) {
             tracing::warn!(
-                "the group knows this server at {known}; if it has moved, write {address} in place of that as `metadata`"
+                "the group has the address {known} for this server; if the server has moved, replace that address \
+                 with {address} in its `metadata` setting"
             );
             return;
         }
@@ -53,7 +54,7 @@ pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured
             if let Err(TransportError::Refused { error: ServiceError::Invalid { reason }, .. }) = answer
                 && said.replace(reason.clone()).as_ref() != Some(&reason)
             {
-                tracing::error!(reason, "the new address of this server is refused");
+                tracing::error!(reason, "the leader rejected the new address of this server");
             }
         }
     }
@@ -68,17 +69,19 @@ pub(super) async fn accept(
 ) -> Result<(), ServiceError> {
     membership::check_leads(raft)?;
     let Some(known) = raft.known_member(node) else {
-        return invalid(format!("metadata server {node} is no member of the group"));
+        return invalid(format!("metadata server {node} is not a member of the group"));
     };
     match raft.members().iter().find(|member| member.address == address) {
         Some(member) if member.node == node => return Ok(()),
-        Some(other) => return invalid(format!("{address} is the address of {}: remove that first", other.name)),
+        Some(other) => return invalid(format!("{address} is the address of {}; remove that server first", other.name)),
         None => {}
     }
     let moved = MetadataMember { address, ..known.clone() };
     match tokio::join!(answers(network, &known), answers(network, &moved)) {
-        (true, _) => invalid(format!("{} still runs at {}: stop the copy at {address}", known.name, known.address)),
-        (_, false) => invalid(format!("the leader does not reach {address}: check the firewall (UDP)")),
+        (true, _) => invalid(format!(
+            "{} still runs at {}; stop the duplicate server at {address}",
+            known.name, known.address)),
+        (_, false) => invalid(format!("the leader cannot reach {address}; check that the firewall allows UDP")),
         (false, true) => membership::set_address(raft, moved).await,
     }
 }

@@ -29,10 +29,10 @@ pub struct NodeIdentity {
 pub enum IdentityError {
     /// The directory contains no identity: it is new or was wiped.
     #[error(
-        "{folder} is not formatted as a metadata server. If its volume is not unlocked or not mounted, mount it and \
-         start the server again. A new cluster is made by `cairnctl cluster init` (or `cairnctl dev up`). If this \
-         server lost its data, its old id must not be used again: run `cairnctl node replace`, which \
-         gives it a new id and lets the group copy the state to it"
+        "{folder} is not formatted as a metadata server's data directory. If its volume is locked or not mounted, \
+         mount it and start the server again. To create a new cluster, run `cairnctl cluster init` (or `cairnctl dev \
+         up`). If this server has lost its data, its old ID must not be used again: run `cairnctl node replace`, \
+         which assigns it a new ID and lets the group copy the state to it"
     )]
     NotFormatted {
         /// The data directory.
@@ -47,13 +47,13 @@ pub enum IdentityError {
         node: MetadataNodeId,
     },
     /// The directory contains unrelated files.
-    #[error("{folder} is not empty and holds no identity: refusing to format it")]
+    #[error("refusing to format {folder}, because it is not empty and contains no server identity")]
     NotEmpty {
         /// The data directory.
         folder: PathBuf,
     },
     /// A file has invalid contents.
-    #[error("{file}: {reason}. If it cannot be restored, replace this server with `cairnctl node replace`")]
+    #[error("{file}: {reason}. If you cannot restore the file, replace this server with `cairnctl node replace`")]
     Broken {
         /// The file.
         file: PathBuf,
@@ -126,7 +126,7 @@ pub fn format(data: &Path, identity: &NodeIdentity, members: &[MetadataMember]) 
     {
         return Err(IdentityError::Broken {
             file: data.join(MEMBERS_FILE),
-            reason: format!("the member list does not name node {} with this incarnation", identity.node),
+            reason: format!("the member list does not contain node {} with this incarnation", identity.node),
         });
     }
     write(data, identity, members)
@@ -189,7 +189,7 @@ pub fn load(data: &Path) -> Result<(NodeIdentity, Vec<MetadataMember>), Identity
     let broken = |reason: String| IdentityError::Broken { file: file.clone(), reason };
     let parsed: IdentityText = toml::from_str(&text).map_err(|e| broken(e.to_string()))?;
     if parsed.version != 1 {
-        return Err(broken(format!("version {} is unknown to this program", parsed.version)));
+        return Err(broken(format!("this program does not support format version {}", parsed.version)));
     }
     let identity = NodeIdentity {
         cluster: parsed.cluster.parse().map_err(|e| broken(format!("cluster: {e}")))?,

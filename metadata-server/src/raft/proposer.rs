@@ -67,7 +67,9 @@ impl Proposer {
         let invalid = |reason: String| ServiceError::Invalid { reason };
         let bytes = room_for(&action).map_err(|e| invalid(e.to_string()))?;
         if bytes > MAX_ENTRY_BYTES {
-            return Err(invalid(format!("a command of {bytes} bytes; an entry has at most {MAX_ENTRY_BYTES}")));
+            return Err(invalid(format!(
+                "the command has {bytes} bytes, but a log entry can hold at most {MAX_ENTRY_BYTES}"
+            )));
         }
         let (answer, outcome) = oneshot::channel();
         let proposal = Proposal { request, action, bytes, answer };
@@ -175,11 +177,11 @@ fn deliver(raft: &RaftHandle, answers: Vec<Answer>, result: ClientWriteResult<Ty
                 answers.into_iter().zip(outcomes).for_each(|(answer, outcome)| drop(answer.send(Ok(outcome))));
                 return;
             }
-            internal(format!("{} outcomes for {} commands", outcomes.len(), answers.len()))
+            internal(format!("the state machine returned {} results for {} commands", outcomes.len(), answers.len()))
         }
         Err(ClientWriteError::ForwardToLeader(_)) => raft.not_leader(),
         Err(ClientWriteError::LogEntryDiscarded(_)) => {
-            unavailable("the leader changed; the change may have been made or not".into())
+            unavailable("the leader changed; the operation may or may not have been applied".into())
         }
         Err(error) => internal(error.to_string()),
     };
@@ -195,7 +197,7 @@ fn unavailable(reason: String) -> ServiceError {
 }
 
 fn stopped() -> ServiceError {
-    unavailable("this server is stopping; the change may have been made or not".into())
+    unavailable("this server is stopping; the operation may or may not have been applied".into())
 }
 
 fn internal(reason: String) -> ServiceError {

@@ -22,8 +22,8 @@ pub(super) fn check_removal(voters: usize, answering: usize, it_answers: bool) -
     }
     let needed = others / 2 + 1;
     Err(format!(
-        "{others_answer} of {others} metadata servers would be up, and {needed} must be at any time: add another one first, \
-         or start those that are down"
+        "only {others_answer} of the remaining {others} metadata servers would be up, and {needed} must be up at all \
+         times; add another one first, or start the servers that are down"
     ))
 }
 

@@ -21,7 +21,9 @@ pub(super) fn of_leader(group: &GroupStatus, is_serving: bool) -> Result<(), Str
     let voters: Vec<_> = group.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
     let heard = voters.iter().filter(|member| group.hears(member)).count();
     if heard <= voters.len() / 2 {
-        return Err(format!("this server leads without a majority: {heard} of {} voters respond", voters.len()));
+        return Err(format!(
+            "this server is the leader but has no majority: only {heard} of {} voters respond",
+            voters.len()));
     }
     is_serving.then_some(()).ok_or_else(|| "this server was elected and is still applying the log".to_owned())
 }

@@ -60,14 +60,16 @@ fn open(data: &Path) -> io::Result<RaftLog> {
     state_store::refuse_lost(data)?;
     let folder = data.join("log");
     if !folder.exists() {
-        return Err(io::Error::other(format!("{} has no log: this server never ran", data.display())));
+        return Err(io::Error::other(format!("{} contains no raft log, so this server has never run", data.display())));
     }
     RaftLog::open(&folder)
-        .map_err(|error| io::Error::new(error.kind(), format!("{error}. If the server runs, stop it first")))
+        .map_err(|error| io::Error::new(error.kind(), format!("{error}. If the server is running, stop it first")))
 }
 
 async fn end_of(log: &mut RaftLog) -> io::Result<(LogEnd, LogId)> {
-    let last = log.get_log_state().await?.last_log_id.ok_or_else(|| io::Error::other("its log is empty"))?;
+    let last = log.get_log_state().await?.last_log_id.ok_or_else(|| io::Error::other(
+        "the server's raft log is empty"
+    ))?;
     let newest = last_stamp::newest(log).await?;
     Ok((LogEnd { term: last.leader_id.term, index: last.index, newest }, last))
 }

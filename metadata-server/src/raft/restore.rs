@@ -40,10 +40,10 @@ pub enum RestoreError {
     #[error(transparent)]
     Folder(#[from] IdentityError),
     /// The backup cannot be read, or is damaged.
-    #[error("the backup cannot be used: {0}")]
+    #[error("cannot use the backup: {0}")]
     Backup(io::Error),
     /// The backup belongs to another cluster.
-    #[error("the backup is of cluster {backup}, and the certificate of this server is for cluster {own}")]
+    #[error("the backup belongs to cluster {backup}, but this server's certificate is for cluster {own}")]
     Cluster {
         /// The cluster of the backup.
         backup: ClusterId,
@@ -51,13 +51,16 @@ pub enum RestoreError {
         own: ClusterId,
     },
     /// The access list would undo restrictions that the backup has.
-    #[error("the access list is older than the backup: take it from a server that ran until the end, or leave it out")]
+    #[error(
+        "the access list is older than the backup; use the list from a server that was running until the cluster \
+         stopped, or omit the list"
+    )]
     OlderAccessList,
     /// The state cannot be written or is inconsistent.
-    #[error("the metadata cannot be written: {0}")]
+    #[error("cannot write the metadata: {0}")]
     State(#[from] StorageError),
     /// A file operation failed.
-    #[error("the data folder cannot be written: {0}")]
+    #[error("cannot write to the data directory: {0}")]
     Io(#[from] io::Error),
 }
 

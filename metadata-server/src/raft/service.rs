@@ -47,23 +47,27 @@ impl RaftService {
         let refuse = |reason: String| Err(ServiceError::Forbidden { reason });
         let Envelope { cluster, from, to, request } = envelope;
         if *cluster != self.raft.cluster() {
-            return refuse(format!("a message of cluster {cluster}, this server belongs to {}", self.raft.cluster()));
+            return refuse(format!(
+                "the message is from cluster {cluster}, but this server belongs to cluster {}",
+                self.raft.cluster()));
         }
         let anyone = *to == MemberIncarnation::ANYONE && matches!(request, RaftRequest::Introduce);
         if *to != own && !anyone {
             return refuse(format!(
-                "a message for metadata server {} (incarnation {}); this is {} (incarnation {})",
+                "the message is for metadata server {} (incarnation {}), but this is server {} (incarnation {})",
                 to.node, to.incarnation, own.node, own.incarnation
             ));
         }
         match self.raft.known_member(from.node) {
             Some(known) if known.incarnation != from.incarnation => refuse(format!(
-                "metadata server {} is known with incarnation {}, not {}: a server that lost its data comes back \
-                 under a new id (`cairnctl node replace`)",
+                "metadata server {} is registered with incarnation {}, not {}; a server that has lost its data must \
+                 rejoin with a new ID (`cairnctl node replace`)",
                 from.node, known.incarnation, from.incarnation
             )),
             Some(known) if known.name != peer.name => {
-                refuse(format!("{} speaks for metadata server {}, which is {}", peer.name, from.node, known.name))
+                refuse(format!(
+                    "{} claims to be metadata server {}, but that server is {}",
+                    peer.name, from.node, known.name))
             }
             // The survivor of a recovery keeps its identity. Its term must not spread to the abandoned servers.
             None if request
@@ -139,7 +143,7 @@ impl RaftService {
         let snapshot = self.blocking(move |inbox| inbox.finish(transfer)).await?;
         let installed = self.raft.raft().install_full_snapshot(vote, describe(snapshot.clone())).await;
         if self.inbox.discard_unused(&snapshot) {
-            tracing::info!("a snapshot was not needed, or came from a leader that is none any more");
+            tracing::info!("discarded a snapshot that was not needed or came from a former leader");
         } else {
             metrics::snapshot("installed");
         }
@@ -178,7 +182,7 @@ impl RequestHandler for RaftService {
             let mut logged = self.refusal_logged.lock();
             if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
                 *logged = Some(Instant::now());
-                tracing::warn!(%error, peer = %peer.name, request = %incoming.request, "a raft message is refused");
+                tracing::warn!(%error, peer = %peer.name, request = %incoming.request, "rejected a raft message");
             }
             return Err(error);
         }

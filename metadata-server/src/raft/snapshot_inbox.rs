@@ -45,7 +45,7 @@ impl SnapshotInbox {
     /// Begins to receive a snapshot. Blocks for the duration of the I/O.
     pub(super) fn begin(&self, transfer: u128, meta: SnapshotMeta, files: Vec<(String, u64)>) -> io::Result<()> {
         if files.len() > MAX_FILES {
-            return Err(invalid(format!("a snapshot of {} files", files.len())));
+            return Err(invalid(format!("the snapshot has too many files: {}", files.len())));
         }
         // First remove the remains of an interrupted transfer.
         drop(self.arriving.lock().take());
@@ -55,7 +55,7 @@ impl SnapshotInbox {
         let mut arriving = Vec::with_capacity(files.len());
         for (name, bytes) in files {
             if Path::new(&name).file_name() != Some(name.as_ref()) {
-                return Err(invalid(format!("{name:?} is no name of a file")));
+                return Err(invalid(format!("{name:?} is not a valid file name")));
             }
             let file = OpenOptions::new().write(true).create_new(true).open(database.join(name))?;
             arriving.push(Arriving { file: Arc::new(file), bytes, received: 0 });
@@ -74,15 +74,19 @@ impl SnapshotInbox {
         piece: &Bytes,
     ) -> io::Result<()> {
         if blake3::hash(piece) != hash {
-            return Err(invalid(format!("a piece of file {file} at {offset} does not fit its hash")));
+            return Err(invalid(format!("the piece of file {file} at offset {offset} does not match its hash")));
         }
         let target = {
             let arriving = self.arriving.lock();
             let arrival = current(arriving.as_ref(), transfer)?;
-            let target = arrival.files.get(file as usize).ok_or_else(|| invalid(format!("no file {file}")))?;
+            let target = arrival.files.get(file as usize).ok_or_else(|| invalid(format!(
+                "the snapshot has no file {file}"
+            )))?;
             if offset > target.received || offset + piece.len() as u64 > target.bytes {
                 let (received, bytes) = (target.received, target.bytes);
-                return Err(invalid(format!("a piece at {offset}, but {received} of {bytes} bytes are here")));
+                return Err(invalid(format!(
+                    "unexpected piece at offset {offset}: {received} of {bytes} bytes have been received"
+                )));
             }
             target.file.clone()
         };
@@ -126,7 +130,7 @@ fn current(arriving: Option<&Arrival>, transfer: u128) -> io::Result<&Arrival> {
 }
 
 fn unknown(transfer: u128) -> io::Error {
-    invalid(format!("snapshot transfer {transfer:x} is not under way here; it must begin again"))
+    invalid(format!("snapshot transfer {transfer:x} is not in progress on this server; it must be restarted"))
 }
 
 fn invalid(reason: String) -> io::Error {

@@ -93,7 +93,7 @@ async fn ready(link: &Link, message: RaftRequest, piece: Bytes) -> Result<(), Fa
 
 fn unexpected<T>(link: &Link, reply: &RaftReply) -> Result<T, Failure> {
     let name = &link.target().name;
-    Err(NetworkError::from_string(format!("{name} gave an answer to another question: {reply:?}")).into())
+    Err(NetworkError::from_string(format!("{name} sent a response that does not match the request: {reply:?}")).into())
 }
 
 fn list(folder: &Path) -> io::Result<Vec<SourceFile>> {

@@ -149,7 +149,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
         let result = self.apply_apart(run).await;
         if let Err(error) = &result {
-            tracing::error!(%error, "the state machine cannot go on; this server stops serving");
+            tracing::error!(%error, "the state machine cannot continue; this server stops serving requests");
         }
         result
     }

@@ -50,7 +50,9 @@ impl Applied {
         let applied = Self::restore(record).map_err(io::Error::other)?;
         match applied.last {
             Some(last) if last.index == mark.index => Ok(applied),
-            _ => Err(io::Error::other(format!("the state's mark contradicts itself at index {}", mark.index))),
+            _ => Err(io::Error::other(format!(
+                "the applied mark of the metadata state is inconsistent at index {}",
+                mark.index))),
         }
     }
 }
@@ -61,7 +63,8 @@ pub fn refuse_lost(data: &Path) -> io::Result<()> {
     let needed = [data.join("state").join(CURRENT_FILE), data.join("log").join("CURRENT")];
     match needed.iter().find(|file| !file.exists()) {
         Some(missing) if data.join(CREATED_FILE).exists() => Err(io::Error::other(format!(
-            "{} is missing: this server lost data that it acknowledged. Replace it with `cairnctl node replace`",
+            "{} is missing, so this server has lost data that it acknowledged. Replace the server with `cairnctl \
+             node replace`",
             missing.display()
         ))),
         _ => Ok(()),
@@ -107,7 +110,7 @@ impl StateStore {
         remove_others(&state, &current)?;
         let folder = state.join(&current);
         if !folder.is_dir() {
-            return Err(io::Error::other(format!("{} is named by CURRENT and is missing", folder.display())));
+            return Err(io::Error::other(format!("CURRENT refers to {}, which is missing", folder.display())));
         }
         // Make sure that what an earlier process flushed has reached the disk, because the log is purged up to that
         // point.
@@ -182,7 +185,7 @@ impl StateStore {
         let found = Applied::of(engine.mark().as_ref())?;
         if found.last != meta.last_log_id || found.membership != meta.last_membership {
             engine.retire();
-            return Err(io::Error::other(format!("a snapshot holds {found:?}, its description says {meta}")));
+            return Err(io::Error::other(format!("the snapshot contains {found:?}, but its description says {meta}")));
         }
         let kept = if snapshot.path().parent() == Some(&self.snapshots) {
             snapshot.clone()
@@ -227,7 +230,7 @@ fn parse_current(state: &Path, text: &str) -> io::Result<String> {
     let name = text.strip_prefix("1 ").and_then(|rest| rest.strip_suffix('\n'));
     match name {
         Some(name) if name.len() == 32 && name.bytes().all(|b| b.is_ascii_hexdigit()) => Ok(name.to_owned()),
-        _ => Err(io::Error::other(format!("{} is broken: {text:?}", state.join(CURRENT_FILE).display()))),
+        _ => Err(io::Error::other(format!("{} is corrupt: {text:?}", state.join(CURRENT_FILE).display()))),
     }
 }
 
@@ -235,7 +238,10 @@ fn remove_others(state: &Path, current: &str) -> io::Result<()> {
     for entry in std::fs::read_dir(state)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() && entry.file_name() != current {
-            tracing::info!(folder = %entry.path().display(), "removing what an interrupted installation left");
+            tracing::info!(
+                folder = %entry.path().display(),
+                "removing files left by an interrupted snapshot installation"
+            );
             std::fs::remove_dir_all(entry.path())?;
         }
     }

@@ -16,7 +16,7 @@ use super::types::TypeConfig;
 const REFRESH: Duration = Duration::from_millis(100);
 
 /// The failure reason to report if openraft gives none.
-const ENDED: &str = "the consensus library has ended without a word";
+const ENDED: &str = "the consensus library stopped without reporting a reason";
 
 /// The channels that the service watches.
 pub(super) struct Watched {
@@ -46,8 +46,10 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
                 if fail.borrow().is_none() {
                     match fatal {
                         // The stop was requested because the server is shutting down.
-                        Fatal::Stopped => tracing::info!(%name, "left the metadata group"),
-                        _ => tracing::error!(%name, %fatal, "the metadata group stopped on this server"),
+                        Fatal::Stopped => tracing::info!(
+                            %name, "left the metadata group"),
+                        _ => tracing::error!(
+                            %name, %fatal, "the metadata group stopped on this server"),
                     }
                     fail.send_replace(Some(fatal.to_string()));
                 }

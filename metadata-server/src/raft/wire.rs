@@ -201,13 +201,15 @@ pub(super) fn decode_entries(count: u32, payload: &Bytes) -> Result<Vec<Entry>, 
     let mut rest = &payload[..];
     while let Some((length, after)) = rest.split_first_chunk() {
         let length = u32::from_le_bytes(*length) as usize;
-        let (body, after) = after.split_at_checked(length).ok_or("an entry is cut short")?;
+        let (body, after) = after.split_at_checked(length).ok_or("an entry is truncated")?;
         let record = codec::decode(body).map_err(|e| e.to_string())?;
         entries.push(Recorded::restore(record).map_err(|e| e.to_string())?);
         rest = after;
     }
     if !rest.is_empty() || entries.len() != count as usize {
-        return Err(format!("{count} entries were announced, {} came, {} bytes follow", entries.len(), rest.len()));
+        return Err(format!(
+            "the message announces {count} entries, but contains {} entries and {} trailing bytes",
+            entries.len(), rest.len()));
     }
     Ok(entries)
 }

@@ -58,7 +58,7 @@ pub(super) async fn grant(
         }),
     };
     let certificate = wanted.certificate;
-    tracing::warn!(request = request.0, by = by.name, certificate, ?grant, "changes what a certificate opens");
+    tracing::warn!(request = request.0, by = by.name, certificate, ?grant, "changing the grant of a certificate");
     let _changing = leader.keys.lock.lock().await;
     context.group.propose(request, Action::Grant { certificate, grant }).await?;
     leader.access.forget_grants();
@@ -69,21 +69,25 @@ pub(super) async fn grant(
 pub(super) async fn folder(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
     let view = context.fresh_view().await?;
     if !access::names_are_indexed(&*view).map_err(broken)? {
-        let reason = "the names of older files are still being recorded: try again in a while".to_owned();
+        let reason = "the leader is still indexing the directory entries of older files; try again later".to_owned();
         return Err(ServiceError::Unavailable { reason });
     }
     let folder = lease_report::resolve(context, leader, path).await?;
     let attributes = mutations::attributes(&*context.group.view(), folder).map_err(broken)?;
     match attributes.is_some_and(|attributes| attributes.kind == NodeKind::Directory) {
         true => Ok(folder),
-        false => Err(ServiceError::Invalid { reason: format!("{:?} is no folder", String::from_utf8_lossy(path)) }),
+        false => Err(ServiceError::Invalid { reason: format!(
+            "{:?} is not a directory",
+            String::from_utf8_lossy(path)) }),
     }
 }
 
 pub(super) fn check_users(users: (u32, u32)) -> Result<(), ServiceError> {
     match users.0 <= users.1 {
         true => Ok(()),
-        false => Err(ServiceError::Invalid { reason: "the first user comes behind the last one".to_owned() }),
+        false => Err(ServiceError::Invalid { reason:
+            "the first user ID of the range is greater than the last"
+        .to_owned() }),
     }
 }
 
@@ -111,7 +115,8 @@ pub(super) fn demand_level(context: &Context, needed: u32) -> Result<(), Service
         return Ok(());
     }
     let reason = format!(
-        "this needs feature level {needed}, the cluster is at {level}: raise it with `cairnctl feature-level --raise`"
+        "this operation requires feature level {needed}, but the cluster is at level {level}; raise it with \
+         `cairnctl feature-level --raise`"
     );
     Err(ServiceError::Invalid { reason })
 }

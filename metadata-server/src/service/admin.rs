@@ -37,7 +37,10 @@ pub(super) async fn handle(
         }
         AdminRequest::ReplaceMetadata { lost, new } => {
             current.get()?;
-            tracing::warn!(request = incoming.request.0, by = peer.name, %lost, new = %new.node, "replaces a member");
+            tracing::warn!(
+                request = incoming.request.0, by = peer.name, %lost, new = %new.node,
+                "replacing a metadata server"
+            );
             context.group.replace_member(lost, new).await?;
             Ok(AdminReply::Done)
         }
@@ -131,7 +134,7 @@ pub(super) async fn handle(
                 by = peer.name,
                 ?of,
                 percent,
-                "changes what counts in placement"
+                "changing a placement weight"
             );
             drain::set_weight(context, &leader, incoming.request, of, percent).await?;
             Ok(AdminReply::Done)
@@ -140,33 +143,39 @@ pub(super) async fn handle(
         AdminRequest::StartRepair { servers } => {
             let servers = early_repair::start(context, &*current.get()?, &servers)?;
             if !servers.is_empty() {
-                tracing::warn!(request = incoming.request.0, by = peer.name, ?servers, "starts repair early");
+                tracing::warn!(request = incoming.request.0, by = peer.name, ?servers, "starting repair early");
             }
             Ok(AdminReply::RepairStarted(servers))
         }
         AdminRequest::Weights => Ok(AdminReply::Weights(drain::list(context, &*current.get()?).await?)),
         AdminRequest::RemoveChunkServer { name } => {
             let leader = current.get()?;
-            tracing::warn!(request = incoming.request.0, by = peer.name, name, "removes a chunk server");
+            tracing::warn!(request = incoming.request.0, by = peer.name, name, "removing a chunk server");
             drain::remove(context, &leader, incoming.request, name).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::AddMetadata { new } => {
             let (leader, name) = (current.get()?, new.name.clone());
-            tracing::warn!(request = incoming.request.0, by = peer.name, new = %new.node, name = %new.name, "adds a member");
+            tracing::warn!(
+                request = incoming.request.0, by = peer.name, new = %new.node, name = %new.name,
+                "adding a metadata server"
+            );
             context.group.add_member(new).await?;
             leader.keys.has_entered(&name);
             Ok(AdminReply::Done)
         }
         AdminRequest::RemoveMetadata { node } => {
             current.get()?;
-            tracing::warn!(request = incoming.request.0, by = peer.name, %node, "removes a member");
+            tracing::warn!(request = incoming.request.0, by = peer.name, %node, "removing a metadata server");
             context.group.remove_member(node).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::LeadMetadata { node } => {
             current.get()?;
-            tracing::warn!(request = incoming.request.0, by = peer.name, %node, "moves the leadership");
+            tracing::warn!(
+                request = incoming.request.0, by = peer.name, %node,
+                "transferring the leadership on request"
+            );
             context.group.hand_over(Some(node)).await?;
             Ok(AdminReply::Done)
         }
@@ -186,7 +195,7 @@ pub(super) async fn handle(
         }
         AdminRequest::BeginBackup { keep_s } => {
             let (leader, keep) = (current.get()?, Duration::from_secs(keep_s));
-            tracing::info!(request = incoming.request.0, by = peer.name, "begins a backup of the metadata");
+            tracing::info!(request = incoming.request.0, by = peer.name, "starting a metadata backup");
             Ok(AdminReply::BackupBegun(Box::new(
                 backups::begin(context, &leader.backups, incoming.request, keep).await?,
             )))
@@ -206,14 +215,20 @@ pub(super) async fn handle(
         }
         AdminRequest::ForgetBackup { backup } => {
             current.get()?;
-            tracing::warn!(request = incoming.request.0, by = peer.name, %backup, "forgets a backup of the metadata");
+            tracing::warn!(
+                request = incoming.request.0, by = peer.name, %backup,
+                "removing the record of a metadata backup"
+            );
             context.group.propose(incoming.request, Action::ForgetBackup { backup }).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::SetReplicas { folder, replicas } => {
             let leader = current.get()?;
             let folder = access_report::folder(context, &leader, &folder).await?;
-            tracing::warn!(request = incoming.request.0, by = peer.name, %folder, ?replicas, "sets a folder's replicas");
+            tracing::warn!(
+                request = incoming.request.0, by = peer.name, %folder, ?replicas,
+                "setting the replication factor of a directory"
+            );
             folder_replicas::set(context, &leader, incoming.request, folder, replicas).await?;
             Ok(AdminReply::Done)
         }
@@ -264,6 +279,6 @@ async fn evict(
         cluster::session(&*view, session).map_err(broken)?
     };
     let Some(record) = record else { return Err(lease_report::no_session(session)) };
-    tracing::warn!(request = request.0, by = peer.name, %session, client = record.client, "evicts a session");
+    tracing::warn!(request = request.0, by = peer.name, %session, client = record.client, "evicting a session");
     session_end::evict(context, leader, request, session).await
 }

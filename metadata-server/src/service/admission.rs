@@ -48,8 +48,8 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
     check_address(new.address, group_is_local)?;
     if weights::was_removed(&*context.group.view(), new.incarnation).map_err(broken)? {
         let reason = format!(
-            "{} was removed from this cluster with `cairnctl node remove`: stop it. To take its machine in again, start it \
-             with empty data and disk folders",
+            "{} was removed from this cluster with `cairnctl node remove`; stop it. To add its machine again, start \
+             the server with empty data and disk directories",
             new.name
         );
         return Err(ServiceError::Forbidden { reason });
@@ -61,8 +61,8 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
         // Any peer can learn a server's incarnation, so it does not prove that this is the same machine.
         if known.record.name != new.name && known.silence(context.clock.monotonic()) <= timings.chunk_timeout {
             let reason = format!(
-                "{} registers with the data folder and the address of {}. If that server was renamed, it is accepted \
-                 when the old name has been silent for {} s",
+                "{} is registering with the data directory and the address of {}. If that server was renamed, it \
+                 will be accepted once no heartbeat has arrived under the old name for {} s",
                 new.name,
                 known.record.name,
                 timings.chunk_timeout.as_secs()
@@ -87,15 +87,15 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
     match ask(context, new.address).await {
         Answering::Nobody => Err(ServiceError::Forbidden {
             reason: format!(
-                "{} registers with the address {}, where the metadata leader cannot reach it: let UDP through to it, \
-                 or correct `listen` in its configuration",
+                "{} is registering with the address {}, but the metadata leader cannot reach it there; allow UDP \
+                 traffic to that address, or correct `listen` in the server's configuration",
                 new.name, new.address
             ),
         }),
         Answering::Server(incarnation) if incarnation != new.incarnation => Err(ServiceError::Forbidden {
             reason: format!(
-                "{} registers with the address {}, where another chunk server answers: correct `listen` in its \
-                 configuration",
+                "{} is registering with the address {}, but another chunk server responds there; correct `listen` in \
+                 its configuration",
                 new.name, new.address
             ),
         }),
@@ -115,7 +115,9 @@ async fn begin_anew(context: &Context, leader: &Leader, new: &Registration) -> R
     leader.disks_changed.notify_one();
     let disks: BTreeSet<_> = former.disks.iter().map(|(disk, _, _)| *disk).collect();
     if rebalance::are_leaving(context, leader, disks).await? {
-        let reason = format!("{} has moved from {}: its partitions are given up first", new.name, former.address);
+        let reason = format!(
+            "{} has moved from {}; it can register once its partitions have been reassigned",
+            new.name, former.address);
         return Err(ServiceError::Unavailable { reason });
     }
     Ok(())
@@ -128,8 +130,8 @@ fn check_size(new: &Registration) -> Result<(), ServiceError> {
         return Ok(());
     }
     let reason = format!(
-        "{} registers with {disks} disks and a failure domain of {domain} bytes; at most {DISKS_MAX} and \
-         {FAILURE_DOMAIN_MAX_BYTES} are possible",
+        "{} is registering with {disks} disks and a failure domain name of {domain} bytes, but the limits are \
+         {DISKS_MAX} disks and {FAILURE_DOMAIN_MAX_BYTES} bytes",
         new.name
     );
     Err(ServiceError::Forbidden { reason })
@@ -139,8 +141,8 @@ fn check_address(address: SocketAddr, group_is_local: bool) -> Result<(), Servic
     let ip = address.ip();
     if ip.is_unspecified() || address.port() == 0 || (ip.is_loopback() && !group_is_local) {
         let reason = format!(
-            "no other machine reaches a chunk server at {address}: write the address of its machine as `listen` in its \
-             configuration"
+            "other machines cannot reach a chunk server at {address}; set `listen` in its configuration to the \
+             address of its machine"
         );
         return Err(ServiceError::Forbidden { reason });
     }
@@ -150,16 +152,17 @@ fn check_address(address: SocketAddr, group_is_local: bool) -> Result<(), Servic
 fn taken(new: &Registration, other: SocketAddr, incarnation: Incarnation, patience: Duration) -> ServiceError {
     let reason = match incarnation == new.incarnation {
         true => format!(
-            "{} is at {other}, with the same data folder as this one at {}: one is a copy of the other. Stop one of \
-             them. To make the copy a server of its own, give it a certificate and a name of its own and empty data \
-             and disk folders. If this is the one to stay, it is taken in when {other} has been silent for {} s",
+            "{} is running at {other} with the same data directory as this server at {}, so one is a copy of the \
+             other. Stop one of them. To turn the copy into a separate server, give it its own certificate and name, \
+             and empty data and disk directories. If you keep this server, it will be accepted once {other} has been \
+             unresponsive for {} s",
             new.name,
             new.address,
             patience.as_secs()
         ),
         false => format!(
-            "another server with the name {} runs at {other}: issue a certificate with a name of its own for the one \
-             at {}. If it is to take the other's place, stop that one first",
+            "another server with the name {} is running at {other}; issue a certificate with a different name for \
+             the server at {}. If the new server is meant to replace the other server, stop that one first",
             new.name, new.address
         ),
     };

@@ -25,8 +25,8 @@ const RESERVE_MAX_BYTES: u64 = 1 << 47;
 pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
     match request {
         MetadataRequest::Mutate { mutation, covered, taken_for, .. } => {
-            at_most("files covered", covered.len(), tunables().leases_per_message)?;
-            at_most("names taken for directories", taken_for.len(), TAKEN_FOR_MAX)?;
+            at_most("suspended cache entries", covered.len(), tunables().leases_per_message)?;
+            at_most("expected directories", taken_for.len(), TAKEN_FOR_MAX)?;
             check_mutation(mutation)
         }
         MetadataRequest::PoolOf { inodes, .. } => at_most("inodes", inodes.len(), MAX_POOL_OF_INODES),
@@ -37,17 +37,19 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
             let longest = program.release.len().max(program.wire.len());
             at_most("bytes in the name of a release", longest, MAX_PROGRAM_TEXT)
         }
-        MetadataRequest::Discard { blocks, .. } => at_most("blocks discarded", blocks.len(), MAX_DELETES),
+        MetadataRequest::Discard { blocks, .. } => at_most("discarded blocks", blocks.len(), MAX_DELETES),
         _ => Ok(()),
     }
 }
 
 fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
     match mutation {
-        Mutation::GiveUpExclusive { inodes } => at_most("files given up", inodes.len(), tunables().leases_per_message),
+        Mutation::GiveUpExclusive { inodes } => at_most(
+            "released exclusive leases",
+            inodes.len(), tunables().leases_per_message),
         Mutation::Hold { inodes } => at_most("inodes to hold", inodes.len(), tunables().operations_per_batch),
-        Mutation::Release { opens } => at_most("opens released", opens.len(), tunables().leases_per_message),
-        Mutation::Unlock { owners, .. } => at_most("owners of locks", owners.len(), tunables().leases_per_message),
+        Mutation::Release { opens } => at_most("released open references", opens.len(), tunables().leases_per_message),
+        Mutation::Unlock { owners, .. } => at_most("lock owners", owners.len(), tunables().leases_per_message),
         Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. } => {
             let most = extents.iter().map(|new| new.missed.len()).max().unwrap_or(0);
             at_most("disks that lack a block", most, MISSED_MAX)
@@ -73,7 +75,7 @@ fn check_logged(mutation: &Mutation) -> Result<(), ServiceError> {
         | Mutation::RemoveDirectory { .. }
         | Mutation::Rename { .. }
         | Mutation::CommitStored { append: false, .. } => check_mutation(mutation),
-        other => Err(ServiceError::Invalid { reason: format!("a batch cannot hold {other:?}") }),
+        other => Err(ServiceError::Invalid { reason: format!("a batch cannot contain {other:?}") }),
     }
 }
 
@@ -81,7 +83,7 @@ fn check_lock(lock: &LockRequest) -> Result<(), ServiceError> {
     if lock.range.is_valid() {
         return Ok(());
     }
-    let reason = format!("a lock of the bytes {} to {}", lock.range.start, lock.range.end);
+    let reason = format!("invalid lock range from byte {} to byte {}", lock.range.start, lock.range.end);
     Err(ServiceError::Invalid { reason })
 }
 
@@ -89,7 +91,7 @@ fn at_most(what: &str, count: usize, most: usize) -> Result<(), ServiceError> {
     if count <= most {
         return Ok(());
     }
-    Err(ServiceError::Invalid { reason: format!("{count} {what} in one message; at most {most}") })
+    Err(ServiceError::Invalid { reason: format!("the message contains {count} {what}, but the limit is {most}") })
 }
 
 /// Returns the report with its numbers limited, so that their sums cannot overflow.

@@ -117,13 +117,14 @@ async fn register(
 ) -> Result<ChunkControlReply, ServiceError> {
     if registration.name != peer.name {
         let reason = format!(
-            "a chunk server with the certificate of {:?} registers as {:?}; give it the certificate of its own name",
+            "a chunk server with the certificate of {:?} is registering as {:?}; give it a certificate that was \
+             issued for its own name",
             peer.name, registration.name
         );
         return Err(ServiceError::Forbidden { reason });
     }
     admission::check(context, leader, &registration).await.inspect_err(|error| {
-        tracing::warn!(request = request.0, server = peer.name, %error, "refuses a chunk server");
+        tracing::warn!(request = request.0, server = peer.name, %error, "rejected a chunk server");
     })?;
     let name = registration.name.clone();
     match context.group.propose(request, Action::RegisterChunkServer(registration)).await? {
@@ -165,7 +166,7 @@ async fn heard(
     if !damaged.is_empty() {
         let blocks = repair::record_findings(context, request, mine(damaged)).await?;
         if blocks > 0 {
-            tracing::warn!(request = request.0, server = peer.name, blocks, "reports damaged blocks");
+            tracing::warn!(request = request.0, server = peer.name, blocks, "a chunk server reports damaged blocks");
         }
     }
     if !repaired.is_empty() {

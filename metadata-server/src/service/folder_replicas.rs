@@ -31,7 +31,10 @@ pub(super) async fn set(
     access_report::demand_level(context, FOLDER_POOLS_LEVEL)?;
     let folders = folder_pools::folders(&*context.group.view()).map_err(broken)?;
     if replicas.is_some() && folders.iter().filter(|(other, _)| *other != folder).count() >= MAX_FOLDERS {
-        return refuse(format!("{MAX_FOLDERS} folders have numbers of their own: give one to a folder above several"));
+        return refuse(format!(
+            "the limit of {MAX_FOLDERS} directories with their own replication factor is reached; set the factor \
+             on a common parent directory instead"
+        ));
     }
     if let Some(replicas) = replicas.filter(|replicas| *replicas != leader.cluster.replicas) {
         check_disks(context, leader, replicas)?;
@@ -48,19 +51,22 @@ fn refuse(reason: String) -> Result<(), ServiceError> {
 
 fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), ServiceError> {
     if !(1..=MAX_REPLICAS).contains(&replicas) {
-        return refuse(format!("a block has 1 to {MAX_REPLICAS} replicas, not {replicas}"));
+        return refuse(format!("the replication factor must be between 1 and {MAX_REPLICAS}, not {replicas}"));
     }
     let (disks, table) = (drain::placement_disks(context, leader)?, context.partition_table()?);
     let servers = disks.iter().filter(|disk| disk.weight > 0).map(|disk| disk.node).collect::<BTreeSet<_>>().len();
     if servers < replicas.into() || table.rows.is_empty() {
-        return refuse(format!("{servers} chunk servers take data, and each copy needs one: add chunk servers first"));
+        return refuse(format!(
+            "only {servers} chunk servers accept data, but each replica needs its own server; add chunk servers \
+             first"
+        ));
     }
     // The table needs space for the new pool, and the same amount again for moves.
     let pool = PoolId::with_replicas(replicas);
     if table.rows_of(pool).is_empty() && table.room_for_owners(disks.len()) < 2 * table.room_of_pool(pool) {
         return refuse(
-            "the partition table has no room for another number: take one that other folders have, or wait \
-                       until no partitions move"
+            "the partition table has no space for another replication factor; choose a factor that other directories \
+             already use, or wait until no partitions are moving"
                 .to_owned(),
         );
     }
@@ -78,14 +84,14 @@ async fn check_programs(context: &Context, leader: &Leader) -> Result<(), Servic
         match member.program {
             Some(program) if program.wire == WireVersion::V1.to_string() => {
                 return refuse(format!(
-                    "{name} runs release {}, which knows one number only: update it",
+                    "{name} runs release {}, which does not support per-directory replication factors; update it",
                     program.release
                 ));
             }
             None if member.role == Role::Mount => {
                 let reason = format!(
-                    "the mount {name} does not say that it can read such folders: update it if it runs release 0.1.0, \
-                     evict its session if it is gone, else ask again"
+                    "the client {name} has not reported that it supports per-directory replication factors; update \
+                     it if it runs release 0.1.0, evict its session if it no longer runs, or otherwise try again"
                 );
                 return Err(ServiceError::Unavailable { reason });
             }

@@ -58,7 +58,10 @@ pub(super) async fn revoke(
     check(revocation.role, &revocation.name)?;
     let (role, name) = (revocation.role, revocation.name.clone());
     if (role, &name) == (by.role, &by.name) {
-        return Err(invalid("this is the certificate that you use: revoke it with another administrator's".to_owned()));
+        return Err(invalid(
+            "you cannot revoke the certificate that you are using; revoke it with another administrator's \
+             certificate"
+        .to_owned()));
     }
     // The date applies only to keys without a record. The later of the administrator's and the leader's time is used,
     // so one correct clock is enough.
@@ -66,7 +69,7 @@ pub(super) async fn revoke(
     revocation.valid_from_s = revocation.valid_from_s.max(by_leader.valid_from_s);
     let _changing = leader.keys.lock.lock().await;
     key_records::record_seen(context, Some((role, &name))).await?;
-    tracing::warn!(request = request.0, by = by.name, role = role.as_str(), name, "revokes certificates");
+    tracing::warn!(request = request.0, by = by.name, role = role.as_str(), name, "revoking certificates");
     context.group.propose(request, Action::Revoke(revocation)).await?;
     access_lists::refresh(context, true).map(drop)
 }
@@ -87,9 +90,9 @@ pub(super) async fn admit(
     let is_revoked =
         |entry: &AccessEntry| matches!(entry, AccessEntry::Key(record) if record.key == key && record.is_revoked);
     if list.entries().iter().any(is_revoked) {
-        return Err(invalid(format!("this key of {} was revoked for good: issue a new certificate", key.name)));
+        return Err(invalid(format!("this key of {} was permanently revoked; issue a new certificate", key.name)));
     }
-    tracing::warn!(request = request.0, by = by.name, ?key, "admits a key");
+    tracing::warn!(request = request.0, by = by.name, ?key, "admitting a key");
     let has_grant =
         list.entries().iter().any(|entry| matches!(entry, AccessEntry::Grant(name, _) if *name == key.name));
     if key.role == Role::Mount && has_joined && !has_grant && !list.has_record(&key) {
@@ -110,7 +113,7 @@ pub(super) async fn require_records(
     demand_level(context, KEY_RECORDS_LEVEL)?;
     let _changing = leader.keys.lock.lock().await;
     key_records::record_seen(context, None).await?;
-    tracing::warn!(request = request.0, by = by.name, "requires records of keys");
+    tracing::warn!(request = request.0, by = by.name, "requiring all keys to be recorded");
     context.group.propose(request, Action::RequireKeyRecords).await?;
     access_lists::refresh(context, true).map(drop)
 }

@@ -64,20 +64,20 @@ async fn renew(
     let shown = shown.ok_or_else(|| forbidden("only the certificate of this connection can be renewed".to_owned()))?;
     let _changing = leader.keys.lock.lock().await;
     let list = access_lists::current(context).await?.whole;
-    list.admit(shown).map_err(|why| forbidden(format!("the certificate is not renewed: {why}")))?;
+    list.admit(shown).map_err(|why| forbidden(format!("cannot renew the certificate: {why}")))?;
     if key_records::are_recorded(&list) {
         if !list.has_record(&shown.key) {
             key_records::record(context, incoming.request, &list, vec![shown.key.clone()], None).await?;
         }
     } else if list.admit(&ShownCertificate { is_delegated: true, ..(**shown).clone() }).is_err() {
-        let reason = "renewing this certificate needs feature level 6: run `cairnctl feature-level --raise`";
+        let reason = "renewing this certificate requires feature level 6; run `cairnctl feature-level --raise`";
         return Err(invalid(reason.to_owned()));
     }
     tracing::info!(
         request = incoming.request.0,
         role = shown.key.role.as_str(),
         name = shown.key.name,
-        "renews a certificate"
+        "renewing a certificate"
     );
     own.issue(|authority| authority.renew(shown, public_key))
 }
@@ -97,14 +97,14 @@ async fn join(
     let mut allowed = terms.roles.iter();
     // Both lists are sorted by role.
     if programs.is_empty() || !programs.iter().all(|(role, ..)| allowed.any(|allowed| allowed == role)) {
-        return Err(invalid("the token is for other programs".to_owned()));
+        return Err(invalid("the token does not allow the requested roles".to_owned()));
     }
     let named =
         |(role, name, key): &(Role, String, Vec<u8>)| NamedKey { role: *role, name: name.clone(), key: key_id(key) };
     let keys: Vec<NamedKey> = programs.iter().map(named).collect();
     let new_member = keys.iter().find(|key| key.role == Role::Metadata).map(|key| key.name.clone());
     if new_member.is_some() && has_enough_metadata_servers(context, leader, &terms) {
-        let reason = "other machines have just become the missing metadata servers; run the command again";
+        let reason = "other machines have just joined as the remaining metadata servers; run the command again";
         return Err(ServiceError::Unavailable { reason: reason.to_owned() });
     }
     let list = access_lists::current(context).await?.whole;
@@ -112,7 +112,10 @@ async fn join(
     // The certificates are issued before the token is used, because a malformed key must not consume the token.
     let issued = programs.iter().map(|(role, name, key)| own.issue(|authority| authority.issue_to(*role, name, key)));
     let certificates = issued.collect::<Result<Vec<_>, _>>()?;
-    tracing::warn!(request = incoming.request.0, token = %secret.id(), ?keys, from = ?incoming.from, "a machine joins");
+    tracing::warn!(
+        request = incoming.request.0, token = %secret.id(), ?keys, from = ?incoming.from,
+        "a machine is joining"
+    );
     use_token(context, incoming, &list, keys, secret).await?;
     leader.access.forget_grants();
     let metadata_server = match new_member {
@@ -192,13 +195,13 @@ fn check_free(context: &Context, list: &AccessList, new: &NamedKey) -> Result<()
         _ => format!("revoke the old certificate first with `cairnctl certificate revoke --role {role} --name {name}`"),
     };
     Err(invalid(format!(
-        "the name {name} is taken by another certificate with the role {role}: give --name. If this machine replaces \
-         that one, {replace}"
+        "the name {name} is taken by another certificate with the role {role}; choose a different name with --name. \
+         If this machine replaces the machine with that name, {replace}"
     )))
 }
 
 fn used_up() -> ServiceError {
-    forbidden("the token is used up, or its time is over: make a new one with `cairnctl token create`".to_owned())
+    forbidden("the token is used up or has expired; create a new token with `cairnctl token create`".to_owned())
 }
 
 fn forbidden(reason: String) -> ServiceError {

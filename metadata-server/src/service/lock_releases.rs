@@ -53,7 +53,7 @@ pub(super) async fn await_releases(
         _ = tokio::time::timeout(RESPONSE_TIMEOUT, join_all(holders.into_iter().map(ask))) => Ok(()),
         () = leader.ended() => Err(ServiceError::NotLeader { leader: None }),
         () = tokio::time::sleep_until(deadline) => {
-            Err(ServiceError::Unavailable { reason: "the holder of a lock has not responded yet; ask again".into() })
+            Err(ServiceError::Unavailable { reason: "the holder of a lock has not responded yet; try again".into() })
         }
     }
 }

@@ -157,7 +157,9 @@ async fn answer(
         }
         MetadataRequest::PartitionTable { known } => match newer_table(context, known)? {
             Some(table) if !table.folder_pools.is_empty() => {
-                let reason = "folders have their own numbers of replicas, which this mount cannot read: update it";
+                let reason =
+                    "some directories have their own replication factor, which this client does not support; \
+                     update it";
                 Err(ServiceError::Forbidden { reason: reason.to_owned() })
             }
             table => Ok(MetadataReply::Table(table)),
@@ -191,7 +193,9 @@ async fn answer(
         | MetadataRequest::Grant { .. }
         | MetadataRequest::MutateFor { .. }
         | MetadataRequest::PoolOf { .. } => {
-            Err(ServiceError::Invalid { reason: "this is answered before it comes here".to_owned() })
+            Err(ServiceError::Invalid { reason:
+                "this request should have been handled at an earlier stage"
+            .to_owned() })
         }
         MetadataRequest::Discard { session, blocks } => {
             leader.sessions.renew_if_known(session, received);

@@ -125,5 +125,5 @@ impl Drop for MutationFence {
 
 /// Returns the error for a missed deadline. By then, the caller has timed out and will retry.
 fn late() -> ServiceError {
-    ServiceError::Unavailable { reason: "another mount has not given its leases back in time; ask again".into() }
+    ServiceError::Unavailable { reason: "another client did not release its leases in time; try again".into() }
 }

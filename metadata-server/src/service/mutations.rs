@@ -102,7 +102,7 @@ pub(super) async fn mutate(
             }
             // The state has changed since the plan was made, and the mutation now also affects these inodes.
             Outcome::OutsideFence { inodes } => {
-                tracing::debug!(%session, ?inodes, "a change affects more than planned and is proposed again");
+                tracing::debug!(%session, ?inodes, "a mutation affects more inodes than planned; proposing it again");
                 refused.extend(inodes);
                 affected = self::affected(context, &sent, &refused)?;
                 fence.extend(|table, id| enter(context, table, id, &mut affected, &sent));
@@ -112,7 +112,9 @@ pub(super) async fn mutate(
             other => return Err(unexpected(&other)),
         }
         if Instant::now() >= deadline {
-            return Err(ServiceError::Unavailable { reason: "what the change touches changes too often".into() });
+            return Err(ServiceError::Unavailable { reason:
+                "the set of inodes that this operation affects keeps changing"
+            .into() });
         }
     }
 }

@@ -62,7 +62,9 @@ pub(super) async fn answer(
             }
         }
         if Instant::now() >= deadline {
-            return Err(ServiceError::Unavailable { reason: "the file is written by others all the time".into() });
+            return Err(ServiceError::Unavailable { reason:
+                "other clients are continuously writing to the file"
+            .into() });
         }
     }
 }

@@ -125,7 +125,7 @@ impl RequestHandler for MetadataService {
                 joining::handle(context, leader, &peer, &incoming).await.and_then(|reply| Answer::message(&reply))
             }
             Service::Chunk => Err(ServiceError::Invalid {
-                reason: "this is a metadata server; blocks are asked of chunk servers".into(),
+                reason: "this is a metadata server; block requests must be sent to a chunk server".into(),
             }),
         };
         if let Err(error @ ServiceError::Internal { .. }) = &answer {

@@ -44,7 +44,7 @@ pub(super) async fn open(
         cut -= 1;
     }
     client.truncate(cut);
-    tracing::info!(request = request.0, %client, "opens a session");
+    tracing::info!(request = request.0, %client, "opening a session");
     let level = feature_level::in_force(&*context.group.view()).map_err(broken)?;
     let (name, slots) = (client.clone(), tunables().session_slots);
     let action = match level >= ACCESS_LEVEL {
@@ -122,7 +122,7 @@ pub(super) async fn keep_alive(
             Renewal::Fenced => return Err(fenced),
         };
         if Instant::now() >= deadline {
-            return Err(ServiceError::Unavailable { reason: "a recall is not answered".into() });
+            return Err(ServiceError::Unavailable { reason: "the client has not responded to a lease recall".into() });
         }
         tokio::select! {
             () = notified => {}
@@ -176,7 +176,9 @@ pub(super) async fn reclaim(
 /// Checks that a message about leases does not list too many inodes.
 pub(super) fn check_count(inodes: &[InodeId]) -> Result<(), ServiceError> {
     if inodes.len() > tunables().leases_per_message {
-        let reason = format!("{} inodes in one message; at most {}", inodes.len(), tunables().leases_per_message);
+        let reason = format!(
+            "the message contains {} inodes, but the limit is {}",
+            inodes.len(), tunables().leases_per_message);
         return Err(ServiceError::Invalid { reason });
     }
     Ok(())
@@ -242,7 +244,7 @@ pub(super) async fn close(
         if record.epoch != epoch {
             return Err(ServiceError::SessionFenced { session });
         }
-        tracing::info!(request = request.0, %session, client = record.client, "closes its session");
+        tracing::info!(request = request.0, %session, client = record.client, "a client is closing its session");
         session_end::end(context, leader, request, session).await?;
     }
     Ok(MetadataReply::Done)

@@ -55,10 +55,10 @@ impl StatusPage {
                     let ask = |message| async move { self.ask(leader.address, &message).await.ok() };
                     return Report::of(&status, &Details::ask(ask).await);
                 }
-                Ok(_) => format!("{} answers with another message", leader.name),
+                Ok(_) => format!("{} sent an unexpected response", leader.name),
                 Err(error) => error.to_string(),
             },
-            None => "no metadata server leads".to_owned(),
+            None => "no metadata server is the leader".to_owned(),
         };
         let members = group.members.iter().map(|member| member.member.address);
         let locals = members.map(|address| async move {

@@ -41,7 +41,7 @@ pub(super) async fn create(
     roles.sort();
     roles.dedup();
     if roles.is_empty() || roles.contains(&Role::Guest) || uses == 0 {
-        return Err(invalid("a token must be for at least one program and one machine".to_owned()));
+        return Err(invalid("a token must allow at least one role and one use, and cannot be for guests".to_owned()));
     }
     let grant = Grant { folder: folder(context, leader, &wanted.folder).await?, read_only, users };
     let mut until = context.group.clock().now();
@@ -49,7 +49,7 @@ pub(super) async fn create(
     let secret = TokenSecret::random();
     let (token, terms) = (secret.id(), TokenTerms { roles, uses, until, grant });
     check_restrictions(&terms)?;
-    tracing::warn!(request = incoming.request.0, %token, ?terms, "makes a token");
+    tracing::warn!(request = incoming.request.0, %token, ?terms, "creating a token");
     context.group.propose(incoming.request, Action::PutToken { token, terms: Some(terms) }).await?;
     let metadata = context.group.status().members.iter().map(|member| member.member.address).collect();
     Ok(JoinToken { cluster: own.authority.cluster(), authority, secret, metadata })
@@ -59,8 +59,8 @@ pub(super) async fn create(
 pub(super) fn check_restrictions(terms: &TokenTerms) -> Result<(), ServiceError> {
     match terms.roles.iter().find(|role| **role != Role::Mount) {
         Some(role) if terms.grant != Grant::ALL => Err(invalid(format!(
-            "a folder, read-only access and a range of users restrict mounts only, but this token is for the role {}: \
-             create a token with `--for mount`, or one without these options",
+            "a directory, read-only access and a range of users restrict mounts only, but this token is for the role \
+             {}; create a token with `--for mount`, or omit these options",
             role.as_str()
         ))),
         _ => Ok(()),
@@ -81,8 +81,8 @@ pub(super) async fn list(context: &Context) -> Result<Vec<TokenStatus>, ServiceE
 /// Removes a token.
 pub(super) async fn remove(context: &Context, incoming: &Incoming, token: TokenId) -> Result<(), ServiceError> {
     if tokens::terms(&*context.fresh_view().await?, token).map_err(broken)?.is_none() {
-        return Err(invalid(format!("there is no token {token}: `cairnctl token list` shows them")));
+        return Err(invalid(format!("there is no token {token}; `cairnctl token list` shows the existing tokens")));
     }
-    tracing::warn!(request = incoming.request.0, %token, "removes a token");
+    tracing::warn!(request = incoming.request.0, %token, "removing a token");
     context.group.propose(incoming.request, Action::PutToken { token, terms: None }).await.map(drop)
 }

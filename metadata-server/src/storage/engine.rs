@@ -72,7 +72,7 @@ impl Mark {
 
     pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, StorageError> {
         if bytes.len() < 9 || bytes[0] != MARK_VERSION {
-            return Err(StorageError::Corrupt(format!("applied mark {bytes:02x?}")));
+            return Err(StorageError::Corrupt(format!("invalid applied mark {bytes:02x?}")));
         }
         bytes.advance(1);
         let index = bytes.get_u64();
@@ -84,7 +84,7 @@ pub(super) fn refuse_reserved(changes: &Changes) -> Result<(), StorageError> {
     // The keys are sorted, so a reserved or empty key would come first.
     match changes.keys().next() {
         Some(key) if key.first().is_none_or(|table| *table == RESERVED_TABLE) => {
-            Err(StorageError::Corrupt(format!("the state machine writes to a reserved key {key:02x?}")))
+            Err(StorageError::Corrupt(format!("the state machine tried to write the reserved key {key:02x?}")))
         }
         _ => Ok(()),
     }

@@ -51,7 +51,7 @@ impl MemoryEngine {
             rest.advance(length);
             Some(value)
         };
-        let broken = || StorageError::Corrupt(format!("{} is cut short", folder.display()));
+        let broken = || StorageError::Corrupt(format!("{} is truncated", folder.display()));
         let mark = take().ok_or_else(broken)?;
         let mark = if mark.is_empty() { None } else { Some(Mark::decode(&mark)?) };
         let mut map = BTreeMap::new();

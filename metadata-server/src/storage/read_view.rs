@@ -16,8 +16,8 @@ pub enum StorageError {
     Corrupt(String),
     /// A newer release has used this state.
     #[error(
-        "the cluster is at feature level {level}, this program knows {newest} at most: \
-         start the program that was used last, or a newer one"
+        "the cluster is at feature level {level}, but this program supports only levels up to {newest}; start the \
+         release that was last used, or a newer release"
     )]
     TooNew {
         /// The feature level of the cluster.

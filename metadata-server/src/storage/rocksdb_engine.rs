@@ -168,7 +168,7 @@ impl Drop for Database {
         if self.retired.load(Ordering::Acquire)
             && let Err(error) = std::fs::remove_dir_all(&self.folder)
         {
-            tracing::warn!(folder = %self.folder.display(), %error, "cannot remove a replaced state folder");
+            tracing::warn!(folder = %self.folder.display(), %error, "cannot remove a replaced state directory");
         }
     }
 }

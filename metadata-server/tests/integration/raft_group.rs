@@ -186,7 +186,7 @@ async fn a_wiped_server_is_replaced_under_a_new_id_and_not_believed_under_the_ol
     assert!(matches!(&refused, ServiceError::Forbidden { .. }), "{refused}");
     let stranger = MemberIncarnation::of(&cluster.members[(0..3).find(|i| *i != leader && *i != lost).unwrap()]);
     let refused = ask(stranger, MemberIncarnation::of(&to)).await;
-    assert!(matches!(&refused, ServiceError::Forbidden { reason } if reason.contains("speaks for")), "{refused}");
+    assert!(matches!(&refused, ServiceError::Forbidden { reason } if reason.contains("claims to be")), "{refused}");
 
     let new = cluster.new_member(4);
     let node = cluster.start_node(new.clone(), cluster.folder.path().join("meta4"), Vec::new()).await;

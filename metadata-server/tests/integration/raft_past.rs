@@ -28,7 +28,7 @@ async fn a_wiped_server_votes_for_nobody_and_must_be_replaced() {
     assert!(has(&*cluster.group(leader).view(), "acknowledged"));
     let failure = cluster.group(wiped).failure();
     let reason = within("the wiped server to be refused", || failure.borrow().clone()).await;
-    assert!(reason.contains("cairnctl node replace --config") && reason.contains("data folder is empty"), "{reason}");
+    assert!(reason.contains("cairnctl node replace --config") && reason.contains("directory is empty"), "{reason}");
     assert!(cluster.group(wiped).is_refused());
     propose(cluster.group(leader), "without it").await.unwrap();
 }

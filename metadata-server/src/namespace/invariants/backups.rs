@@ -15,14 +15,18 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         kept += 1;
         let is_referenced = read::plain::<Marker>(view, &keys::backups_reference(&block))?.is_some();
         findings.expect(is_referenced && record.from <= record.to, || {
-            format!("{block} is kept for backups as {record:?}, and referred to: {is_referenced}")
+            format!("{block} has an inconsistent backup retention record {record:?} (referenced: {is_referenced})")
         });
         Ok(())
     })?;
     let counted = read::counter(view, Counter::KeptBlocks, 0)?;
-    findings.expect(kept == counted, || format!("{kept} blocks are kept for backups, {counted} are counted"));
+    findings.expect(kept == counted, || format!(
+        "{kept} blocks are retained for backups, but the counter is {counted}"
+    ));
     let newest = records(view)?.iter().map(|(_, backup)| backup.last.0).max().unwrap_or(0);
     let noted = read::counter(view, Counter::NewestBackup, 0)?;
-    findings.expect(newest == noted, || format!("the newest backup ends with command {newest}, noted is {noted}"));
+    findings.expect(newest == noted, || format!(
+        "the newest backup ends at command {newest}, but the recorded value is {noted}"
+    ));
     Ok(())
 }

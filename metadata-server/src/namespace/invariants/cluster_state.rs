@@ -22,12 +22,12 @@ fn check_servers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Sto
         key.end()?;
         let index = read::plain::<Number>(view, &keys::chunk_node_by_incarnation(record.incarnation))?;
         findings.expect(index == Some(Number(u64::from(node.0))), || {
-            format!("chunk server {node} is not under its incarnation")
+            format!("chunk server {node} is not indexed by its incarnation")
         });
         for disk in &record.disks {
             let known = read::plain::<Disk>(view, &keys::disk(*disk))?;
             findings.expect(known.is_some_and(|known| known.node == node), || {
-                format!("disk {disk} of chunk server {node} is not known or of another")
+                format!("disk {disk} of chunk server {node} is unknown or belongs to another server")
             });
         }
         Ok(())
@@ -40,7 +40,7 @@ fn check_servers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Sto
             Err(_) => None,
         };
         findings.expect(known.is_some_and(|known| known.incarnation.0 == incarnation), || {
-            format!("incarnation {incarnation:032x} leads to chunk server {number}, which has another")
+            format!("incarnation {incarnation:032x} maps to chunk server {number}, which has a different incarnation")
         });
         Ok(())
     })?;
@@ -48,9 +48,9 @@ fn check_servers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Sto
         let disk = DiskId(key.u32()?);
         key.end()?;
         let index = read::plain::<Number>(view, &keys::disk_by_uuid(record.uuid))?;
-        findings.expect(index == Some(Number(u64::from(disk.0))), || format!("disk {disk} is not under its UUID"));
+        findings.expect(index == Some(Number(u64::from(disk.0))), || format!("disk {disk} is not indexed by its UUID"));
         let server = read::plain::<ChunkNode>(view, &keys::chunk_node(record.node))?.is_some();
-        findings.expect(server, || format!("disk {disk} is of chunk server {}, which is not known", record.node));
+        findings.expect(server, || format!("disk {disk} belongs to unknown chunk server {}", record.node));
         Ok(())
     })?;
     each::<Number>(view, Table::DiskByUuid, &mut |mut key, Number(number)| {
@@ -61,7 +61,7 @@ fn check_servers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Sto
             Err(_) => None,
         };
         findings.expect(known.is_some_and(|known| known.uuid.0 == uuid), || {
-            format!("UUID {uuid:032x} leads to disk {number}, which has another")
+            format!("UUID {uuid:032x} maps to disk {number}, which has a different UUID")
         });
         Ok(())
     })
@@ -77,13 +77,15 @@ fn check_rows(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Storag
         let exists = pool == PoolId::DEFAULT || folder_pools::pools(view)?.contains(&pool);
         let expected = ROWS_PER_CHUNK.min(partitions.saturating_sub(chunk.saturating_mul(ROWS_PER_CHUNK)));
         findings.expect(exists && rows.0.len() == expected as usize, || {
-            format!("rows {chunk} of pool {pool} are {} and not {expected}", rows.0.len())
+            format!("partition chunk {chunk} of pool {pool} has {} rows instead of {expected}", rows.0.len())
         });
         for OwnedRow { row, .. } in &rows.0 {
             for disk in row.current.iter().chain(&row.next) {
                 let known = read::plain::<Disk>(view, &keys::disk(*disk))?;
                 let is_there = known.map_or(Ok(false), |known| is_removed(view, known.node).map(|removed| !removed))?;
-                findings.expect(is_there, || format!("rows {chunk} name disk {disk}, which is not known or removed"));
+                findings.expect(is_there, || format!(
+                    "partition chunk {chunk} references disk {disk}, which is unknown or removed"
+                ));
             }
         }
         Ok(())
@@ -101,6 +103,8 @@ fn check_repairs(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Sto
         Ok(())
     })?;
     let counted = read::counter(view, Counter::UnderReplicatedBlocks, 0)?;
-    findings.expect(blocks == counted, || format!("{blocks} blocks wait for repair, {counted} are counted"));
+    findings.expect(blocks == counted, || format!(
+        "{blocks} blocks are in the repair queue, but the counter is {counted}"
+    ));
     Ok(())
 }

@@ -21,12 +21,14 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         check_extents(view, findings, id, &inode)?;
         let listed = listed_bytes(view, id)?;
         findings.expect(listed == u64::from(inode.xattr_list_bytes), || {
-            format!("inode {id} counts {} bytes of attribute names and has {listed}", inode.xattr_list_bytes)
+            format!("inode {id} records {} bytes of attribute names but has {listed}", inode.xattr_list_bytes)
         });
         check_acls(view, findings, id, &inode)?;
         let target = read::latest::<Opaque>(view, &keys::symlink(id))?.map(|(_, Opaque(target))| target.len() as u64);
         let expected = (inode.kind == NodeKind::Symlink).then_some(inode.size);
-        findings.expect(target == expected, || format!("inode {id} has a target of {target:?} bytes"));
+        findings.expect(target == expected, || format!(
+            "inode {id} has an unexpected symlink target length: {target:?}"
+        ));
         Ok(())
     })?;
     check_leftovers(view, findings)
@@ -42,18 +44,22 @@ fn check_extents(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inod
         allocated += u128::from(extent.length);
         if inode.shows(extent.offset, sequence) {
             findings.expect(extent.length > 0 && extent.offset >= behind && extent.end() <= inode.size, || {
-                format!("extent {extent:?} of inode {id} overlaps or ends beyond {}", inode.size)
+                format!(
+                    "extent {extent:?} of inode {id} overlaps another extent or ends beyond the file size {}",
+                    inode.size)
             });
             behind = extent.end();
         }
         Ok(ControlFlow::Continue(()))
     })?;
     findings.expect(allocated == inode.allocated.into(), || {
-        format!("inode {id} counts {} bytes allocated and has {allocated}", inode.allocated)
+        format!("inode {id} records {} allocated bytes but has {allocated}", inode.allocated)
     });
-    findings.expect(inode.is_file() || allocated == 0, || format!("inode {id} has extents and is no file"));
+    findings.expect(inode.is_file() || allocated == 0, || format!("inode {id} has extents but is not a regular file"));
     let garbage = read::plain::<Garbage>(view, &keys::garbage(id))?.is_some();
-    findings.expect(garbage == inode.trim.is_some(), || format!("inode {id}: {:?}, garbage: {garbage}", inode.trim));
+    findings.expect(garbage == inode.trim.is_some(), || format!(
+        "the trim state of inode {id} ({:?}) does not match its garbage record (present: {garbage})",
+        inode.trim));
     Ok(())
 }
 
@@ -74,21 +80,25 @@ fn check_acls(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inode: 
         let name = kind.xattr_name();
         let row = read::latest::<Opaque>(view, &keys::xattr(id, name.as_bytes()))?;
         findings.expect(row.is_some() == inode.has_acl(kind), || {
-            format!("inode {id} has {name}: {}, and says {}", row.is_some(), inode.has_acl(kind))
+            format!(
+                "the {name} of inode {id} (present: {}) does not match the inode's flag ({})",
+                row.is_some(), inode.has_acl(kind))
         });
         let Some((_, Opaque(value))) = row else { continue };
         let Ok(Some(acl)) = PosixAcl::from_xattr(&value) else {
-            findings.expect(false, || format!("{name} of inode {id} is no list: {value:02x?}"));
+            findings.expect(false, || format!("{name} of inode {id} is not a valid ACL: {value:02x?}"));
             continue;
         };
         let mode = inode.mode & 0o777;
         match kind {
             AclKind::Access => findings
                 .expect(!acl.is_minimal() && acl.permission_bits() == mode && inode.kind != NodeKind::Symlink, || {
-                    format!("inode {id} has mode {mode:o} and {acl:?}")
+                    format!("inode {id} with mode {mode:o} is inconsistent with its ACL {acl:?}")
                 }),
             AclKind::Default => {
-                findings.expect(inode.is_directory(), || format!("inode {id} has a default list and is no directory"));
+                findings.expect(inode.is_directory(), || format!(
+                    "inode {id} has a default ACL but is not a directory"
+                ));
             }
         }
     }
@@ -105,7 +115,7 @@ fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), S
             findings.expect(there, || format!("extent {extent:?} of inode {id} has no back-reference"));
         }
         let kept = read::inode(view, id)?.is_some() || read::plain::<Garbage>(view, &keys::garbage(id))?.is_some();
-        findings.expect(kept, || format!("extent {} of inode {id}, which is gone", extent.offset));
+        findings.expect(kept, || format!("extent {} belongs to inode {id}, which does not exist", extent.offset));
         Ok(())
     })?;
     each::<Marker>(view, Table::Backref, &mut |mut key, _| {
@@ -115,7 +125,9 @@ fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), S
         if id == keys::NO_INODE {
             let is_kept = read::plain::<KeptBlock>(view, &keys::kept_block(&block))?.is_some();
             findings
-                .expect(is_kept && offset == 0, || format!("{block} is referred to by backups and not kept for them"));
+                .expect(is_kept && offset == 0, || format!(
+                    "{block} is referenced by backups but is not retained for them"
+                ));
             return Ok(());
         }
         let extent: Option<Extent> =
@@ -124,7 +136,7 @@ fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), S
             |extent| matches!(extent.content, ExtentContent::Block(reference) if reference.block == block),
         );
         findings.expect(refers && volume == VOLUME.0, || {
-            format!("back-reference of {block} to {id} at {offset} has no extent")
+            format!("the back-reference from {block} to inode {id} at offset {offset} has no extent")
         });
         Ok(())
     })?;
@@ -132,7 +144,7 @@ fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), S
         each_versioned::<Opaque>(view, table, &mut |mut key, _, _| {
             let id = InodeId(key.u64()?);
             let there = read::inode(view, id)?.is_some();
-            findings.expect(there, || format!("{table:?} of inode {id}, which is gone"));
+            findings.expect(there, || format!("{table:?} has a record for inode {id}, which does not exist"));
             Ok(())
         })?;
     }

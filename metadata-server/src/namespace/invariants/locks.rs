@@ -18,7 +18,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         let owner = key.lock_owner()?;
         let range = LockRange { start: key.u64()?, end: lock.end };
         key.end()?;
-        findings.expect(range.is_valid(), || format!("a lock of {range:?} on inode {inode}"));
+        findings.expect(range.is_valid(), || format!("a lock on inode {inode} has the invalid range {range:?}"));
         files.entry(inode).or_default().push(HeldLock { session, owner, range, write: lock.write, pid: lock.pid });
         Ok(())
     })?;
@@ -32,7 +32,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
             for other in &locks[place + 1..] {
                 let is_same = (other.session, other.owner) == (session, owner) && other.range.overlaps(range);
                 findings.expect(!is_same && !other.blocks(session, &wanted), || {
-                    format!("locks on inode {inode} are in each other's way: {lock:?} and {other:?}")
+                    format!("two locks on inode {inode} conflict: {lock:?} and {other:?}")
                 });
             }
         }
@@ -41,19 +41,23 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         let place = (SessionId(key.u64()?), InodeId(key.u64()?));
         key.end()?;
         let found = per_file.remove(&place).unwrap_or(0);
-        findings.expect(found == count.0, || format!("{found} locks of {place:?}, {} are counted", count.0));
+        findings.expect(found == count.0, || format!("{place:?} has {found} locks, but the counter is {}", count.0));
         Ok(())
     })?;
-    findings.expect(per_file.is_empty(), || format!("locks that nobody counts: {per_file:?}"));
+    findings.expect(per_file.is_empty(), || format!("these files have locks but no lock counter: {per_file:?}"));
     each::<Number>(view, Table::LockCount, &mut |mut key, count| {
         let session = SessionId(key.u64()?);
         key.end()?;
         let found = per_session.remove(&session).unwrap_or(0);
-        findings.expect(found == count.0, || format!("{found} locks of session {session}, {} are counted", count.0));
+        findings.expect(found == count.0, || format!(
+            "session {session} has {found} locks, but the counter is {}",
+            count.0));
         let there = read::plain::<Session>(view, &keys::session(session))?.is_some();
-        findings.expect(there, || format!("session {session} has ended and has locks"));
+        findings.expect(there, || format!("session {session} has ended but still has locks"));
         Ok(())
     })?;
-    findings.expect(per_session.is_empty(), || format!("locks of sessions that are not counted: {per_session:?}"));
+    findings.expect(per_session.is_empty(), || format!(
+        "these sessions have locks but no lock counter: {per_session:?}"
+    ));
     Ok(())
 }

@@ -57,7 +57,7 @@ fn check_tables(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Stor
         let known = Table::ALL.iter().any(|table| {
             [CLUSTER_WIDE, VOLUME].iter().any(|volume| key.starts_with(&keys::table_range(*table, *volume).0))
         });
-        findings.expect(known, || format!("key {key:02x?} is of no table"));
+        findings.expect(known, || format!("key {key:02x?} belongs to no table"));
         Ok(ControlFlow::Continue(()))
     })
 }

@@ -34,7 +34,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         key.end()?;
         let ordered = read::latest::<OrderedEntry>(view, &keys::entry_order(parent, cookie))?;
         findings.expect(ordered.is_some_and(|(_, ordered)| ordered.inode == inode), || {
-            format!("inode {inode} has a name in directory {parent} that is not there")
+            format!("inode {inode} records an entry in directory {parent} that does not exist")
         });
         Ok(())
     })?;
@@ -42,22 +42,30 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         let parent = InodeId(key.u64()?);
         let name = key.rest().to_vec();
         let subject = || format!("entry {:?} of directory {parent}", String::from_utf8_lossy(&name));
-        findings.expect(sequence <= last_sequence, || format!("{} is of the future", subject()));
-        findings.expect(Name::new(name.clone()).is_ok(), || format!("{} has a bad name", subject()));
-        findings.expect(entry.cookie >= FIRST_COOKIE, || format!("{} has cookie {}", subject(), entry.cookie));
+        findings.expect(sequence <= last_sequence, || format!(
+            "{} has a sequence number beyond the last command",
+            subject()));
+        findings.expect(Name::new(name.clone()).is_ok(), || format!("{} has an invalid name", subject()));
+        findings.expect(entry.cookie >= FIRST_COOKIE, || format!(
+            "{} has the invalid cookie {}",
+            subject(), entry.cookie));
         let ordered = read::latest::<OrderedEntry>(view, &keys::entry_order(parent, entry.cookie))?;
         let same = ordered.is_some_and(|(_, ordered)| {
             (ordered.inode, ordered.kind, &ordered.name[..]) == (entry.inode, entry.kind, &name[..])
         });
-        findings.expect(same, || format!("{} is not under its cookie", subject()));
+        findings.expect(same, || format!("{} is not indexed by its cookie", subject()));
         let is_recorded = read::plain::<Marker>(view, &keys::name(entry.inode, parent, entry.cookie))?.is_some();
-        findings.expect(is_recorded || !all_are_recorded, || format!("{} is not known to its inode", subject()));
+        findings.expect(is_recorded || !all_are_recorded, || format!("{} is not recorded for its inode", subject()));
         match read::inode(view, entry.inode)? {
-            None => findings.expect(false, || format!("{} names inode {}, which is gone", subject(), entry.inode)),
+            None => findings.expect(false, || format!(
+                "{} refers to inode {}, which does not exist",
+                subject(), entry.inode)),
             Some(inode) => {
-                findings.expect(inode.kind == entry.kind, || format!("{} has another kind than its inode", subject()));
+                findings.expect(inode.kind == entry.kind, || format!(
+                    "{} has a different file type than its inode",
+                    subject()));
                 findings.expect(!inode.is_directory() || inode.parent == parent, || {
-                    format!("{} is a directory with parent {}", subject(), inode.parent)
+                    format!("{} is a directory whose recorded parent is {}", subject(), inode.parent)
                 });
             }
         }
@@ -71,7 +79,9 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     each_versioned::<OrderedEntry>(view, Table::EntryOrder, &mut |mut key, sequence, ordered| {
         let (parent, cookie) = (InodeId(key.u64()?), key.u64()?);
         key.end()?;
-        findings.expect(sequence <= last_sequence, || format!("cookie {cookie} of {parent} is of the future"));
+        findings.expect(sequence <= last_sequence, || format!(
+            "cookie {cookie} of directory {parent} has a sequence number beyond the last command"
+        ));
         let entry = read::entry(view, parent, &ordered.name)?;
         findings.expect(entry.is_some_and(|entry| entry.cookie == cookie), || {
             format!("cookie {cookie} of directory {parent} has no entry")
@@ -94,50 +104,60 @@ fn check_inodes(
         let id = InodeId(key.u64()?);
         key.end()?;
         count += 1;
-        findings.expect(sequence <= last_sequence, || format!("inode {id} is of the future"));
-        findings.expect(id.0 <= last_inode, || format!("inode {id} was never given out"));
+        findings.expect(sequence <= last_sequence, || format!(
+            "inode {id} has a sequence number beyond the last command"
+        ));
+        findings.expect(id.0 <= last_inode, || format!("inode number {id} was never allocated"));
         let listed = named.remove(&id).unwrap_or_default();
         if inode.is_directory() {
             let names = u32::from(id != InodeId::ROOT);
-            findings.expect(listed.names == names, || format!("directory {id} has {} names", listed.names));
+            findings.expect(listed.names == names, || format!(
+                "directory {id} is referenced by {} directory entries",
+                listed.names));
             findings.expect(inode.links == 2 + listed.subdirectories, || {
-                format!("directory {id} has {} links and {} subdirectories", inode.links, listed.subdirectories)
+                format!(
+                    "directory {id} has a link count of {} but {} subdirectories",
+                    inode.links, listed.subdirectories)
             });
             findings.expect(inode.size == listed.entries, || {
-                format!("directory {id} has size {} and {} entries", inode.size, listed.entries)
+                format!("directory {id} has size {} but {} entries", inode.size, listed.entries)
             });
             findings.expect(listed.last_cookie < inode.next_cookie, || {
-                format!("directory {id} would give out cookie {} again", inode.next_cookie)
+                format!("directory {id} would reuse cookie {}", inode.next_cookie)
             });
             let lies = lies_under(view, id, &mut under_root)?;
-            findings.expect(lies, || format!("directory {id} does not lie under the root"));
+            findings.expect(lies, || format!("directory {id} is not a descendant of the root"));
             return Ok(());
         }
         findings.expect(inode.links == listed.names, || {
-            format!("inode {id} has {} links and {} names", inode.links, listed.names)
+            format!("inode {id} has a link count of {} but {} directory entries", inode.links, listed.names)
         });
-        findings.expect(listed.entries == 0, || format!("inode {id} has entries and is no directory"));
+        findings.expect(listed.entries == 0, || format!("inode {id} has entries but is not a directory"));
         let orphan = read::plain::<Orphan>(view, &keys::orphan(id))?.is_some();
         findings
-            .expect(orphan == (inode.links == 0), || format!("inode {id} has {} links; orphan: {orphan}", inode.links));
+            .expect(orphan == (inode.links == 0), || format!(
+                "inode {id} has a link count of {}, which does not match its orphan record (present: {orphan})",
+                inode.links));
         if orphan {
             let open = read::any(view, keys::opens(id))?;
-            findings.expect(open, || format!("orphan {id} is not open anywhere"));
+            findings.expect(open, || format!("orphan {id} is not open in any session"));
         }
         Ok(())
     })?;
     for id in named.keys() {
-        findings.expect(false, || format!("inode {id} has names or entries and is gone"));
+        findings.expect(false, || format!(
+            "inode {id} does not exist, but directory entries refer to it or belong to it"
+        ));
     }
     each::<Orphan>(view, Table::Orphan, &mut |mut key, _| {
         let id = InodeId(key.u64()?);
         key.end()?;
         let there = read::inode(view, id)?.is_some();
-        findings.expect(there, || format!("orphan {id} is gone"));
+        findings.expect(there, || format!("orphan {id} does not exist"));
         Ok(())
     })?;
     let counted = read::counter(view, Counter::Inodes, 0)?;
-    findings.expect(counted == count, || format!("{count} inodes are there, {counted} are counted"));
+    findings.expect(counted == count, || format!("{count} inodes exist, but the counter is {counted}"));
     Ok(())
 }
 

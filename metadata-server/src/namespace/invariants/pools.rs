@@ -13,12 +13,15 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     let exists = |pool: PoolId| pool == PoolId::DEFAULT || pools.contains(&pool);
     for (folder, replicas) in folder_pools::folders(view)? {
         findings.expect(folder_pools::pool_of(view, folder)?.is_some_and(exists), || {
-            format!("directory {folder} has {replicas} replicas, and it or its pool is gone")
+            format!(
+                "directory {folder} has replication factor {replicas}, but the directory or its pool does not \
+                 exist"
+            )
         });
     }
     each::<Marker>(view, Table::Backref, &mut |mut key, _| {
         let block = key.block()?;
-        findings.expect(exists(block.pool), || format!("{block} is in use, and its pool is gone"));
+        findings.expect(exists(block.pool), || format!("{block} is in use, but its pool does not exist"));
         Ok(())
     })?;
     if pools.is_empty() || read::any(view, keys::conversions(true))? {
@@ -30,7 +33,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         let queued = read::plain::<Number>(view, &keys::conversion(false, id))?.map_or(u64::MAX, |from| from.0);
         for extent in file_map::touching(view, id, &inode, (0, queued))? {
             findings.expect(target.wrong_pool(&extent).is_none(), || {
-                format!("file {id} belongs to pool {}, and nobody will convert {extent:?}", target.pool)
+                format!("file {id} belongs to pool {}, but no conversion is pending for {extent:?}", target.pool)
             });
         }
         Ok(())

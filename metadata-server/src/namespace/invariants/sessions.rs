@@ -16,21 +16,21 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     each::<Session>(view, Table::Session, &mut |mut key, _| {
         let session = key.u64()?;
         key.end()?;
-        findings.expect(session <= last, || format!("session {session} was never given out"));
+        findings.expect(session <= last, || format!("session ID {session} was never allocated"));
         Ok(())
     })?;
     each::<Opaque>(view, Table::SessionOwner, &mut |mut key, _| {
         let session = SessionId(key.u64()?);
         key.end()?;
         let there = read::plain::<Session>(view, &keys::session(session))?.is_some();
-        findings.expect(there, || format!("session {session} belongs to a certificate and has ended"));
+        findings.expect(there, || format!("session {session} has ended but is still assigned to a certificate"));
         Ok(())
     })?;
     each::<ReservedInodes>(view, Table::ReservedInodes, &mut |mut key, reserved| {
         let session = SessionId(key.u64()?);
         key.end()?;
         let there = read::plain::<Session>(view, &keys::session(session))?.is_some();
-        findings.expect(there, || format!("session {session} has reserved inode numbers and has ended"));
+        findings.expect(there, || format!("session {session} has ended but still has reserved inode numbers"));
         for (next, end) in &reserved.0 {
             for id in (*next..*end).map(InodeId) {
                 let taken = read::inode(view, id)?.is_some();
@@ -42,14 +42,16 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     each::<Open>(view, Table::Open, &mut |mut key, open| {
         let (id, session) = (InodeId(key.u64()?), SessionId(key.u64()?));
         key.end()?;
-        let subject = || format!("open of inode {id} by session {session}");
-        findings.expect(open != Open::default(), || format!("{} counts nothing", subject()));
+        let subject = || format!("the open record of inode {id} for session {session}");
+        findings.expect(open != Open::default(), || format!("{} has only zero counts", subject()));
         let file = read::inode(view, id)?.is_some_and(|inode| inode.is_file());
-        findings.expect(file, || format!("{}, which is gone or no file", subject()));
+        findings.expect(file, || format!(
+            "{} refers to an inode that does not exist or is not a regular file",
+            subject()));
         let other = read::plain::<Marker>(view, &keys::session_open(session, id))?.is_some();
-        findings.expect(other, || format!("{} is not known to the session", subject()));
+        findings.expect(other, || format!("{} is missing from the session's list of open files", subject()));
         let there = read::plain::<Session>(view, &keys::session(session))?.is_some();
-        findings.expect(there, || format!("{}, which has ended", subject()));
+        findings.expect(there, || format!("{} belongs to a session that has ended", subject()));
         Ok(())
     })?;
     each::<Marker>(view, Table::SessionOpen, &mut |mut key, _| {
@@ -57,26 +59,34 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         key.end()?;
         let is_held = read::exclusive_holder(view, id)? == Some(session);
         let other = is_held || read::plain::<Open>(view, &keys::open(id, session))?.is_some();
-        findings.expect(other, || format!("session {session} has inode {id} open, which does not know"));
+        findings.expect(other, || format!(
+            "session {session} lists inode {id} as open, but the inode has no open record"
+        ));
         Ok(())
     })?;
     each::<Number>(view, Table::Exclusive, &mut |mut key, holder| {
         let (id, session) = (InodeId(key.u64()?), SessionId(holder.0));
         key.end()?;
         let there = read::inode(view, id)?.is_some();
-        findings.expect(there, || format!("session {session} holds inode {id} exclusively, which is gone"));
+        findings.expect(there, || format!(
+            "session {session} has an exclusive lease on inode {id}, which does not exist"
+        ));
         let known = read::plain::<Marker>(view, &keys::session_open(session, id))?.is_some();
-        findings.expect(known, || format!("session {session} holds inode {id} exclusively and does not know"));
+        findings.expect(known, || format!(
+            "the exclusive lease of session {session} on inode {id} is not recorded for the session"
+        ));
         Ok(())
     })?;
     each::<Slot>(view, Table::Slot, &mut |mut key, slot| {
         let (session, number) = (SessionId(key.u64()?), key.u16()?);
         key.end()?;
         let slots = read::plain::<Session>(view, &keys::session(session))?.map_or(0, |session| session.slots);
-        findings.expect(number < slots, || format!("slot {number} of session {session}, which has {slots}"));
+        findings.expect(number < slots, || format!(
+            "slot {number} of session {session} is out of range; the session has {slots} slots"
+        ));
         let outcome = codec::decode::<Result<MutationResult, FsError>>(&slot.outcome);
         findings.expect(outcome.is_ok() && slot.sequence > 0, || {
-            format!("slot {number} of session {session} remembers nothing readable")
+            format!("slot {number} of session {session} contains no readable result")
         });
         Ok(())
     })

@@ -90,7 +90,9 @@ fn stored(state: &State<'_, '_>, id: InodeId, inode: &Inode, kind: AclKind) -> R
     }
     let key = keys::xattr(id, kind.xattr_name().as_bytes());
     let (_, Opaque(value)) = read::latest(state.view(), &key)?
-        .ok_or_else(|| corrupt(format!("inode {id} says that it has {} and has not", kind.xattr_name())))?;
+        .ok_or_else(|| corrupt(format!(
+            "inode {id} is marked as having {}, but the attribute is missing",
+            kind.xattr_name())))?;
     let acl = PosixAcl::from_xattr(&value)
         .map_err(|error| corrupt(format!("{} of inode {id}: {error}", kind.xattr_name())))?;
     Ok(acl)
@@ -116,7 +118,7 @@ fn keep(
             inode.xattr_list_bytes = inode
                 .xattr_list_bytes
                 .checked_sub(listed_bytes(name))
-                .ok_or_else(|| corrupt(format!("inode {id} has more extended attributes than it counts")))?;
+                .ok_or_else(|| corrupt(format!("inode {id} has more extended attributes than it records")))?;
         }
         (false, false) | (true, true) => {}
     }

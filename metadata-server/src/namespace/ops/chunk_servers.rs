@@ -45,7 +45,7 @@ fn node_of(state: &mut State<'_, '_>, new: &Registration) -> Result<(ChunkNodeId
     if let Some(Number(number)) = read::plain(state.view(), &key)? {
         let node = ChunkNodeId(narrow(number)?);
         let known = read::plain::<ChunkNode>(state.view(), &keys::chunk_node(node))?
-            .ok_or_else(|| corrupt(format!("chunk server {node} has an incarnation and no record")))?;
+            .ok_or_else(|| corrupt(format!("chunk server {node} has an incarnation but no record")))?;
         return Ok((node, Some(known)));
     }
     let number = state.next(Counter::LastChunkNode, 0)?;
@@ -64,7 +64,7 @@ fn register_disk(
         Some(Number(number)) => {
             let id = DiskId(narrow(number)?);
             let known = read::plain::<Disk>(state.view(), &keys::disk(id))?
-                .ok_or_else(|| corrupt(format!("disk {id} has a UUID and no record")))?;
+                .ok_or_else(|| corrupt(format!("disk {id} has a UUID but no record")))?;
             if known.node != node {
                 take_from(state, known.node, id)?;
             }
@@ -84,12 +84,12 @@ fn register_disk(
 fn take_from(state: &mut State<'_, '_>, node: ChunkNodeId, disk: DiskId) -> Result<(), StorageError> {
     let key = keys::chunk_node(node);
     let mut record = read::plain::<ChunkNode>(state.view(), &key)?
-        .ok_or_else(|| corrupt(format!("disk {disk} is of chunk server {node}, which has no record")))?;
+        .ok_or_else(|| corrupt(format!("disk {disk} belongs to chunk server {node}, which has no record")))?;
     record.disks.retain(|listed| *listed != disk);
     state.put(key, &record);
     Ok(())
 }
 
 fn narrow(number: u64) -> Result<u32, StorageError> {
-    u32::try_from(number).map_err(|_| corrupt(format!("number {number} is beyond 32 bits")))
+    u32::try_from(number).map_err(|_| corrupt(format!("number {number} does not fit into 32 bits")))
 }

@@ -52,7 +52,7 @@ pub(super) fn remove(
     directory
         .directory_fields()
         .removed(entry.kind, state.time)
-        .ok_or_else(|| corrupt(format!("directory {parent} has fewer entries or subdirectories than it counts")))?;
+        .ok_or_else(|| corrupt(format!("the entry or subdirectory count of directory {parent} is inconsistent")))?;
     state.put_inode(parent, &directory);
     Ok(())
 }

@@ -140,7 +140,7 @@ fn count(state: &mut State<'_, '_>, key: Vec<u8>, fewer: usize, more: usize) -> 
     let before = read::plain::<Number>(state.view(), &key)?.map_or(0, |count| count.0);
     let after = (before + more as u64)
         .checked_sub(fewer as u64)
-        .ok_or_else(|| corrupt(format!("locks are counted below zero at {key:02x?}")))?;
+        .ok_or_else(|| corrupt(format!("the lock counter at {key:02x?} would become negative")))?;
     if after == 0 {
         state.delete(key);
     } else {

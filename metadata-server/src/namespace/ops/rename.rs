@@ -162,7 +162,9 @@ fn settle(
     inode.ctime = state.changed_at(inode.ctime);
     if inode.is_directory() {
         if inode.parent != old_parent {
-            return Err(corrupt(format!("directory {} is not in its parent", entry.inode)));
+            return Err(corrupt(format!(
+                "the recorded parent of directory {} is not the directory that contains it",
+                entry.inode)));
         }
         inode.parent = new_parent;
     }

@@ -61,13 +61,15 @@ pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[Ses
     let mut inode = read::named_inode(state.view(), id)?;
     if inode.is_directory() {
         if inode.size != 0 || inode.links != 2 {
-            return Err(corrupt(format!("directory {id} is removed and not empty")));
+            return Err(corrupt(format!("directory {id} is being removed but is not empty")));
         }
 
         folder_replicas::forget(state, id)?;
         return removal::remove_inode(state, id, inode);
     }
-    inode.links = inode.links.checked_sub(1).ok_or_else(|| corrupt(format!("inode {id} has a name and no links")))?;
+    inode.links = inode.links.checked_sub(1).ok_or_else(|| corrupt(format!(
+        "inode {id} has a directory entry, but its link count is zero"
+    )))?;
     inode.ctime = state.changed_at(inode.ctime);
     if inode.links == 0 {
         if inode.is_file() {

@@ -83,7 +83,7 @@ pub(super) fn take(
     inode.xattr_list_bytes = inode
         .xattr_list_bytes
         .checked_sub(listed_bytes(name))
-        .ok_or_else(|| corrupt(format!("inode {id} has more extended attributes than it counts")))?;
+        .ok_or_else(|| corrupt(format!("inode {id} has more extended attributes than it records")))?;
     state.delete(keys::xattr(id, name));
     Ok(true)
 }

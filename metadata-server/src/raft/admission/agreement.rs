@@ -63,9 +63,10 @@ fn contradiction(here: &Here, leader: VoteRecord, previous: Position) -> Option<
     let own = here.at.filter(|own| committed && leads && own.term != previous.term)?;
     let Position { term, index } = previous;
     Some(format!(
-        "entry {index} is committed here with term {}, and the leader of term {} has one of term {term} in its place: \
-         two groups have formed, perhaps because servers were wiped and started again under their old numbers. This \
-         server stops and keeps its data. Find out which group has what you need before you replace any server",
+        "entry {index} is committed on this server with term {}, but the leader of term {} has an entry of term \
+         {term} at that index. Two separate groups have formed, possibly because servers were wiped and restarted \
+         with their old IDs. This server stops and keeps its data. Find out which group has the data that you need \
+         before you replace any server",
         own.term, leader.term
     ))
 }

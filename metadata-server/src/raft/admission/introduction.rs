@@ -86,7 +86,7 @@ impl Introduction {
             };
             let own = self.raft.member();
             if !voters.contains(&own.node.0) {
-                return self.refuse(gate, "another server has taken its place".into());
+                return self.refuse(gate, "another server has replaced it".into());
             }
             match judge(own.node.0, &voters, &answers.iter().map(|(node, said)| (*node, answer(said))).collect()) {
                 Verdict::Admitted => {
@@ -95,13 +95,14 @@ impl Introduction {
                     }
                     return gate.open();
                 }
-                Verdict::Refused(by) => return self.refuse(gate, format!("{} remembers it", name(&answers, by))),
+                Verdict::Refused(by) => return self.refuse(gate, format!("{} has a record of it", name(&answers, by))),
                 Verdict::Waits(silent) if logged.elapsed() >= TELL_INTERVAL => {
                     logged = Instant::now();
                     tracing::warn!(
                         servers = ?silent,
-                        "this server has an empty data folder and takes no part before these metadata servers (by \
-                         number) have said, in the release that runs here, that it never did. If they are lost: {}",
+                        "this server has an empty data directory, so it will not join the group until the listed \
+                         metadata servers (by ID) run the same release and confirm that it has never participated. \
+                         If those servers are lost: {}",
                         self.remedy()
                     );
                 }
@@ -126,7 +127,7 @@ impl Introduction {
                 let votes = said.members.members.voters.iter().any(|voters| voters.contains(&own.node.0));
                 if said.known.contains(&own) || votes {
                     if !gate.is_open() {
-                        self.refuse(gate, format!("{} remembers it", said.member.name));
+                        self.refuse(gate, format!("{} has a record of it", said.member.name));
                     }
                     return;
                 }
@@ -156,7 +157,8 @@ impl Introduction {
             if let Some(said) = ahead {
                 gate.refuse_at_once();
                 let why = format!(
-                    "its data folder is an older copy: the log ends at entry {}, and {} remembers that it went up to {}",
+                    "its data directory is an older copy: the log ends at entry {}, but {} has recorded that it \
+                     reached entry {}",
                     last.unwrap_or(0),
                     said.member.name,
                     said.held.unwrap_or(0)
@@ -166,7 +168,8 @@ impl Introduction {
             match asked {
                 Ok(0) => return,
                 Ok(_) => {}
-                Err(error) => return tracing::warn!(error, "another metadata server does not accept this one"),
+                Err(error) => return tracing::warn!(
+                    error, "another metadata server does not accept this one"),
             }
             tokio::time::sleep(PAUSE * 5).await;
         }
@@ -243,7 +246,7 @@ impl Introduction {
             Ok((RaftReply::Acquaintance(said), _)) => Ok(Some(*said)),
             Err(TransportError::TooOld { .. }) => Ok(self.ask_older(address).await),
             Err(TransportError::Refused { error: ServiceError::Forbidden { reason }, .. }) => {
-                Err(format!("{address} says: {reason}"))
+                Err(format!("{address} responded: {reason}"))
             }
             Ok(_) | Err(_) => Ok(None),
         }
@@ -261,15 +264,15 @@ impl Introduction {
 
     fn refuse(&self, gate: &Gate, why: String) {
         if gate.refuse() {
-            self.fail(&format!("it has taken part in the group, and its data folder is empty ({why})"));
+            self.fail(&format!("it has participated in the group before, but its data directory is empty ({why})"));
         }
     }
 
     fn fail(&self, why: &str) {
         let MetadataMember { node, name, .. } = self.raft.member();
         let reason = format!(
-            "{name} cannot come back as metadata server {node}: {why}. What it had promised to the others is lost, so \
-             its number is never used again. {}",
+            "{name} cannot rejoin as metadata server {node}: {why}. It has lost votes or log entries that the other \
+             servers rely on, so its ID can never be used again. {}",
             self.remedy()
         );
         tracing::error!("{reason}");
@@ -281,8 +284,9 @@ impl Introduction {
     fn remedy(&self) -> String {
         let MetadataMember { name, address, .. } = self.raft.member();
         format!(
-            "Replace it: `cairnctl node replace --config admin.toml --lost {name} --new {name}={address}` gives it a new \
-             number and says what to run (a cluster of `cairnctl dev`: `cairnctl dev replace --data DIR {name}`)"
+            "Replace this server with `cairnctl node replace --config admin.toml --lost {name} --new \
+             {name}={address}`, which assigns it a new ID and prints the commands to run (for a `cairnctl dev` \
+             cluster, use `cairnctl dev replace --data DIR {name}`)"
         )
     }
 }

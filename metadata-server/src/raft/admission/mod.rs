@@ -78,10 +78,12 @@ impl Gate {
                 *state = State::Open;
                 return Ok(());
             }
-            State::Shut(_) => "it has an empty past, and finds out first whether it had another one",
-            State::Refused => "it has lost what it promised, and must be replaced (`cairnctl node replace`)",
+            State::Shut(_) => "it has no Raft state and is still checking whether it has participated before",
+            State::Refused => "it has lost votes or log entries and must be replaced with `cairnctl node replace`",
         };
-        Err(ServiceError::Unavailable { reason: format!("this metadata server takes no part: {reason}") })
+        Err(ServiceError::Unavailable { reason: format!(
+            "this metadata server is not participating in the group: {reason}"
+        ) })
     }
 
     /// Returns whether this server is permanently excluded from the group.

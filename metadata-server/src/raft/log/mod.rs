@@ -87,7 +87,7 @@ impl RaftLog {
     async fn run(&self, operation: impl FnOnce(Done) -> Operation) -> io::Result<()> {
         let (done, finished) = oneshot::channel();
         self.writer.submit(operation(done))?;
-        finished.await.map_err(|_| io::Error::other("the thread that writes the raft log has ended"))?
+        finished.await.map_err(|_| io::Error::other("the raft log's writer thread has exited"))?
     }
 }
 
@@ -137,7 +137,9 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             for entry in &entries {
                 if entry.index() != tail.next() {
                     let (index, next) = (entry.index(), tail.next());
-                    return Err(io::Error::other(format!("raft log: entry {index} is appended where {next} is next")));
+                    return Err(io::Error::other(format!(
+                        "raft log: cannot append entry {index}, because the next index is {next}"
+                    )));
                 }
                 tail.push(entry.clone());
             }
@@ -172,7 +174,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         {
             let limit = limit();
             return Err(io::Error::other(format!(
-                "raft log: purging up to {} would lose entries that the state machine has on stable storage only up to {limit}",
+                "raft log: purging up to entry {} would lose data, because the state machine is durable only up to \
+                 entry {limit}",
                 upto.index
             )));
         }
@@ -192,8 +195,9 @@ fn open_database(folder: &Path) -> io::Result<DB> {
         opened => return opened.map_err(io::Error::other),
     };
     let Some(cut) = torn_tail::cut(folder)? else { return Err(io::Error::other(error)) };
-    tracing::warn!(file = %cut.file.display(), length = cut.length, bytes = cut.bytes, %error,
-        "the last write was torn by a loss of power, and is dropped: it was never acknowledged");
+    tracing::warn!(
+        file = %cut.file.display(), length = cut.length, bytes = cut.bytes, %error,
+        "discarding the last write to the raft log, which was torn by a power failure and was never acknowledged");
     DB::open(&options(), folder).map_err(io::Error::other)
 }
 

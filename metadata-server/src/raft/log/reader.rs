@@ -109,7 +109,7 @@ fn scan(db: &DB, start: u64, end: u64, mut visit: impl FnMut(Entry) -> io::Resul
     while let Some((key, value)) = iterator.item() {
         let entry: Entry = record::decode(key, value)?;
         if entry.index() != record::entry_index(key)? {
-            return Err(record::corrupt(key, "holds another entry"));
+            return Err(record::corrupt(key, "contains an entry with a different index"));
         }
         if !visit(entry)? {
             return Ok(());
@@ -127,7 +127,7 @@ fn check_contiguous(entries: &[Entry]) -> io::Result<()> {
 }
 
 fn hole(before: u64, after: u64) -> io::Error {
-    let reason = format!("raft log: entry {after} follows entry {before}, those between are missing");
+    let reason = format!("raft log: entry {after} follows entry {before}; the entries between them are missing");
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 

@@ -41,7 +41,7 @@ pub(super) fn entry_index(key: &[u8]) -> io::Result<u64> {
         Some((&ENTRY_TABLE, index)) if index.len() == 8 => {
             Ok(index.iter().fold(0, |index, byte| index << 8 | u64::from(*byte)))
         }
-        _ => Err(corrupt(key, "is no key of an entry")),
+        _ => Err(corrupt(key, "is not a valid entry key")),
     }
 }
 
@@ -66,13 +66,13 @@ fn seal<T: Serialize>(key: &[u8], value: &T) -> io::Result<Vec<u8>> {
 
 fn unseal<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> io::Result<T> {
     let Some((head, body)) = value.split_at_checked(HEAD_BYTES) else {
-        return Err(corrupt(key, "is cut short"));
+        return Err(corrupt(key, "is truncated"));
     };
     if head[0] != VERSION {
-        return Err(corrupt(key, "has a version that this program does not know"));
+        return Err(corrupt(key, "has a format version that this program does not support"));
     }
     if head[1..] != checksum(key, body) {
-        return Err(corrupt(key, "does not fit its checksum"));
+        return Err(corrupt(key, "does not match its checksum"));
     }
     codec::decode(body).map_err(|error| corrupt(key, &error.to_string()))
 }

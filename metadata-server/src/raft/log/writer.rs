@@ -57,7 +57,7 @@ impl Writer {
     }
 
     pub(super) fn submit(&self, operation: Operation) -> io::Result<()> {
-        let gone = || io::Error::other("the thread that writes the raft log has ended");
+        let gone = || io::Error::other("the raft log's writer thread has exited");
         self.queue.as_ref().ok_or_else(gone)?.send(operation).map_err(|_| gone())
     }
 }
@@ -125,7 +125,7 @@ impl Thread {
         let Batch { writes, appended, waiting, written, .. } = batch;
         let result = result.and_then(|()| self.commit(writes, appended));
         if let Err(error) = &result {
-            tracing::error!(%error, folder = %self.shared.folder.display(), "the raft log cannot be written");
+            tracing::error!(%error, folder = %self.shared.folder.display(), "cannot write the raft log");
             self.failed.get_or_insert_with(|| error.to_string());
         } else if let Some(written) = written {
             self.shared.tail.write().set_written(written);
@@ -144,7 +144,7 @@ impl Thread {
             return Ok(());
         }
         if let Some(failure) = &self.failed {
-            return Err(io::Error::other(format!("an earlier write of the raft log failed: {failure}")));
+            return Err(io::Error::other(format!("an earlier write to the raft log failed: {failure}")));
         }
         let mut options = WriteOptions::default();
         options.set_sync(true);

@@ -20,7 +20,7 @@ pub use self::stored::{AppliedRecord, Content, EntryRecord, Members, MembersAt, 
 
 /// The error for a record that no Cairn server would write.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a raft record makes no sense: {0}")]
+#[error("invalid raft record: {0}")]
 pub struct Senseless(pub(super) String);
 
 /// An openraft type that has a corresponding record type.

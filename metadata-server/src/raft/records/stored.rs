@@ -117,7 +117,7 @@ impl Recorded for Vote {
 
     fn restore(record: VoteRecord) -> Result<Self, Senseless> {
         let VoteRecord { term, candidate, elected } = record;
-        let voted_for = candidate.ok_or_else(|| Senseless(format!("a vote of term {term} for nobody")))?;
+        let voted_for = candidate.ok_or_else(|| Senseless(format!("the vote of term {term} has no candidate")))?;
         Ok(Self { leader_id: LeaderId { term, voted_for }, committed: elected })
     }
 }

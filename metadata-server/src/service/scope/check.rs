@@ -60,7 +60,7 @@ impl<'c> Check<'c> {
     }
 
     pub(super) fn demand_writable(&self) -> Result<(), Refusal> {
-        self.demand(!self.grant.read_only, "may only read")
+        self.demand(!self.grant.read_only, "allows only read access")
     }
 
     /// Rejects the request unless the grant allows this use of the inode, or the inode is absent. Returns the
@@ -75,7 +75,9 @@ impl<'c> Check<'c> {
         match self.facts(*inode)? {
             Some(facts) if facts.allow(&self.grant, need) => return Ok(Some(facts.attributes)),
             Some(_) => {
-                return Err(Refusal::Forbidden(format!("this certificate does not open inode {inode} for that")));
+                return Err(Refusal::Forbidden(format!(
+                    "this certificate does not authorize this operation on inode {inode}"
+                )));
             }
             None if self.hides_absent => *inode = NO_INODE,
             None => self.absent.push(*inode),

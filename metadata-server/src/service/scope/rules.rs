@@ -103,7 +103,7 @@ impl Check<'_> {
                 self.demand_writable()?;
                 if let Some(attributes) = self.require(inode, need_to_change(changes))? {
                     *changes = limit_changes(&self.grant, &attributes, *changes).map_err(|id| {
-                        Refusal::Forbidden(format!("this certificate does not speak for user or group {id}"))
+                        Refusal::Forbidden(format!("this certificate is not authorized to act as user or group {id}"))
                     })?;
                 }
                 Ok(())
@@ -146,14 +146,16 @@ impl Check<'_> {
             // them.
             Mutation::ReserveInodes { .. } => {
                 self.demand_writable()?;
-                self.demand(self.grant.users == Grant::ALL.users, "is for some users only and cannot delay changes")
+                self.demand(self.grant.users == Grant::ALL.users,
+                    "is restricted to certain users and cannot use directory delegations"
+                )
             }
             Mutation::Batch { operations } => self.batch(operations),
         }
     }
 
     fn demand_own(&self, session: SessionId) -> Result<(), Refusal> {
-        self.demand(session == self.session, "cannot ask about another session")
+        self.demand(session == self.session, "cannot query another session")
     }
 
     fn change(&mut self, inode: &mut InodeId, need: Need) -> Result<(), Refusal> {
@@ -190,7 +192,7 @@ impl Check<'_> {
         self.demand_writable()?;
         match node {
             NewNode::CharDevice(_) | NewNode::BlockDevice(_) => {
-                self.demand(self.grant.has_root(), "has no rights of root and cannot create devices")?;
+                self.demand(self.grant.has_root(), "has no root privileges and cannot create device files")?;
             }
             NewNode::File | NewNode::Directory | NewNode::Symlink(_) | NewNode::Fifo | NewNode::Socket => {}
         }

@@ -425,7 +425,7 @@ async fn a_group_that_knows_nothing_of_blocks_that_are_there_serves_nobody() {
     let leader = cluster.address(cluster.leader().await);
     let refused = |answer: Option<ServiceError>| {
         let error = answer.expect("refused").to_string();
-        assert!(error.contains("c1 has blocks") && error.contains("data folders"), "{error}");
+        assert!(error.contains("c1 has blocks") && error.contains("data directories"), "{error}");
     };
     let report = ChunkControlRequest::Heartbeat(heartbeat);
     refused(first.client.ask::<_, ChunkControlReply>(leader, Service::ChunkControl, &report).await.err());
@@ -454,7 +454,7 @@ async fn one_identity_is_one_server_that_can_be_reached() {
         assert!(error.contains(words), "{error}");
     };
     // A copy of the machine; a second machine with a copy of the certificate only.
-    refused(ChunkServer::try_start(&cluster, "c1", anywhere, was.incarnation).await, "same data folder");
+    refused(ChunkServer::try_start(&cluster, "c1", anywhere, was.incarnation).await, "same data directory");
     refused(ChunkServer::try_start(&cluster, "c1", anywhere, Incarnation::random()).await, "stop that one first");
     let closed = std::net::UdpSocket::bind(anywhere).unwrap().local_addr().unwrap();
     let nowhere = Registration { address: closed, name: "c2".into(), ..was.clone() };
@@ -476,7 +476,7 @@ async fn a_copy_does_not_take_the_place_of_a_server_that_is_away() {
     let leader = cluster.leader().await;
     cluster.stop_node(leader).await;
     let refused = ChunkServer::try_start(&cluster, "c1", anywhere, was.incarnation).await.err().expect("refused");
-    assert!(refused.to_string().contains("same data folder"), "{refused}");
+    assert!(refused.to_string().contains("same data directory"), "{refused}");
     let back = ChunkServer::try_start(&cluster, "c1", was.address, was.incarnation).await.unwrap();
     assert_eq!(back.node, node);
     cluster.stop().await;

@@ -248,9 +248,9 @@ impl DiskSlot {
         }
         let failure = match &*self.state.read() {
             SlotState::Failed { reason, .. } => reason.clone(),
-            _ =>
-                "the disk's index is being rebuilt, which takes a long time; the disk serves requests \
-                 afterwards".to_owned(),
+            _ => "the disk's index is being rebuilt, which takes a long time; the disk serves requests \
+                 afterwards"
+                .to_owned(),
         };
         StoreReport {
             capacity_bytes: self.capacity_bytes,

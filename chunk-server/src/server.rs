@@ -133,10 +133,9 @@ impl ChunkServer {
                 return Err("no disk is usable: every disk has failed or is still being opened".to_owned());
             }
             if !*registered.borrow() {
-                return Err(
-                    "this server is not registered: no metadata leader responds, or the leader refuses this \
-                     server".to_owned()
-                );
+                return Err("this server is not registered: no metadata leader responds, or the leader refuses this \
+                     server"
+                    .to_owned());
             }
             Ok(())
         }

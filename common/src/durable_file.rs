@@ -191,8 +191,12 @@ pub fn create_private_folder(path: &Path) -> Result<(), DurableFileError> {
     }
     match std::fs::set_permissions(path, Permissions::from_mode(0o700)) {
         Err(error) if existed => {
-            tracing::warn!("all users can access {}, and changing its mode \
-                            failed: {error}; run: chmod 700 {}", path.display(), ShellPath(path));
+            tracing::warn!(
+                "all users can access {}, and changing its mode \
+                            failed: {error}; run: chmod 700 {}",
+                path.display(),
+                ShellPath(path)
+            );
             Ok(())
         }
         changed => changed.map_err(failed("set the mode of", path)),

@@ -111,8 +111,12 @@ impl Probe {
     pub(crate) async fn answers(&self, patience: Duration) -> bool {
         let answered = tokio::time::timeout(patience, (self.ask)()).await.is_ok();
         if !answered && !self.disks.iter().any(DiskWait::goes_on) {
-            tracing::error!(part = self.name, ?patience, "a part of this process does not respond: it hangs, or the \
-                 machine is overloaded");
+            tracing::error!(
+                part = self.name,
+                ?patience,
+                "a part of this process does not respond: it hangs, or the \
+                 machine is overloaded"
+            );
             return false;
         }
         true

@@ -365,7 +365,8 @@ pub(crate) fn reason(error: &TransportError) -> String {
         TransportError::TooOld { .. } => error.to_string(),
         TransportError::Refused { error: ServiceError::NotLeader { leader: None }, .. } => {
             "is running, but the group has no leader, because no majority of the metadata servers is up and \
-             connected".to_owned()
+             connected"
+                .to_owned()
         }
         TransportError::Refused { error: ServiceError::NotLeader { leader: Some(leader) }, .. } => {
             format!("is running, and reports that {leader} is the leader")
@@ -442,8 +443,7 @@ mod tests {
     async fn without_a_leader_every_server_is_named() {
         let client = client(vec![(2, Err(ServiceError::NotLeader { leader: None }))]);
         let error = client.status(Duration::from_millis(50)).await.unwrap_err().to_string();
-        for part in
-            ["127.0.0.1:1: no response", "127.0.0.1:2: is running, but", "127.0.0.1:3: no response", "majority"]
+        for part in ["127.0.0.1:1: no response", "127.0.0.1:2: is running, but", "127.0.0.1:3: no response", "majority"]
         {
             assert!(error.contains(part), "{part} is missing in: {error}");
         }

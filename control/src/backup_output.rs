@@ -83,7 +83,10 @@ impl BackupOutput {
     pub(crate) fn publish(&self) -> Result<(), ControlError> {
         let Some(path) = &self.path else { return Ok(()) };
         let Some(partial) = self.own_partial() else {
-            return Err(ControlError::unusable(path, "another backup is being written to it: specify a different file"));
+            return Err(ControlError::unusable(
+                path,
+                "another backup is being written to it: specify a different file",
+            ));
         };
         check_absent(path)?;
         Ok(durable_file::rename(&partial, path)?)
@@ -104,8 +107,11 @@ impl BackupOutput {
 /// Fails if the path exists, because the existing file may be the only good backup.
 fn check_absent(path: &Path) -> Result<(), ControlError> {
     match path.symlink_metadata() {
-        Ok(_) => Err(ControlError::unusable(path, "it already exists, and a backup never overwrites a file: specify a \
-            new file name")),
+        Ok(_) => Err(ControlError::unusable(
+            path,
+            "it already exists, and a backup never overwrites a file: specify a \
+            new file name",
+        )),
         Err(_) => Ok(()),
     }
 }

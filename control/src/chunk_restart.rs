@@ -39,8 +39,11 @@ impl ChunkUnit {
         let instance = file.file_stem().filter(|_| file.parent().is_some_and(units::are_used_for));
         let name = instance.map(|instance| format!("cairn-chunk@{}", instance.to_string_lossy()));
         if options.force && name.is_none() {
-            return Err(ControlError::unusable(file, "this server is not run by a systemd unit, so --force would have \
-                no effect"));
+            return Err(ControlError::unusable(
+                file,
+                "this server is not run by a systemd unit, so --force would have \
+                no effect",
+            ));
         }
         let restarts = name.is_some() && !options.no_start;
         Ok(Self { name, restarts, is_forced: options.force, marker: file.with_extension("restart") })

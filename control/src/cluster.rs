@@ -198,8 +198,10 @@ fn joining(dir: &Path) -> Result<(), ControlError> {
         certificate.display(),
         key.display()
     ));
-    output::line("\n[joining]\ncertificate = \"joining.pem\"\nkey = \"joining.key\"\n\nThen restart the servers one at \
-        a time.");
+    output::line(
+        "\n[joining]\ncertificate = \"joining.pem\"\nkey = \"joining.key\"\n\nThen restart the servers one at \
+        a time.",
+    );
     Ok(())
 }
 

@@ -89,8 +89,11 @@ fn decide(machine: &Machine, replicas: u8) -> Result<(Vec<NewFile>, Setup), Cont
 async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), ControlError> {
     let programs = installation::install(machine, pending)?;
     let (config, authority) = (machine.file(&machine.name(Role::Admin)?, "toml"), machine.folder().join(AUTHORITY));
-    output::line(format!("The key of the cluster's certificate authority is in {}. Move it to a safe place off this \
-        machine.", authority.display()));
+    output::line(format!(
+        "The key of the cluster's certificate authority is in {}. Move it to a safe place off this \
+        machine.",
+        authority.display()
+    ));
     if let Some(own) = pending.plan().metadata.iter().find(|own| own.ip().is_loopback()) {
         output::line(format!("{} is a loopback address, so other machines cannot join this cluster.", own.ip()));
     }

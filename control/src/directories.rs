@@ -67,8 +67,11 @@ pub(crate) fn is_unused(directory: &Path) -> Result<bool, ControlError> {
 pub(crate) fn check_unused(directory: &Path) -> Result<(), ControlError> {
     match is_unused(directory)? {
         true => Ok(()),
-        false => Err(ControlError::unusable(directory, "it is not empty: specify a new directory, or move its contents \
-            elsewhere")),
+        false => Err(ControlError::unusable(
+            directory,
+            "it is not empty: specify a new directory, or move its contents \
+            elsewhere",
+        )),
     }
 }
 

@@ -116,8 +116,10 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
     match command {
         DiskCommand::Drain { target, disks, wait } => {
             if empty(&target.client()?, of(disks), *wait).await? {
-                output::line("you can now remove each drained disk by running `cairnctl disk remove DIR` on its \
-                    machine");
+                output::line(
+                    "you can now remove each drained disk by running `cairnctl disk remove DIR` on its \
+                    machine",
+                );
             }
             Ok(())
         }
@@ -134,8 +136,12 @@ fn shared_domains(status: &ClusterStatus, names: &[String]) -> Option<String> {
     };
     let now = domains(&mut status.chunk.iter()).min(status.replicas.into());
     let then = domains(&mut status.chunk.iter().filter(|server| !names.contains(&server.name)));
-    (then < now).then(|| format!("note: only {then} failure domains remain, so some replicas of a block will share a \
-        failure domain"))
+    (then < now).then(|| {
+        format!(
+            "note: only {then} failure domains remain, so some replicas of a block will share a \
+        failure domain"
+        )
+    })
 }
 
 fn servers(names: &[String]) -> Vec<Weighed> {
@@ -157,8 +163,10 @@ async fn empty(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Result<bo
         wait(client, &of).await?;
         output::line(format!("drained: {}", named(&of)));
     } else {
-        output::line("the data is moving to other disks; `cairnctl status` shows the progress, and `--wait` waits \
-            until it has moved");
+        output::line(
+            "the data is moving to other disks; `cairnctl status` shows the progress, and `--wait` waits \
+            until it has moved",
+        );
     }
     Ok(waits)
 }

@@ -106,8 +106,10 @@ pub(crate) enum ControlError {
         path: PathBuf,
     },
     /// A server's response does not match the request.
-    #[error("cannot {what}: the leader sent an unexpected response; check that cairnctl and the servers have the same \
-        version")]
+    #[error(
+        "cannot {what}: the leader sent an unexpected response; check that cairnctl and the servers have the same \
+        version"
+    )]
     UnexpectedAnswer {
         /// A description of the request.
         what: &'static str,
@@ -127,8 +129,10 @@ pub(crate) enum ControlError {
         source: io::Error,
     },
     /// No free ports were found.
-    #[error("cannot find {wanted} free ports on {host} between {low} and {high}: stop programs that use these ports \
-        and try again")]
+    #[error(
+        "cannot find {wanted} free ports on {host} between {low} and {high}: stop programs that use these ports \
+        and try again"
+    )]
     NoPorts {
         /// The IP address whose ports were searched.
         host: IpAddr,
@@ -169,8 +173,10 @@ pub(crate) enum ControlError {
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n\n"))]
     NotReady(Vec<Failure>),
     /// A process did not exit after SIGKILL.
-    #[error("{name} (pid {pid}) has not exited after SIGKILL, because it is blocked in the kernel. See \
-        /proc/{pid}/stack.")]
+    #[error(
+        "{name} (pid {pid}) has not exited after SIGKILL, because it is blocked in the kernel. See \
+        /proc/{pid}/stack."
+    )]
     Unkillable {
         /// The server.
         name: String,
@@ -237,8 +243,10 @@ pub(crate) enum ControlError {
         what: &'static str,
     },
     /// The leader responded with the wrong type of message.
-    #[error("the leader {address} sent an unexpected response when asked to {what}: it runs a different version than \
-        this cairnctl")]
+    #[error(
+        "the leader {address} sent an unexpected response when asked to {what}: it runs a different version than \
+        this cairnctl"
+    )]
     WrongAnswer {
         /// The leader.
         address: SocketAddr,
@@ -268,8 +276,10 @@ pub(crate) enum ControlError {
         name: String,
     },
     /// The drain that the command was waiting for has been canceled.
-    #[error("{name} is no longer being drained: the drain was canceled with `cairnctl node undrain`, or the server or \
-        disk was removed")]
+    #[error(
+        "{name} is no longer being drained: the drain was canceled with `cairnctl node undrain`, or the server or \
+        disk was removed"
+    )]
     NotDrained {
         /// The server.
         name: String,

@@ -64,8 +64,11 @@ impl Report {
         text.push_str(&format!(", the newest is {}", self.newest));
         for server in &self.older {
             text.push_str(&match server.newest {
-                Some(newest) => format!("\n  {} supports only level {newest}: update it to a newer \
-                    release", server.name),
+                Some(newest) => format!(
+                    "\n  {} supports only level {newest}: update it to a newer \
+                    release",
+                    server.name
+                ),
                 None => format!("\n  {} does not respond: start or replace it", server.name),
             });
         }

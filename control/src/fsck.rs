@@ -131,8 +131,11 @@ impl fmt::Display for Findings {
                 writeln!(f, "{} blocks have too few replicas and are being repaired", self.under_replicated)
             }
             (true, _) => writeln!(f, "every file has all replicas of its data"),
-            (false, true) => writeln!(f, "repair is in progress: follow it with `cairnctl status`, then run this check \
-                again"),
+            (false, true) => writeln!(
+                f,
+                "repair is in progress: follow it with `cairnctl status`, then run this check \
+                again"
+            ),
             (false, false) => writeln!(f, "run this command with --repair to restore the missing and damaged replicas"),
         }
     }
@@ -227,8 +230,14 @@ async fn paths(client: &AdminClient, files: &BTreeSet<InodeId>) -> Result<Vec<St
         }
     }
     let unnamed = wanted.iter().filter(|inode| !found.contains_key(inode));
-    let unnamed: Vec<String> = unnamed.map(|inode| format!("inode {inode}, which no longer has a directory \
-        entry")).collect();
+    let unnamed: Vec<String> = unnamed
+        .map(|inode| {
+            format!(
+                "inode {inode}, which no longer has a directory \
+        entry"
+            )
+        })
+        .collect();
     Ok(found.into_values().flatten().chain(unnamed).collect())
 }
 

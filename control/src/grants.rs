@@ -114,8 +114,11 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             arguments.check.check(&client, Role::Mount, &arguments.certificate).await?;
             client.tell("change the grant", &message).await?;
             let (name, folder) = (&arguments.certificate, arguments.folder.display().to_string());
-            output::line(format!("{name} now authorizes access to {}; its clients will start new \
-                sessions", Printable(&folder)));
+            output::line(format!(
+                "{name} now authorizes access to {}; its clients will start new \
+                sessions",
+                Printable(&folder)
+            ));
             Ok(())
         }
         GrantCommand::Remove { target, certificate, check } => {
@@ -142,8 +145,11 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
 /// Parses `FIRST-LAST`.
 fn parse_users(text: &str) -> Result<(u32, u32), String> {
     let parsed = text.split_once('-').and_then(|(first, last)| Some((first.parse().ok()?, last.parse().ok()?)));
-    parsed.filter(|(first, last)| first <= last).ok_or_else(|| "expected a range of user IDs, such as \
-        1000-1999".to_owned())
+    parsed.filter(|(first, last)| first <= last).ok_or_else(|| {
+        "expected a range of user IDs, such as \
+        1000-1999"
+            .to_owned()
+    })
 }
 
 #[cfg(test)]

@@ -170,8 +170,10 @@ fn files_of(
         let trusted = AuthorityPin::all_in(&durable_file::read(&authorities).unwrap_or_default());
         if AuthorityPin::all_in(joined.authorities.as_bytes()).iter().any(|authority| !trusted.contains(authority)) {
             let file = authorities.display();
-            output::line(format!("{file} is missing one of the cluster's CA certificates: copy the current file from a \
-                server"));
+            output::line(format!(
+                "{file} is missing one of the cluster's CA certificates: copy the current file from a \
+                server"
+            ));
         }
     } else {
         files.push(NewFile::public(&config.identity.ca, &joined.authorities));

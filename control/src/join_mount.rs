@@ -55,7 +55,8 @@ impl MountOptions {
             return Ok(());
         }
         let reason = "the token is not for a client: omit the option, or use a token created with `--for \
-            mount`".to_owned();
+            mount`"
+            .to_owned();
         Err(ControlError::NoEffect { option: "--mount", reason })
     }
 
@@ -84,8 +85,10 @@ impl MountOptions {
             Some(kept) if kept == mount.environment() => {}
             Some(_) => {
                 let file = file.display();
-                let reason = format!("the existing file {file} has different settings: omit the option, or move the \
-                    file elsewhere");
+                let reason = format!(
+                    "the existing file {file} has different settings: omit the option, or move the \
+                    file elsewhere"
+                );
                 return Err(ControlError::NoEffect { option: "--mount", reason });
             }
         }
@@ -152,8 +155,11 @@ fn check_point(point: &Path, others: &[(PathBuf, String)]) -> Result<(), Control
     if let Some((file, _)) =
         others.iter().find(|(_, text)| text.lines().any(|line| lines.iter().any(|own| own == line)))
     {
-        let reason = format!("it is already the mount point in {}: specify a different directory with \
-            --mount", file.display());
+        let reason = format!(
+            "it is already the mount point in {}: specify a different directory with \
+            --mount",
+            file.display()
+        );
         return Err(ControlError::unusable(point, reason));
     }
     if point.parent().is_none() || point.metadata().is_ok_and(|found| !found.is_dir()) {

@@ -176,10 +176,18 @@ impl fmt::Display for Leases {
                 (None, true) => write!(f, "no session holds a lease")?,
                 (None, false) => write!(f, "shared by sessions {}", list(&inode.shared))?,
             }
-            let more =
-                [(inode.pinned, ", pinned by a mutation in \
-                    progress"), (inode.contended, ", contended: leases are temporarily not \
-                    issued")];
+            let more = [
+                (
+                    inode.pinned,
+                    ", pinned by a mutation in \
+                    progress",
+                ),
+                (
+                    inode.contended,
+                    ", contended: leases are temporarily not \
+                    issued",
+                ),
+            ];
             more.into_iter().filter(|(is, _)| *is).try_for_each(|(_, text)| f.write_str(text))?;
             return Ok(());
         }

@@ -97,8 +97,11 @@ pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), Contro
     let refused = |reason| Err(ControlError::Failed { name: arguments.folder.display().to_string(), reason });
     match disks.iter().position(|disk| real(disk) == real(&arguments.folder)) {
         Some(_) if disks.len() == 1 => {
-            return refused("it is the last disk of the server: add another one first, or run `cairnctl node \
-                drain`".to_owned());
+            return refused(
+                "it is the last disk of the server: add another one first, or run `cairnctl node \
+                drain`"
+                    .to_owned(),
+            );
         }
         Some(place) => disk_removal::check(&config, &disks.remove(place)).await?,
         None if unit.is_restart_due() => {}
@@ -118,8 +121,11 @@ pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), Contro
 fn load(file: &Path) -> Result<NodeConfig, ControlError> {
     let config = config::load(file)?;
     if ShownCertificate::read(&config.identity.certificate).is_ok_and(|shown| shown.key.role != Role::Chunk) {
-        return Err(ControlError::unusable(file, "it does not configure a chunk server: specify the configuration file \
-            of a chunk server"));
+        return Err(ControlError::unusable(
+            file,
+            "it does not configure a chunk server: specify the configuration file \
+            of a chunk server",
+        ));
     }
     file.parent().map_or(Ok(()), directories::check_writable).map(|()| config)
 }

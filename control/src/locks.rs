@@ -114,8 +114,15 @@ impl fmt::Display for Locks {
         writeln!(f, "{} locks are held, {} requests are waiting", self.held.len(), self.waiting.len())?;
         self.held.iter().try_for_each(|lock| writeln!(f, "held     {lock}"))?;
         self.waiting.iter().try_for_each(|lock| writeln!(f, "waiting  {lock}"))?;
-        if self.more { writeln!(f, "the list is incomplete: specify a path to see the locks of one \
-            file") } else { Ok(()) }
+        if self.more {
+            writeln!(
+                f,
+                "the list is incomplete: specify a path to see the locks of one \
+            file"
+            )
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -184,8 +184,11 @@ impl Machine {
         ];
         let Some((option, _)) = options.into_iter().find(|(_, differs)| *differs) else { return Ok(()) };
         let file = self.file(&program.instance, "toml");
-        let reason = format!("the existing file {} has a different setting: omit the option, or edit the \
-            file", file.display());
+        let reason = format!(
+            "the existing file {} has a different setting: omit the option, or edit the \
+            file",
+            file.display()
+        );
         Err(ControlError::NoEffect { option, reason })
     }
 

@@ -104,7 +104,8 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     let left: Vec<&MetadataStatus> = voters.iter().copied().filter(|s| !is_named(s) && is_up(s)).collect();
     if left.is_empty() {
         let text = "no metadata server would remain: every operation on a mount would block until a server is running \
-            again".to_owned();
+            again"
+            .to_owned();
         return vec![Reason::new("metadata-quorum", text)];
     }
     if left.len() < majority {

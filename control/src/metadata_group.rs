@@ -85,8 +85,10 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
     let (_, status) = client.status(STATUS_WAIT).await?;
     output::line(format!("{name} is now one of {} metadata servers", status.metadata.len()));
     if status.metadata.len().is_multiple_of(2) {
-        output::line("An even number of metadata servers tolerates no more failures than a group with one server \
-            fewer. Add another server.");
+        output::line(
+            "An even number of metadata servers tolerates no more failures than a group with one server \
+            fewer. Add another server.",
+        );
     }
     Ok(())
 }
@@ -94,8 +96,10 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
 /// Prints the commands to run on the machine of a new member.
 pub(crate) fn say_how_to_start(new: &MetadataMember, cluster: ClusterId) {
     let MetadataMember { node, incarnation, name, address: _ } = new;
-    output::line(format!("{name} is node {node}. On the new server, run these commands in the directory that contains \
-        its certificate and configuration:"));
+    output::line(format!(
+        "{name} is node {node}. On the new server, run these commands in the directory that contains \
+        its certificate and configuration:"
+    ));
     output::line(format!(
         "  cairn-meta format --config {name}.toml --node-id {node} --incarnation {incarnation} --cluster {cluster}"
     ));

@@ -122,8 +122,10 @@ async fn remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
         None => drain::remove(&client, name).await?,
     }
     arguments.target.forget_server(name)?;
-    output::line(format!("{name} was removed from the cluster: stop the server if it is running, and do not start it \
-        again"));
+    output::line(format!(
+        "{name} was removed from the cluster: stop the server if it is running, and do not start it \
+        again"
+    ));
     Ok(())
 }
 

@@ -45,8 +45,11 @@ fn check_storage(machine: &Machine, server: &OwnProgram, data: &Path, cluster: C
     cairn_mounts::check_local(data)?;
     locked_storage::check(data)?;
     if server.role == Role::Metadata && !is_unused(data)? {
-        return Err(ControlError::unusable(data, "a new metadata server needs an empty data directory: move its \
-            contents elsewhere"));
+        return Err(ControlError::unusable(
+            data,
+            "a new metadata server needs an empty data directory: move its \
+            contents elsewhere",
+        ));
     }
     if cluster_in(&data.join("identity.toml")).is_some_and(|owner| owner != cluster) {
         return Err(ControlError::unusable(data, "it contains data of another cluster: specify --name or --data-dir"));
@@ -78,8 +81,10 @@ fn check_addresses(machine: &Machine, config: &NodeConfig) -> Result<(), Control
     let Some(listen) = config.listen else { return Ok(()) };
     let refuse = |reason: String| ControlError::Failed { name: config.name.clone(), reason };
     if listen.ip().is_loopback() && !config.metadata.iter().any(|server| server.ip().is_loopback()) {
-        return Err(refuse(format!("the cluster cannot reach the loopback address {listen}: specify a different \
-            --address")));
+        return Err(refuse(format!(
+            "the cluster cannot reach the loopback address {listen}: specify a different \
+            --address"
+        )));
     }
     // Programs that are not started now may use an address that is assigned to the machine later.
     if !machine.uses_units() {

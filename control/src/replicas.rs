@@ -81,8 +81,11 @@ impl fmt::Display for ReplicasView {
         writeln!(f, "{}  (all other files)", self.default)?;
         match self.pending {
             0 => writeln!(f, "all data has been converted to its replication factor")?,
-            pending => writeln!(f, "conversion in progress: {pending} files and directories remain, plus the contents \
-                of those directories")?,
+            pending => writeln!(
+                f,
+                "conversion in progress: {pending} files and directories remain, plus the contents \
+                of those directories"
+            )?,
         }
         self.waits_for.iter().try_for_each(|reason| writeln!(f, "part of the conversion is waiting: {reason}"))
     }
@@ -115,8 +118,10 @@ async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlErro
         }
     }
     if replicas == Some(1) {
-        output::line("with one replica, files are unreadable while their chunk server is down, and are lost if their \
-            disk fails");
+        output::line(
+            "with one replica, files are unreadable while their chunk server is down, and are lost if their \
+            disk fails",
+        );
     }
     let mut view = look(&client).await?;
     if folder.wait {

@@ -56,8 +56,12 @@ impl Target {
 
 /// Returns the path of the administrator's configuration file on this machine.
 pub(crate) fn own_administrator() -> Result<PathBuf, ControlError> {
-    only_config(Path::new(UNITS_READ), Role::Admin, "--config FILE, or the directory of a local cluster with --data \
-        DIR")
+    only_config(
+        Path::new(UNITS_READ),
+        Role::Admin,
+        "--config FILE, or the directory of a local cluster with --data \
+        DIR",
+    )
 }
 
 /// Returns an admin client that uses the given configuration file.

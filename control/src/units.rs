@@ -65,8 +65,10 @@ pub(crate) fn is_active(unit: &str) -> Result<bool, ControlError> {
 /// Refuses a directory that a server could not reach under its unit. The directory need not exist.
 pub(crate) fn check_usable(directory: &Path) -> Result<(), ControlError> {
     if let Some(hidden) = HIDDEN.iter().find(|hidden| is_below(directory, hidden)) {
-        let reason = format!("the systemd units hide {hidden} from the servers: specify a different directory, or add \
-            --no-start");
+        let reason = format!(
+            "the systemd units hide {hidden} from the servers: specify a different directory, or add \
+            --no-start"
+        );
         return Err(ControlError::unusable(directory, reason));
     }
     let above = directory.ancestors().skip(1).find(|path| path.exists());

@@ -97,9 +97,8 @@ fn format(arguments: &FormatArguments) -> anyhow::Result<()> {
     locked_storage::check(config.data()?)?;
     let members = arguments.members.as_deref().map(node_identity::read_members).transpose()?.unwrap_or_default();
     let listed = members.iter().find(|member| member.name == config.name);
-    let unlisted = || format!(
-        "the member list does not contain {:?}; specify --node-id and --incarnation",
-        config.name);
+    let unlisted =
+        || format!("the member list does not contain {:?}; specify --node-id and --incarnation", config.name);
     let identity = NodeIdentity {
         cluster: match arguments.cluster {
             Some(cluster) => cluster,
@@ -127,11 +126,9 @@ fn recover(arguments: &RecoverArguments) -> anyhow::Result<()> {
     let newest = end.newest.map_or_else(|| "at an unknown time".to_owned(), |time| time.to_string());
     let mut text = format!("{name} has the changes up to entry {} of term {}, made {newest}\n", end.index, end.term);
     text += &match arguments.alone {
-        true => {
-            "This server is now the only metadata server. Start it. Disable the other metadata servers, or empty \
+        true => "This server is now the only metadata server. Start it. Disable the other metadata servers, or empty \
              their data directories and add them again with `cairnctl join` or `cairnctl node add`\n"
-                .to_owned()
-        }
+            .to_owned(),
         false => format!(
             "Later changes are lost with the other servers, including changes that fsync had acknowledged. If \
              several servers remain, choose the server with the highest term and, among those, the highest entry. To \
@@ -149,9 +146,9 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
     let is_piped = arguments.backup == Path::new("-");
     let within = || if is_piped { "standard input".to_owned() } else { arguments.backup.display().to_string() };
     let file: Box<dyn Read> = match is_piped {
-        true if std::io::stdin().is_terminal() => bail!(
-            "standard input is a terminal; pipe the backup into this command"
-        ),
+        true if std::io::stdin().is_terminal() => {
+            bail!("standard input is a terminal; pipe the backup into this command")
+        }
         true => Box::new(std::io::stdin().lock()),
         false => Box::new(BufReader::new(File::open(&arguments.backup).with_context(within)?)),
     };
@@ -166,8 +163,7 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
         config.name, head.made
     );
     if access_list.is_none() {
-        text +=
-            "WARNING: revocations and grants were reset to their state in the backup, and machines that joined \
+        text += "WARNING: revocations and grants were reset to their state in the backup, and machines that joined \
              later will be refused. You must revoke again any certificates that were revoked after the backup. \
              To avoid this, empty the data directory before you start the server, and restore again with \
              --access-list and the file access-list.json from a chunk server.\n";
@@ -358,7 +354,8 @@ fn check_identity(
     } else if peer.name != config.name {
         format!(
             "{certificate} was issued for {:?}, but the configuration names this server {:?}",
-            peer.name, config.name)
+            peer.name, config.name
+        )
     } else if peer.cluster != node.cluster {
         format!(
             "{certificate} belongs to cluster {}, but the data directory {} belongs to cluster {}; check `data` and \

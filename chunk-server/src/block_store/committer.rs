@@ -304,7 +304,11 @@ impl Committer {
         self.shared.sync_times.add(now, took);
         metrics::histogram!(metric_names::CHUNK_FDATASYNC_SECONDS).record(took.as_secs_f64());
         if self.folder_is_dirty {
-            self.shared.segments.disk().sync_folder().map_err(|error| disk("fsync of the segment directory", &error))?;
+            self.shared
+                .segments
+                .disk()
+                .sync_folder()
+                .map_err(|error| disk("fsync of the segment directory", &error))?;
             self.folder_is_dirty = false;
         }
         active.end += bytes;

@@ -100,9 +100,8 @@ pub fn recover(
     all.retain(|segment| *segment >= known.segment);
     let mut bytes = 0;
     for segment in &all {
-        bytes += segments.file(*segment).and_then(|file| file.length()).map_err(io(
-            "cannot get the size of a segment"
-        ))?;
+        bytes +=
+            segments.file(*segment).and_then(|file| file.length()).map_err(io("cannot get the size of a segment"))?;
     }
     let from = if all.first() == Some(&known.segment) { known.offset } else { 0 };
     let pace = Pace::new(progress, disk, bytes.saturating_sub(from), flush_interval);
@@ -316,7 +315,8 @@ fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Resul
         true
     })?;
     tracing::error!(
-        missing = missing.len(), blocks = lost.len(),
+        missing = missing.len(),
+        blocks = lost.len(),
         "segments are missing or truncated; marking their lost blocks as damaged"
     );
     for changes in lost.chunks(CHANGES_AT_ONCE) {

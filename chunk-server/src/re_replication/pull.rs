@@ -75,7 +75,10 @@ impl Replicator {
             }
         }
         Err(PullError::NoSource(if tried.is_empty() {
-            "the task lists no sources".to_owned() } else { tried.join("; ") }))
+            "the task lists no sources".to_owned()
+        } else {
+            tried.join("; ")
+        }))
     }
 
     /// Fetches a block's data from a disk that stores it in `pool`, and verifies it against the block hash.
@@ -99,11 +102,14 @@ impl Replicator {
             (ChunkReply::Got(got), data) => match got.as_slice() {
                 [GotRange::Found { data_offset: 0, .. }] => {
                     let prepare = move || PreparedBlock::check(block, Encoding::Plain, data.len() as u32, data);
-                    cairn_common::blocking::run(prepare)
-                        .await
-                        .map_err(|_| "the server is shutting down")?
-                        .ok_or_else(|| format!(
-                            "{} ({}) sent data that does not match the block hash", location.name, location.address))
+                    cairn_common::blocking::run(prepare).await.map_err(|_| "the server is shutting down")?.ok_or_else(
+                        || {
+                            format!(
+                                "{} ({}) sent data that does not match the block hash",
+                                location.name, location.address
+                            )
+                        },
+                    )
                 }
                 other => Err(format!("{} ({}) responded with {other:?}", location.name, location.address)),
             },

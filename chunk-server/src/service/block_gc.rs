@@ -49,9 +49,9 @@ impl ChunkService {
     pub(super) async fn collect(&self, collection: Collection) -> Result<Answer, ServiceError> {
         let Collection { run, newest, floor, deletes } = collection;
         if let Some(many) = deletes.iter().map(|delete| delete.blocks.len()).find(|count| *count > MAX_DELETES) {
-            return Err(ServiceError::Invalid { reason: format!(
-                "the request deletes {many} replicas at once, but the limit is {MAX_DELETES}"
-            ) });
+            return Err(ServiceError::Invalid {
+                reason: format!("the request deletes {many} replicas at once, but the limit is {MAX_DELETES}"),
+            });
         }
         let is_meant = run == self.generations.run();
         if is_meant {
@@ -76,10 +76,9 @@ impl ChunkService {
     ) -> Result<Answer, ServiceError> {
         let limit = limit.clamp(1, MAX_INVENTORY_PAGE) as usize;
         let store = self.disks.store(disk).filter(|store| store.failure().is_none());
-        let store =
-            store.ok_or_else(|| ServiceError::Internal { reason: format!(
-                "disk {disk} is not on this server or has failed"
-            ) })?;
+        let store = store.ok_or_else(|| ServiceError::Internal {
+            reason: format!("disk {disk} is not on this server or has failed"),
+        })?;
         let list = move || store.inventory(after.as_ref(), limit);
         let (records, end) = blocking::run(list)
             .await

@@ -38,9 +38,10 @@ impl ChunkService {
         from: Source,
     ) -> Result<(PutOutcome, Generation), ServiceError> {
         let unavailable = |reason: String| ServiceError::Unavailable { reason };
-        let replicator =
-            self.replicator.as_ref().ok_or_else(|| unavailable(
-                "this server does not fetch blocks from other servers".into()))?;
+        let replicator = self
+            .replicator
+            .as_ref()
+            .ok_or_else(|| unavailable("this server does not fetch blocks from other servers".into()))?;
         let newest = self.generations.newest();
         let table = self.confirm_table(epoch).await?;
         let Some(store) = self.disks.store(disk) else { return Ok((PutOutcome::NoDisk, Generation(0))) };

@@ -33,18 +33,14 @@ impl ChunkService {
         limit: u32,
     ) -> Result<Answer, ServiceError> {
         if !partitions.is_power_of_two() || partition.0 >= partitions {
-            return Err(ServiceError::Invalid { reason: format!(
-                "partition {partition} is not valid for a partition count of {partitions}"
-            ) });
+            return Err(ServiceError::Invalid {
+                reason: format!("partition {partition} is not valid for a partition count of {partitions}"),
+            });
         }
         let limit = (limit as usize).clamp(1, MAX_BLOCKS_PER_REQUEST);
-        let store = self
-            .disks
-            .store(disk)
-            .filter(|store| store.failure().is_none())
-            .ok_or_else(|| ServiceError::Internal { reason: format!(
-                "disk {disk} is not on this server or has failed"
-            ) })?;
+        let store = self.disks.store(disk).filter(|store| store.failure().is_none()).ok_or_else(|| {
+            ServiceError::Internal { reason: format!("disk {disk} is not on this server or has failed") }
+        })?;
         let list = move || store.list(partition, partitions, after.as_ref(), limit);
         let (blocks, end) = cairn_common::blocking::run(list)
             .await

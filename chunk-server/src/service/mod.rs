@@ -152,8 +152,9 @@ impl ChunkService {
 impl RequestHandler for ChunkService {
     async fn handle(&self, peer: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
         if incoming.service != Service::Chunk {
-            return Err(ServiceError::Invalid { reason:
-                "this is a chunk server, but the request is for another service".to_owned() });
+            return Err(ServiceError::Invalid {
+                reason: "this is a chunk server, but the request is for another service".to_owned(),
+            });
         }
         let (request, bound) = (incoming.request, incoming.timeout);
         let result = match tokio::time::timeout(bound, self.answer(&peer, incoming)).await {

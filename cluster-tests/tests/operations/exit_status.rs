@@ -37,7 +37,11 @@ fn only_a_broken_configuration_exits_with_78() {
         fs::write(&file, "name = \"x\"\nno_such_key = 1\n").expect("write");
         expect(78, &file, "no_such_key");
         expect(78, changed(&|config| config.identity.key = files.path("missing.key")), "missing.key");
-        expect(78, changed(&|config| config.identity.key = admin.identity.key.clone()), "key does not match the certificate");
+        expect(
+            78,
+            changed(&|config| config.identity.key = admin.identity.key.clone()),
+            "key does not match the certificate",
+        );
         expect(1, changed(&|config| config.identity.key = volume.join("late.key")), "late.key");
         if is_client {
             expect(1, changed(&|_| {}), "no session with the cluster");

@@ -131,9 +131,11 @@ impl ChunkClient {
             let table = self.shared.tables.table();
             let refresh = match table.row_of(&block) {
                 _ if refused.is_some_and(|refused| table.epoch <= refused) => {
-                    put.tried =
-                        vec![format!("a commit based on partition table {} was refused, and the client has no newer \
-                             table yet", table.epoch)];
+                    put.tried = vec![format!(
+                        "a commit based on partition table {} was refused, and the client has no newer \
+                             table yet",
+                        table.epoch
+                    )];
                     Some(table.epoch)
                 }
                 None => {

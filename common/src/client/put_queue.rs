@@ -197,7 +197,10 @@ impl PutQueues {
         let sent = request(&*self.transport, address, Service::Chunk, id, timeout, message, payload);
         match Patience::new(&*self.transport, Some(address), timeout).wait(sent).await {
             Some(answer) => answer.map(|(reply, _)| reply),
-            None => Err(TransportError::NoAnswer { address, reason: format!("the blocks were not stored durably within {timeout:?}") }),
+            None => Err(TransportError::NoAnswer {
+                address,
+                reason: format!("the blocks were not stored durably within {timeout:?}"),
+            }),
         }
     }
 

@@ -70,7 +70,9 @@ async fn renew(transport: &dyn Transport, servers: &[SocketAddr], own: &Renewabl
             Ok((JoiningReply::Renewed { certificate }, _)) if own.is_followed_by(&certificate) => {
                 return Ok(certificate);
             }
-            Ok(_) => reason = format!("{server} cannot extend the certificate; its joining authority may be about to expire"),
+            Ok(_) => {
+                reason = format!("{server} cannot extend the certificate; its joining authority may be about to expire")
+            }
             Err(error) => reason = error.to_string(),
         }
     }

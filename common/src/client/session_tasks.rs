@@ -36,8 +36,7 @@ impl SessionTasks {
     pub(super) fn start(session: &Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) -> Self {
         let (renewed, polling) = (session.clone(), session.clone());
         let renewal_events = events.clone();
-        let renewal =
-            persistent::run("session renewal", move || keep_alive(renewed.clone(), renewal_events.clone()));
+        let renewal = persistent::run("session renewal", move || keep_alive(renewed.clone(), renewal_events.clone()));
         let polls = persistent::run("event polling", move || poll_events(polling.clone(), events.clone()));
         let distances = tokio::spawn(distances::tell(session.clone()));
         let introduction = tokio::spawn(introduction::tell(session.clone()));

@@ -133,7 +133,10 @@ fn authorities(
                 trusted.push(authority);
                 continue;
             }
-            Ok(cluster) => format!("it belongs to cluster {}, but the certificate authority belongs to cluster {cluster}", peer.cluster),
+            Ok(cluster) => format!(
+                "it belongs to cluster {}, but the certificate authority belongs to cluster {cluster}",
+                peer.cluster
+            ),
             Err(error) => error.to_string(),
         };
         refused.get_or_insert(reason);

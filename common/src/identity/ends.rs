@@ -95,10 +95,18 @@ pub(super) fn warning(period: Period, now_s: i64, what: &str, advice: &str) -> O
         );
         (true, text)
     } else if left_s < 0 {
-        (true, format!("{what} expired on {until} and is no longer accepted (this machine's clock says {today}): \
-                        {advice}"))
+        (
+            true,
+            format!(
+                "{what} expired on {until} and is no longer accepted (this machine's clock says {today}): \
+                        {advice}"
+            ),
+        )
     } else if left_s < WARNING_S.min(period.until_s.saturating_sub(period.from_s) / 3) {
-        (false, format!("{what} expires on {until}, in {} days, and will be rejected after that: {advice}", left_s / DAY_S))
+        (
+            false,
+            format!("{what} expires on {until}, in {} days, and will be rejected after that: {advice}", left_s / DAY_S),
+        )
     } else {
         return None;
     };

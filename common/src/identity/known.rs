@@ -53,7 +53,8 @@ impl KnownCertificates {
             let is_server = peer == own || servers.contains(&peer);
             let (role, name) = peer;
             let what = format!("the certificate of {name} ({})", role.as_str());
-            let warning = warning(period, now_s, &what, &renewal(role, &name, "the old ones, and restart that process"));
+            let warning =
+                warning(period, now_s, &what, &renewal(role, &name, "the old ones, and restart that process"));
             let status = CertificateStatus {
                 role: Some(role),
                 name,

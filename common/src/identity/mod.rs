@@ -48,8 +48,10 @@ use crate::printable::ShellPath;
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file cannot be read or written.
-    #[error("{0}; `cairnctl cluster init` creates the identity files, and [identity] in the configuration gives \
-             their paths")]
+    #[error(
+        "{0}; `cairnctl cluster init` creates the identity files, and [identity] in the configuration gives \
+             their paths"
+    )]
     File(#[from] DurableFileError),
     /// A file does not contain PEM data of the expected kind.
     #[error("{path} contains no valid {expected}: {reason}; issue it again with cairnctl")]

@@ -89,8 +89,11 @@ impl Identity {
         match Credentials::load(&self.files, self.renewed.as_deref()) {
             Ok(new) if new.peer != self.peer => {
                 let file = self.files.certificate.display();
-                tracing::error!("{file} now contains a certificate for {:?}: restart this process if it should use \
-                     that identity", new.peer.name);
+                tracing::error!(
+                    "{file} now contains a certificate for {:?}: restart this process if it should use \
+                     that identity",
+                    new.peer.name
+                );
             }
             Ok(new) if new.is_like(&self.current.get()) => {}
             Ok(new) => {

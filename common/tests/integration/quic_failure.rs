@@ -159,7 +159,10 @@ async fn a_killed_server_fails_fast_and_a_restarted_one_serves_at_once() {
     server.kill();
     // The closed port gives it away, not its silence.
     let error = waiting.await.unwrap_err();
-    assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("nothing is listening")), "{error}");
+    assert!(
+        matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("nothing is listening")),
+        "{error}"
+    );
 
     for _ in 0..50 {
         let error = transport.call(address, call(Service::Metadata, "", vec![])).await.unwrap_err();

@@ -108,8 +108,12 @@ impl Settings {
             return bad("chunk", chunk, "a local cluster must have 1 to 64 chunk servers");
         }
         if replicas == 0 || replicas > chunk.min(8) {
-            return bad("replicas", replicas, "the replication factor must be between 1 and 8, and each replica needs \
-                its own chunk server");
+            return bad(
+                "replicas",
+                replicas,
+                "the replication factor must be between 1 and 8, and each replica needs \
+                its own chunk server",
+            );
         }
         let host = wishes.address.unwrap_or_else(random_host);
         let mut addresses = free_addresses(host, (meta + chunk) as usize * 2, &[])?.into_iter();

@@ -125,10 +125,9 @@ impl BlockReader {
             result
         });
         let fetch: Fetch = async move {
-            task.await
-                .unwrap_or_else(|error| Err(ClientError::Protocol { reason: format!(
-                    "the task that fetches a block failed: {error}"
-                ) }))
+            task.await.unwrap_or_else(|error| {
+                Err(ClientError::Protocol { reason: format!("the task that fetches a block failed: {error}") })
+            })
         }
         .boxed()
         .shared();

@@ -71,8 +71,12 @@ impl Filesystem {
             filesystem.send_accesses(Duration::ZERO).await;
             flushed
         };
-        let released = outlive(Bound::new(bound.mul_f64(0.8), self.backend.transport()),
-            "the release of open files", release, keep);
+        let released = outlive(
+            Bound::new(bound.mul_f64(0.8), self.backend.transport()),
+            "the release of open files",
+            release,
+            keep,
+        );
         if let Err(error) = released.await {
             tracing::warn!(%error, "cannot release files; the cluster releases them when the session ends");
         }

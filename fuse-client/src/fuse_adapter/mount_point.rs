@@ -27,8 +27,9 @@ pub fn check_mount_point(path: &Path) -> Result<PathBuf, String> {
     let shown = path.display();
     File::options().read(true).write(true).open("/dev/fuse").map_err(|error| {
         let advice = match error.kind() {
-            ErrorKind::PermissionDenied =>
-                "mount as root, or make the device accessible to all users (chmod 666 /dev/fuse)",
+            ErrorKind::PermissionDenied => {
+                "mount as root, or make the device accessible to all users (chmod 666 /dev/fuse)"
+            }
             _ => "load the fuse module (modprobe fuse), or pass the device to the container",
         };
         format!("cannot open /dev/fuse: {error}; {advice}")

@@ -32,7 +32,8 @@ async fn try_to_follow(path: &Path, serving: &Serving) -> io::Result<()> {
         let core = serving.core();
         if core.settings.relatime.set(!entry.is_noatime && !entry.is_read_only) {
             tracing::info!(
-                read_only = entry.is_read_only, noatime = entry.is_noatime,
+                read_only = entry.is_read_only,
+                noatime = entry.is_noatime,
                 "the file system is now mounted with other options"
             );
             // Send the access times of the reads that happened before the remount.

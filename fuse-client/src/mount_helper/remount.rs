@@ -43,9 +43,9 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     mount_remount(point, flags, c"").map_err(|error| {
         Failure::Mount(match error {
             Errno::BUSY => format!("{shown}: files are open for writing; 'fuser -vm {shown}' lists the processes"),
-            Errno::PERM => format!(
-                "{shown}: only root can change the options of a mount; unmount it, and mount it again"
-            ),
+            Errno::PERM => {
+                format!("{shown}: only root can change the options of a mount; unmount it, and mount it again")
+            }
             Errno::INVAL => format!("{shown}: nothing is mounted there"),
             error => format!("{shown}: {error}"),
         })

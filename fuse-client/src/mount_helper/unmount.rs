@@ -70,7 +70,9 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
         }
         Err(Errno::BUSY) => {
             return Err(failed(format!(
-                "the file system is in use; 'fuser -vm {}' lists the processes", call.directory.display())));
+                "the file system is in use; 'fuser -vm {}' lists the processes",
+                call.directory.display()
+            )));
         }
         Err(Errno::PERM) => with_fusermount(&call.directory, call.lazy).map_err(failed)?,
         other => other.map_err(|error| failed(error.to_string()))?,
@@ -82,8 +84,9 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
         Ended::Stored | Ended::Serves => Ok(()),
         Ended::Lost(_) if call.force => Ok(()),
         Ended::Lost(what) => Err(failed(format!("the file system is unmounted, but {what}"))),
-        Ended::Stores => Err(failed(
-            "the file system is unmounted, but the client is still storing data: see its log".to_owned())),
+        Ended::Stores => {
+            Err(failed("the file system is unmounted, but the client is still storing data: see its log".to_owned()))
+        }
     }
 }
 

@@ -98,10 +98,8 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
         let view = context.group.view();
         (cluster::cluster(&*view).map_err(broken)?, cluster::sessions(&*view).map_err(broken)?)
     };
-    let record =
-        record.ok_or_else(|| ServiceError::Internal { reason:
-            "the cluster record is missing after Initialize"
-        .into() })?;
+    let record = record
+        .ok_or_else(|| ServiceError::Internal { reason: "the cluster record is missing after Initialize".into() })?;
     if record.cluster != cluster {
         let reason = format!(
             "the stored state belongs to cluster {}, but this server belongs to {cluster}: the data directory is \

@@ -66,10 +66,9 @@ pub(crate) async fn begin(
     let backup = match context.group.propose(request, Action::BeginBackup { until }).await? {
         Outcome::Backup(backup) => backup,
         Outcome::Done => {
-            let reason =
-                "the cluster's feature level is too low to retain blocks for backups; run `cairnctl \
+            let reason = "the cluster's feature level is too low to retain blocks for backups; run `cairnctl \
                  feature-level --raise`"
-            .to_owned();
+                .to_owned();
             return Err(ServiceError::Invalid { reason });
         }
         other => return Err(unexpected(&other)),

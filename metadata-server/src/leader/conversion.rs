@@ -165,12 +165,9 @@ impl NewOwners<'_> {
     /// then be replaced by fewer replicas.
     async fn store(&self, block: BlockId, from: PoolId) -> Result<(), String> {
         let replicas = self.table.replicas_of(block.pool);
-        let row = self
-            .table
-            .row_of(&block)
-            .ok_or_else(|| format!(
-                "no disks are assigned for {replicas} replicas until that many chunk servers are up"
-            ))?;
+        let row = self.table.row_of(&block).ok_or_else(|| {
+            format!("no disks are assigned for {replicas} replicas until that many chunk servers are up")
+        })?;
         if row.current.len() < replicas.min(self.table.replicas_of(from)).into() {
             return Err(format!("there are too few disks for {replicas} replicas; add a chunk server"));
         }

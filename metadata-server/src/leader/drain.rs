@@ -158,9 +158,9 @@ fn disks_of(servers: &[Server], of: &Weighed) -> Result<BTreeSet<DiskId>, Servic
         Weighed::Server(name) => {
             let known = || servers.iter().map(|server| server.record.name.as_str()).collect::<Vec<_>>().join(", ");
             let server = servers.iter().find(|server| server.record.name == *name);
-            server.map(disks).ok_or_else(|| invalid(format!(
-                "there is no chunk server {name}; the chunk servers are: {}",
-                known())))
+            server
+                .map(disks)
+                .ok_or_else(|| invalid(format!("there is no chunk server {name}; the chunk servers are: {}", known())))
         }
         Weighed::Disk(disk) => match servers.iter().any(|server| disks(server).contains(disk)) {
             true => Ok(BTreeSet::from([*disk])),
@@ -198,10 +198,11 @@ fn check_others(
     let others: Vec<&PlacementDisk> = then.iter().filter(|disk| disk.weight > 0).collect();
     if !may_drain(&then, replicas) {
         let left = others.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
-        let folders =
-            if replicas > leader.cluster.replicas {
-                ", or lower the replication factor with `cairnctl replicas`"
-            } else { "" };
+        let folders = if replicas > leader.cluster.replicas {
+            ", or lower the replication factor with `cairnctl replicas`"
+        } else {
+            ""
+        };
         return Err(format!(
             "only {left} other chunk servers would accept data, but each of the {replicas} replicas of a block needs \
              its own server; add a chunk server first, or start a server that is down{folders}"
@@ -233,8 +234,7 @@ fn check_others(
 /// Returns the reason why data cannot currently move away from drained disks, if there is one.
 fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Result<Option<String>, ServiceError> {
     if !may_drain(&placement_disks(context, leader)?, table.most_replicas()) {
-        let reason =
-            "too few other chunk servers remain to store all replicas; add a chunk server, or start a server \
+        let reason = "too few other chunk servers remain to store all replicas; add a chunk server, or start a server \
              that is down";
         return Ok(Some(reason.to_owned()));
     }
@@ -250,7 +250,8 @@ fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Resu
         format!(
             "{}, which is to receive the data, is down; start it, or see `cairnctl status` for when other \
              servers will replace it",
-            at.name)
+            at.name
+        )
     }))
 }
 

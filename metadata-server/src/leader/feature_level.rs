@@ -45,9 +45,8 @@ pub(crate) async fn raise(context: &Context, request: RequestId) -> Result<Featu
     let mut level = before.newest;
     for (name, newest) in &before.older {
         let Some(newest) = newest else {
-            let reason = format!(
-                "{name} has not reported which feature level it supports; start or replace it, then try again"
-            );
+            let reason =
+                format!("{name} has not reported which feature level it supports; start or replace it, then try again");
             return Err(ServiceError::Unavailable { reason });
         };
         level = level.min(*newest);

@@ -18,9 +18,8 @@ impl JoiningAuthority {
         let authority = ClusterAuthority::load(&files.certificate, &files.key)?;
         let own = identity.peer().cluster;
         if authority.cluster() != own {
-            let reason = format!(
-                "it belongs to cluster {}, but this server belongs to cluster {own}",
-                authority.cluster());
+            let reason =
+                format!("it belongs to cluster {}, but this server belongs to cluster {own}", authority.cluster());
             return Err(IdentityError::Mismatch { certificate: files.certificate.clone(), reason });
         }
         Ok(Self { authority, identity: identity.clone() })

@@ -44,11 +44,9 @@ impl Rebalance {
         };
         let (input, before) = (disks.clone(), table.clone());
         let compute = move || plan_pools(&input, partitions, &before, &pools);
-        let Plan { changes, is_part, .. } = cairn_common::blocking::run(compute)
-            .await
-            .map_err(|e| ServiceError::Internal { reason: format!(
-                "cannot compute the placement of partitions: {e}"
-            ) })?;
+        let Plan { changes, is_part, .. } = cairn_common::blocking::run(compute).await.map_err(|e| {
+            ServiceError::Internal { reason: format!("cannot compute the placement of partitions: {e}") }
+        })?;
         if !changes.is_empty() {
             tracing::info!(
                 disks = disks.len(),
@@ -129,9 +127,9 @@ pub(crate) async fn are_leaving(
     let disks =
         leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now);
     let compute = move || leave(&table, &disks, &gone);
-    cairn_common::blocking::run(compute).await.map_err(|e| ServiceError::Internal { reason: format!(
-        "cannot compute the placement of partitions: {e}"
-    ) })
+    cairn_common::blocking::run(compute)
+        .await
+        .map_err(|e| ServiceError::Internal { reason: format!("cannot compute the placement of partitions: {e}") })
 }
 
 /// Returns whether a table computed for `disks` would remove partitions from the disks in `gone`.

@@ -183,8 +183,7 @@ fn log_lost_blocks(result: &Redundancy, logged: u64) -> u64 {
             "no available disk has a replica of these blocks. Mount the disks that stored them and start their chunk \
              servers. If the disks are permanently lost, restore the affected files from a backup or delete them"
         ),
-        None => tracing::info!(
-            "every block has at least one replica again"),
+        None => tracing::info!("every block has at least one replica again"),
     }
     lost
 }

@@ -58,11 +58,10 @@ impl WriteReserve {
             before
         };
         match (before, bytes) {
-            (Some(0), 1..) => tracing::info!(
-                budget_bytes = bytes, "the disks have free space again"),
-            (Some(1..), 0) => tracing::warn!(
-                "the disks are full, or too few report their free space; clients cannot buffer writes"
-            ),
+            (Some(0), 1..) => tracing::info!(budget_bytes = bytes, "the disks have free space again"),
+            (Some(1..), 0) => {
+                tracing::warn!("the disks are full, or too few report their free space; clients cannot buffer writes")
+            }
             _ => {}
         }
     }

@@ -141,9 +141,8 @@ pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, S
     while at != InodeId::ROOT {
         let Some((parent, cookie)) = names_of(view, at, 1)?.into_iter().next() else { return Ok(None) };
         let entry = read::latest::<OrderedEntry>(view, &keys::entry_order(parent, cookie))?;
-        let (_, entry) = entry.ok_or_else(|| corrupt(format!(
-            "a directory entry recorded for inode {at} does not exist"
-        )))?;
+        let (_, entry) =
+            entry.ok_or_else(|| corrupt(format!("a directory entry recorded for inode {at} does not exist")))?;
         names.push(entry.name);
         at = parent;
         if names.len() == MAX_DEPTH {

@@ -25,9 +25,9 @@ impl Fault {
         match result {
             Ok(value) => Ok(Ok(value)),
             Err(Self::Fs(error)) => Ok(Err(error)),
-            Err(Self::OutsideFence(inodes)) => Err(corrupt(format!(
-                "a read unexpectedly requires a mutation fence on {inodes:?}"
-            ))),
+            Err(Self::OutsideFence(inodes)) => {
+                Err(corrupt(format!("a read unexpectedly requires a mutation fence on {inodes:?}")))
+            }
             Err(Self::Storage(error)) => Err(error),
         }
     }

@@ -28,9 +28,10 @@ impl Ballot {
         if self.clock.monotonic() >= self.opens {
             return Ok(());
         }
-        Err(ServiceError::Unavailable { reason:
-            "this server has just started and cannot vote yet, because it may have promised its vote to the \
+        Err(ServiceError::Unavailable {
+            reason: "this server has just started and cannot vote yet, because it may have promised its vote to the \
              current leader"
-        .into() })
+                .into(),
+        })
     }
 }

@@ -69,9 +69,9 @@ impl MetadataGroup {
         // Start the compaction threads first. At the group's priority, a compaction would delay requests until it ends.
         RocksEngine::start_compactions().map_err(|e| io_error("cannot start threads", io::Error::other(e)))?;
         let runtime = GroupRuntime::start().map_err(|source| io_error("cannot start threads", source))?;
-        let Some(handle) = runtime.handle() else { return Err(GroupError::Raft(
-            "the runtime is not available"
-        .into())) };
+        let Some(handle) = runtime.handle() else {
+            return Err(GroupError::Raft("the runtime is not available".into()));
+        };
         match handle.spawn(Self::start_inside(options)).await {
             Ok(Ok(group)) => {
                 *group.runtime.lock() = Some(runtime);
@@ -100,15 +100,16 @@ impl MetadataGroup {
         let (data, cache_bytes) = (options.data.clone(), options.timings.cache_bytes);
         let (store, mut log) = cairn_common::blocking::run(move || {
             let open = RocksEngine::opener(Cache::new_hyper_clock_cache(cache_bytes, 0));
-            if let Some(reason) = lineage::superseded(&data).map_err(|e| io_error(
-                "cannot use the data directory",
-                e))? {
+            if let Some(reason) =
+                lineage::superseded(&data).map_err(|e| io_error("cannot use the data directory", e))?
+            {
                 return Err(GroupError::Refused(reason));
             }
             state_store::refuse_lost(&data).map_err(|e| io_error("cannot use the data directory", e))?;
             let store = StateStore::open(&data, open).map_err(|e| io_error("cannot open the metadata state", e))?;
             let log = RaftLog::open(&data.join("log")).map_err(|e| io_error("cannot open the raft log", e))?;
-            state_store::mark_created(&data).map_err(|e| io_error("cannot mark the data directory as initialized", e))?;
+            state_store::mark_created(&data)
+                .map_err(|e| io_error("cannot mark the data directory as initialized", e))?;
             Ok::<_, GroupError>((Arc::new(store), log))
         })
         .await
@@ -128,14 +129,11 @@ impl MetadataGroup {
             options;
         let machine_clock = clock.clone();
         let clock = Arc::new(HybridClock::new(clock));
-        let state =
-            StateMachine::new(store.clone(), logic, clock.clone()).map_err(|e| io_error(
-                "cannot read the metadata state",
-                e))?;
+        let state = StateMachine::new(store.clone(), logic, clock.clone())
+            .map_err(|e| io_error("cannot read the metadata state", e))?;
         last_stamp::observe(&clock, &mut log).await.map_err(|e| io_error("cannot read the raft log", e))?;
-        let acquaintances = Acquaintances::open(&data).map_err(|e| io_error(
-            "cannot read the list of known metadata servers",
-            e))?;
+        let acquaintances =
+            Acquaintances::open(&data).map_err(|e| io_error("cannot read the list of known metadata servers", e))?;
         let acquaintances = Arc::new(acquaintances);
         let own = member.clone();
         let network = Arc::new(Network {
@@ -325,8 +323,7 @@ impl MetadataGroup {
         }
         let engine = self.store.engine();
         match cairn_common::blocking::run(move || engine.flush()).await {
-            Ok(Ok(durable)) => tracing::info!(
-                durable, "flushed the metadata state"),
+            Ok(Ok(durable)) => tracing::info!(durable, "flushed the metadata state"),
             Ok(Err(error)) => tracing::error!(
                 %error,
                 "cannot flush the metadata state; the missing changes will be replayed from the log"
@@ -362,9 +359,8 @@ impl MetadataGroup {
             }
             Ok(())
         };
-        let late = || ServiceError::Unavailable { reason:
-            "this server is the leader but cannot reach a majority"
-        .into() };
+        let late =
+            || ServiceError::Unavailable { reason: "this server is the leader but cannot reach a majority".into() };
         tokio::time::timeout(self.timings.propose_timeout, ready).await.unwrap_or_else(|_| Err(late()))
     }
 }

@@ -106,7 +106,8 @@ impl RaftHandle {
                 reason: format!(
                     "{} has just become the leader and is not ready yet, or it is losing contact with the \
                      majority",
-                    leader.name),
+                    leader.name
+                ),
             },
             leader => ServiceError::NotLeader { leader: leader.map(|leader| leader.address) },
         }

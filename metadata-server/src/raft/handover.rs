@@ -207,7 +207,8 @@ pub(super) async fn hand_over(
         if begun.elapsed() > ELECTION {
             let reason = format!(
                 "{} was not elected in time; check which server is the leader, and try again",
-                successor.member.name);
+                successor.member.name
+            );
             return Err(ServiceError::Unavailable { reason });
         }
         tokio::time::sleep(TICK).await;

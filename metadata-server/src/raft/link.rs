@@ -96,9 +96,8 @@ impl Link {
     /// Returns the error for a response of the wrong type.
     pub(super) fn unexpected<T>(&self, reply: &RaftReply) -> Result<T, Failure> {
         let name = &self.target.name;
-        Err(NetworkError::from_string(format!(
-            "{name} sent a response that does not match the request: {reply:?}"
-        )).into())
+        Err(NetworkError::from_string(format!("{name} sent a response that does not match the request: {reply:?}"))
+            .into())
     }
 }
 

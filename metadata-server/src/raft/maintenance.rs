@@ -61,8 +61,7 @@ pub(super) fn start(
                 engine.flush()
             };
             match cairn_common::blocking::run(flush).await {
-                Ok(Ok(durable)) => tracing::debug!(
-                    durable, "flushed the metadata state"),
+                Ok(Ok(durable)) => tracing::debug!(durable, "flushed the metadata state"),
                 Ok(Err(error)) => tracing::error!(
                     %error, "cannot flush the metadata state; keeping the log"),
                 Err(error) => tracing::error!(

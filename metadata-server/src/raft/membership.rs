@@ -57,7 +57,8 @@ pub(super) async fn add(raft: &RaftHandle, new: MetadataMember) -> Result<(), Se
     if voters.len() >= MOST_VOTERS {
         return invalid(format!(
             "there are already {} metadata servers, and more would only slow the cluster down",
-            voters.len()));
+            voters.len()
+        ));
     }
     learn(raft, deadline, &new).await?;
     let change = raft.raft().change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([new.node.0])), false);
@@ -76,7 +77,8 @@ pub(super) async fn remove(raft: &RaftHandle, node: MetadataNodeId) -> Result<()
     if node == group.member.node {
         return invalid(format!(
             "{} is the leader; transfer the leadership to another server first",
-            member.member.name));
+            member.member.name
+        ));
     }
     if member.role == MemberRole::Voter {
         let change = raft.raft().change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([node.0])), false);
@@ -190,8 +192,7 @@ async fn catch_up(raft: &RaftHandle, deadline: Instant, new: &MetadataMember) ->
             return Ok(());
         }
         if Instant::now() >= deadline {
-            let nothing =
-                "it has received no entries yet; it must be running, and its `metadata` setting must list a \
+            let nothing = "it has received no entries yet; it must be running, and its `metadata` setting must list a \
                  running server";
             let state = matched.map_or(nothing.into(), |matched| format!("it has {matched} of {last} entries"));
             let reason = format!("{} at {} is still catching up ({state}); try again", new.name, new.address);

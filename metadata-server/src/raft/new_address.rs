@@ -78,9 +78,9 @@ pub(super) async fn accept(
     }
     let moved = MetadataMember { address, ..known.clone() };
     match tokio::join!(answers(network, &known), answers(network, &moved)) {
-        (true, _) => invalid(format!(
-            "{} still runs at {}; stop the duplicate server at {address}",
-            known.name, known.address)),
+        (true, _) => {
+            invalid(format!("{} still runs at {}; stop the duplicate server at {address}", known.name, known.address))
+        }
         (_, false) => invalid(format!("the leader cannot reach {address}; check that the firewall allows UDP")),
         (false, true) => membership::set_address(raft, moved).await,
     }

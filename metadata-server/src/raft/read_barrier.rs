@@ -79,9 +79,9 @@ impl ReadBarrier {
             return Ok(());
         }
         let stopped = || ServiceError::Unavailable { reason: "this server is stopping".into() };
-        let late = || ServiceError::Unavailable { reason: format!(
-            "no majority of the metadata servers responded within {:?}",
-            self.timeout) };
+        let late = || ServiceError::Unavailable {
+            reason: format!("no majority of the metadata servers responded within {:?}", self.timeout),
+        };
         let (waiter, passed) = oneshot::channel();
         let wait = async {
             self.waiters.send(waiter).await.map_err(|_| stopped())?;
@@ -134,9 +134,9 @@ async fn round(shared: Arc<Shared>, waiters: Vec<Waiter>, permit: OwnedSemaphore
     let result = match confirmed {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(explain(&shared.raft, error)),
-        Err(_) => Err(ServiceError::Unavailable { reason: format!(
-            "no majority of the metadata servers responded within {timeout:?}"
-        ) }),
+        Err(_) => Err(ServiceError::Unavailable {
+            reason: format!("no majority of the metadata servers responded within {timeout:?}"),
+        }),
     };
     waiters.into_iter().for_each(|waiter| drop(waiter.send(result.clone())));
 }

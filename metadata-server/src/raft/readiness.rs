@@ -23,7 +23,8 @@ pub(super) fn of_leader(group: &GroupStatus, is_serving: bool) -> Result<(), Str
     if heard <= voters.len() / 2 {
         return Err(format!(
             "this server is the leader but has no majority: only {heard} of {} voters respond",
-            voters.len()));
+            voters.len()
+        ));
     }
     is_serving.then_some(()).ok_or_else(|| "this server was elected and is still applying the log".to_owned())
 }

@@ -67,9 +67,8 @@ fn open(data: &Path) -> io::Result<RaftLog> {
 }
 
 async fn end_of(log: &mut RaftLog) -> io::Result<(LogEnd, LogId)> {
-    let last = log.get_log_state().await?.last_log_id.ok_or_else(|| io::Error::other(
-        "the server's raft log is empty"
-    ))?;
+    let last =
+        log.get_log_state().await?.last_log_id.ok_or_else(|| io::Error::other("the server's raft log is empty"))?;
     let newest = last_stamp::newest(log).await?;
     Ok((LogEnd { term: last.leader_id.term, index: last.index, newest }, last))
 }

@@ -49,7 +49,8 @@ impl RaftService {
         if *cluster != self.raft.cluster() {
             return refuse(format!(
                 "the message is from cluster {cluster}, but this server belongs to cluster {}",
-                self.raft.cluster()));
+                self.raft.cluster()
+            ));
         }
         let anyone = *to == MemberIncarnation::ANYONE && matches!(request, RaftRequest::Introduce);
         if *to != own && !anyone {
@@ -64,11 +65,10 @@ impl RaftService {
                  rejoin with a new ID (`cairnctl node replace`)",
                 from.node, known.incarnation, from.incarnation
             )),
-            Some(known) if known.name != peer.name => {
-                refuse(format!(
-                    "{} claims to be metadata server {}, but that server is {}",
-                    peer.name, from.node, known.name))
-            }
+            Some(known) if known.name != peer.name => refuse(format!(
+                "{} claims to be metadata server {}, but that server is {}",
+                peer.name, from.node, known.name
+            )),
             // The survivor of a recovery keeps its identity. Its term must not spread to the abandoned servers.
             None if request
                 .term()

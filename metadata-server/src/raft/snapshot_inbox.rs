@@ -79,9 +79,8 @@ impl SnapshotInbox {
         let target = {
             let arriving = self.arriving.lock();
             let arrival = current(arriving.as_ref(), transfer)?;
-            let target = arrival.files.get(file as usize).ok_or_else(|| invalid(format!(
-                "the snapshot has no file {file}"
-            )))?;
+            let target =
+                arrival.files.get(file as usize).ok_or_else(|| invalid(format!("the snapshot has no file {file}")))?;
             if offset > target.received || offset + piece.len() as u64 > target.bytes {
                 let (received, bytes) = (target.received, target.bytes);
                 return Err(invalid(format!(

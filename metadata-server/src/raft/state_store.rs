@@ -52,7 +52,8 @@ impl Applied {
             Some(last) if last.index == mark.index => Ok(applied),
             _ => Err(io::Error::other(format!(
                 "the applied mark of the metadata state is inconsistent at index {}",
-                mark.index))),
+                mark.index
+            ))),
         }
     }
 }

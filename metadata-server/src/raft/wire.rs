@@ -209,7 +209,9 @@ pub(super) fn decode_entries(count: u32, payload: &Bytes) -> Result<Vec<Entry>, 
     if !rest.is_empty() || entries.len() != count as usize {
         return Err(format!(
             "the message announces {count} entries, but contains {} entries and {} trailing bytes",
-            entries.len(), rest.len()));
+            entries.len(),
+            rest.len()
+        ));
     }
     Ok(entries)
 }

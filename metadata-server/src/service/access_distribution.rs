@@ -28,9 +28,9 @@ pub(super) async fn page(
         if role == Role::Mount { lists.of_servers.clone() } else { lists.whole.clone() }
     };
     if role == Role::Guest {
-        return Err(ServiceError::Forbidden { reason:
-            "only members of the cluster may fetch its access list"
-        .to_owned() });
+        return Err(ServiceError::Forbidden {
+            reason: "only members of the cluster may fetch its access list".to_owned(),
+        });
     }
     let page = |list: &AccessList, is_current| {
         list.page(usize::try_from(from).unwrap_or(usize::MAX), tunables().access_entries_per_message, is_current)

@@ -76,18 +76,18 @@ pub(super) async fn folder(context: &Context, leader: &Arc<Leader>, path: &[u8])
     let attributes = mutations::attributes(&*context.group.view(), folder).map_err(broken)?;
     match attributes.is_some_and(|attributes| attributes.kind == NodeKind::Directory) {
         true => Ok(folder),
-        false => Err(ServiceError::Invalid { reason: format!(
-            "{:?} is not a directory",
-            String::from_utf8_lossy(path)) }),
+        false => {
+            Err(ServiceError::Invalid { reason: format!("{:?} is not a directory", String::from_utf8_lossy(path)) })
+        }
     }
 }
 
 pub(super) fn check_users(users: (u32, u32)) -> Result<(), ServiceError> {
     match users.0 <= users.1 {
         true => Ok(()),
-        false => Err(ServiceError::Invalid { reason:
-            "the first user ID of the range is greater than the last"
-        .to_owned() }),
+        false => {
+            Err(ServiceError::Invalid { reason: "the first user ID of the range is greater than the last".to_owned() })
+        }
     }
 }
 

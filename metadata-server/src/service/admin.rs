@@ -129,13 +129,7 @@ pub(super) async fn handle(
         }
         AdminRequest::SetWeight { of, percent } => {
             let leader = current.get()?;
-            tracing::warn!(
-                request = incoming.request.0,
-                by = peer.name,
-                ?of,
-                percent,
-                "changing a placement weight"
-            );
+            tracing::warn!(request = incoming.request.0, by = peer.name, ?of, percent, "changing a placement weight");
             drain::set_weight(context, &leader, incoming.request, of, percent).await?;
             Ok(AdminReply::Done)
         }

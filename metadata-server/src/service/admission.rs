@@ -117,7 +117,8 @@ async fn begin_anew(context: &Context, leader: &Leader, new: &Registration) -> R
     if rebalance::are_leaving(context, leader, disks).await? {
         let reason = format!(
             "{} has moved from {}; it can register once its partitions have been reassigned",
-            new.name, former.address);
+            new.name, former.address
+        );
         return Err(ServiceError::Unavailable { reason });
     }
     Ok(())

@@ -44,9 +44,9 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
 
 fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
     match mutation {
-        Mutation::GiveUpExclusive { inodes } => at_most(
-            "released exclusive leases",
-            inodes.len(), tunables().leases_per_message),
+        Mutation::GiveUpExclusive { inodes } => {
+            at_most("released exclusive leases", inodes.len(), tunables().leases_per_message)
+        }
         Mutation::Hold { inodes } => at_most("inodes to hold", inodes.len(), tunables().operations_per_batch),
         Mutation::Release { opens } => at_most("released open references", opens.len(), tunables().leases_per_message),
         Mutation::Unlock { owners, .. } => at_most("lock owners", owners.len(), tunables().leases_per_message),

@@ -61,7 +61,8 @@ pub(super) async fn revoke(
         return Err(invalid(
             "you cannot revoke the certificate that you are using; revoke it with another administrator's \
              certificate"
-        .to_owned()));
+                .to_owned(),
+        ));
     }
     // The date applies only to keys without a record. The later of the administrator's and the leader's time is used,
     // so one correct clock is enough.

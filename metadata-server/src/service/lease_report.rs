@@ -108,9 +108,9 @@ fn inode(
 /// Resolves a path, relative to the root, to an inode. Delegations of directories on the path are recalled first, so
 /// that their holders send their changes.
 pub(super) async fn resolve(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
-    let unknown = || ServiceError::Invalid { reason: format!(
-        "there is no file or directory {:?}",
-        String::from_utf8_lossy(path)) };
+    let unknown = || ServiceError::Invalid {
+        reason: format!("there is no file or directory {:?}", String::from_utf8_lossy(path)),
+    };
     let (mut parent, mut view) = (InodeId::ROOT, context.fresh_view().await?);
     for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
         let name = Name::new(name.to_vec()).map_err(|_| unknown())?;

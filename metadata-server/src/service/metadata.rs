@@ -157,8 +157,7 @@ async fn answer(
         }
         MetadataRequest::PartitionTable { known } => match newer_table(context, known)? {
             Some(table) if !table.folder_pools.is_empty() => {
-                let reason =
-                    "some directories have their own replication factor, which this client does not support; \
+                let reason = "some directories have their own replication factor, which this client does not support; \
                      update it";
                 Err(ServiceError::Forbidden { reason: reason.to_owned() })
             }
@@ -192,11 +191,9 @@ async fn answer(
         MetadataRequest::Rights { .. }
         | MetadataRequest::Grant { .. }
         | MetadataRequest::MutateFor { .. }
-        | MetadataRequest::PoolOf { .. } => {
-            Err(ServiceError::Invalid { reason:
-                "this request should have been handled at an earlier stage"
-            .to_owned() })
-        }
+        | MetadataRequest::PoolOf { .. } => Err(ServiceError::Invalid {
+            reason: "this request should have been handled at an earlier stage".to_owned(),
+        }),
         MetadataRequest::Discard { session, blocks } => {
             leader.sessions.renew_if_known(session, received);
             // If the feature level does not allow deleting blocks yet, the request is ignored.

@@ -112,9 +112,9 @@ pub(super) async fn mutate(
             other => return Err(unexpected(&other)),
         }
         if Instant::now() >= deadline {
-            return Err(ServiceError::Unavailable { reason:
-                "the set of inodes that this operation affects keeps changing"
-            .into() });
+            return Err(ServiceError::Unavailable {
+                reason: "the set of inodes that this operation affects keeps changing".into(),
+            });
         }
     }
 }

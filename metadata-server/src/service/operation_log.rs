@@ -11,9 +11,9 @@ use crate::namespace::feature_level::{self, OPERATION_LOG_LEVEL};
 /// clock past the timestamps of the operations, so that subsequent changes by other clients get later timestamps.
 pub(super) async fn check(context: &Context, mutation: &Mutation) -> Result<(), ServiceError> {
     if feature_level::in_force(&*context.group.view()).map_err(broken)? < OPERATION_LOG_LEVEL {
-        return Err(ServiceError::Invalid { reason: format!(
-            "this operation requires feature level {OPERATION_LOG_LEVEL}"
-        ) });
+        return Err(ServiceError::Invalid {
+            reason: format!("this operation requires feature level {OPERATION_LOG_LEVEL}"),
+        });
     }
     if let Mutation::Batch { operations } = mutation {
         // A client trusts its own clock if it is at most one second ahead.

@@ -62,9 +62,9 @@ pub(super) async fn answer(
             }
         }
         if Instant::now() >= deadline {
-            return Err(ServiceError::Unavailable { reason:
-                "other clients are continuously writing to the file"
-            .into() });
+            return Err(ServiceError::Unavailable {
+                reason: "other clients are continuously writing to the file".into(),
+            });
         }
     }
 }

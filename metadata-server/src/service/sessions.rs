@@ -176,9 +176,8 @@ pub(super) async fn reclaim(
 /// Checks that a message about leases does not list too many inodes.
 pub(super) fn check_count(inodes: &[InodeId]) -> Result<(), ServiceError> {
     if inodes.len() > tunables().leases_per_message {
-        let reason = format!(
-            "the message contains {} inodes, but the limit is {}",
-            inodes.len(), tunables().leases_per_message);
+        let reason =
+            format!("the message contains {} inodes, but the limit is {}", inodes.len(), tunables().leases_per_message);
         return Err(ServiceError::Invalid { reason });
     }
     Ok(())

@@ -25,7 +25,11 @@ pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
         findings.push(Finding::new("lost-blocks", Severity::Affected, Vec::new(), text, action));
     }
     if with(1) > 0 {
-        let text = format!("{} blocks have only 1 replica of {}: one more failure may destroy them.", with(1), copies.wanted());
+        let text = format!(
+            "{} blocks have only 1 replica of {}: one more failure may destroy them.",
+            with(1),
+            copies.wanted()
+        );
         findings.push(Finding::new("one-copy", Severity::Affected, Vec::new(), text, advice::repair(report)));
     }
 }
@@ -76,7 +80,8 @@ fn first_table_advice(report: &Report) -> String {
     let quorum = usize::from(replicas) / 2 + 1;
     if disks >= quorum {
         return "no action is needed: enough chunk servers have joined, and \
-                data can be written in a few seconds".to_owned();
+                data can be written in a few seconds"
+            .to_owned();
     }
     let (join, down): (_, Vec<String>) = (advice::join(report), down.iter().map(|node| node.name.clone()).collect());
     match (up.len() as u64, down.is_empty()) {
@@ -195,11 +200,17 @@ pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
             }
             (_, None) => {
                 let text = format!("{name} is being drained: {}% of its data has moved.", drain.moved_percent);
-                ("draining", text, format!("no action is needed; `cairnctl node drain --wait {name}` shows how long it takes"))
+                (
+                    "draining",
+                    text,
+                    format!("no action is needed; `cairnctl node drain --wait {name}` shows how long it takes"),
+                )
             }
-            (_, Some(reason)) => {
-                ("drain-waits", format!("{name} is being drained, but no data is moving at the moment."), reason.clone())
-            }
+            (_, Some(reason)) => (
+                "drain-waits",
+                format!("{name} is being drained, but no data is moving at the moment."),
+                reason.clone(),
+            ),
         };
         findings.push(Finding::new(id, Severity::Notice, vec![name.clone()], text, action));
     }

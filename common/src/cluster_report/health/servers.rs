@@ -27,8 +27,10 @@ pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
             "most metadata servers are running, so check the network between them: UDP must pass in both directions, with \
              round trips of at most 150 ms. Their logs may name another cause"
         }
-        false => "start the metadata servers: a majority must be running and able to reach each other. Their logs \
-                  show what prevents this",
+        false => {
+            "start the metadata servers: a majority must be running and able to reach each other. Their logs \
+                  show what prevents this"
+        }
     };
     findings.push(Finding::new("no-leader", Severity::Affected, down, text, action));
 }
@@ -104,8 +106,10 @@ pub(super) fn add_chunk(report: &Report, findings: &mut Vec<Finding>) {
     let empty = names(report, "chunk", |node| node.is_down() && !owns(node));
     if !empty.is_empty() {
         let servers = they_are("chunk server", &empty);
-        let text = format!("{servers} down and no longer in use: any blocks that are still stored there do not \
-                            count as replicas.");
+        let text = format!(
+            "{servers} down and no longer in use: any blocks that are still stored there do not \
+                            count as replicas."
+        );
         let action = match report.under_replicated {
             Some(0) => {
                 "start it, and it will receive its share of the data again. If it is permanently lost, run \
@@ -147,8 +151,7 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
     if damaged > 0 {
         let subjects = names(report, "chunk", |node| node.disks.iter().any(|disk| disk.damaged_blocks > 0));
         let text = format!("{damaged} replicas on {} are damaged.", some_of(&subjects));
-        let action =
-            "no action is needed: they are being repaired from intact replicas. Replace a disk on which this \
+        let action = "no action is needed: they are being repaired from intact replicas. Replace a disk on which this \
              happens again";
         findings.push(Finding::new("damaged-copies", Severity::Degraded, subjects, text, action));
     }

@@ -68,7 +68,9 @@ async fn answer_all(mut stream: UnixStream, peer: Arc<PeerIdentity>, shared: Arc
                 let incoming = Incoming { service, request, timeout, from: None, certificate: None, header, payload };
                 handle(&*shared.handler, peer.clone(), incoming).await
             }
-            false => Err(ServiceError::Forbidden { reason: format!("the service {service:?} is not available over this socket") }),
+            false => Err(ServiceError::Forbidden {
+                reason: format!("the service {service:?} is not available over this socket"),
+            }),
         };
         metric_names::record_request(service, result.is_ok(), began.elapsed());
         let Some((status, answer)) = outgoing(result) else { return Ok(()) };

@@ -203,9 +203,10 @@ async fn exchange(
     };
     let (status, header, payload) = answer.await.map_err(|error| match error {
         ReadFrameError::Stream(ReadError::ConnectionLost(error)) => link.sent(&error),
-        ReadFrameError::Stream(ReadError::Reset(code)) if code == STREAM_NOT_ACCEPTED => {
-            TransportError::Unreachable { address, reason: "it is shutting down and did not process the request".to_owned() }
-        }
+        ReadFrameError::Stream(ReadError::Reset(code)) if code == STREAM_NOT_ACCEPTED => TransportError::Unreachable {
+            address,
+            reason: "it is shutting down and did not process the request".to_owned(),
+        },
         ReadFrameError::Stream(ReadError::Reset(_)) => TransportError::NoAnswer {
             address,
             reason: "it abandoned the request (too late, or not a valid frame)".to_owned(),

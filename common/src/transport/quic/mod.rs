@@ -37,8 +37,10 @@ use crate::protocol::WireVersion;
 #[derive(Debug, thiserror::Error)]
 pub enum QuicError {
     /// The UDP socket could not be opened.
-    #[error("cannot open UDP socket {address}: {source}; check that the address belongs to this machine and is not \
-             in use")]
+    #[error(
+        "cannot open UDP socket {address}: {source}; check that the address belongs to this machine and is not \
+             in use"
+    )]
     Socket {
         /// The address of the socket.
         address: std::net::SocketAddr,

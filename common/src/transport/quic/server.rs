@@ -144,8 +144,11 @@ impl QuicServerHandle {
         let mut active = self.shared.active.subscribe();
         let drained = active.wait_for(|n| *n == 0);
         if tokio::time::timeout(grace, drained).await.is_err() {
-            tracing::warn!(requests = *self.shared.active.borrow(), "shutting down although requests are still in \
-                 progress");
+            tracing::warn!(
+                requests = *self.shared.active.borrow(),
+                "shutting down although requests are still in \
+                 progress"
+            );
         }
         tokio::time::sleep(LEAVE_TIME).await;
         self.endpoint.close(CLOSE_DONE, b"the server is shutting down");

@@ -20,13 +20,12 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         Ok(())
     })?;
     let counted = read::counter(view, Counter::KeptBlocks, 0)?;
-    findings.expect(kept == counted, || format!(
-        "{kept} blocks are retained for backups, but the counter is {counted}"
-    ));
+    findings
+        .expect(kept == counted, || format!("{kept} blocks are retained for backups, but the counter is {counted}"));
     let newest = records(view)?.iter().map(|(_, backup)| backup.last.0).max().unwrap_or(0);
     let noted = read::counter(view, Counter::NewestBackup, 0)?;
-    findings.expect(newest == noted, || format!(
-        "the newest backup ends at command {newest}, but the recorded value is {noted}"
-    ));
+    findings.expect(newest == noted, || {
+        format!("the newest backup ends at command {newest}, but the recorded value is {noted}")
+    });
     Ok(())
 }

@@ -11,9 +11,9 @@ use crate::storage::{ReadView, StorageError};
 
 pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     let watermark = condemned::watermark(view)?;
-    findings.expect(watermark.floor <= watermark.generation, || format!(
-        "the floor of the watermark is above its generation: {watermark:?}"
-    ));
+    findings.expect(watermark.floor <= watermark.generation, || {
+        format!("the floor of the watermark is above its generation: {watermark:?}")
+    });
     each::<Number>(view, Table::Condemned, &mut |mut key, Number(generation)| {
         let (block, generation) = (key.block()?, Generation(generation));
         key.end()?;

@@ -83,9 +83,9 @@ fn check_rows(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Storag
             for disk in row.current.iter().chain(&row.next) {
                 let known = read::plain::<Disk>(view, &keys::disk(*disk))?;
                 let is_there = known.map_or(Ok(false), |known| is_removed(view, known.node).map(|removed| !removed))?;
-                findings.expect(is_there, || format!(
-                    "partition chunk {chunk} references disk {disk}, which is unknown or removed"
-                ));
+                findings.expect(is_there, || {
+                    format!("partition chunk {chunk} references disk {disk}, which is unknown or removed")
+                });
             }
         }
         Ok(())
@@ -103,8 +103,7 @@ fn check_repairs(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Sto
         Ok(())
     })?;
     let counted = read::counter(view, Counter::UnderReplicatedBlocks, 0)?;
-    findings.expect(blocks == counted, || format!(
-        "{blocks} blocks are in the repair queue, but the counter is {counted}"
-    ));
+    findings
+        .expect(blocks == counted, || format!("{blocks} blocks are in the repair queue, but the counter is {counted}"));
     Ok(())
 }

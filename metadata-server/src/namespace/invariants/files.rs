@@ -26,9 +26,8 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         check_acls(view, findings, id, &inode)?;
         let target = read::latest::<Opaque>(view, &keys::symlink(id))?.map(|(_, Opaque(target))| target.len() as u64);
         let expected = (inode.kind == NodeKind::Symlink).then_some(inode.size);
-        findings.expect(target == expected, || format!(
-            "inode {id} has an unexpected symlink target length: {target:?}"
-        ));
+        findings
+            .expect(target == expected, || format!("inode {id} has an unexpected symlink target length: {target:?}"));
         Ok(())
     })?;
     check_leftovers(view, findings)
@@ -46,7 +45,8 @@ fn check_extents(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inod
             findings.expect(extent.length > 0 && extent.offset >= behind && extent.end() <= inode.size, || {
                 format!(
                     "extent {extent:?} of inode {id} overlaps another extent or ends beyond the file size {}",
-                    inode.size)
+                    inode.size
+                )
             });
             behind = extent.end();
         }
@@ -57,9 +57,12 @@ fn check_extents(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inod
     });
     findings.expect(inode.is_file() || allocated == 0, || format!("inode {id} has extents but is not a regular file"));
     let garbage = read::plain::<Garbage>(view, &keys::garbage(id))?.is_some();
-    findings.expect(garbage == inode.trim.is_some(), || format!(
-        "the trim state of inode {id} ({:?}) does not match its garbage record (present: {garbage})",
-        inode.trim));
+    findings.expect(garbage == inode.trim.is_some(), || {
+        format!(
+            "the trim state of inode {id} ({:?}) does not match its garbage record (present: {garbage})",
+            inode.trim
+        )
+    });
     Ok(())
 }
 
@@ -82,7 +85,9 @@ fn check_acls(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inode: 
         findings.expect(row.is_some() == inode.has_acl(kind), || {
             format!(
                 "the {name} of inode {id} (present: {}) does not match the inode's flag ({})",
-                row.is_some(), inode.has_acl(kind))
+                row.is_some(),
+                inode.has_acl(kind)
+            )
         });
         let Some((_, Opaque(value))) = row else { continue };
         let Ok(Some(acl)) = PosixAcl::from_xattr(&value) else {
@@ -96,9 +101,8 @@ fn check_acls(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inode: 
                     format!("inode {id} with mode {mode:o} is inconsistent with its ACL {acl:?}")
                 }),
             AclKind::Default => {
-                findings.expect(inode.is_directory(), || format!(
-                    "inode {id} has a default ACL but is not a directory"
-                ));
+                findings
+                    .expect(inode.is_directory(), || format!("inode {id} has a default ACL but is not a directory"));
             }
         }
     }
@@ -124,10 +128,9 @@ fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), S
         key.end()?;
         if id == keys::NO_INODE {
             let is_kept = read::plain::<KeptBlock>(view, &keys::kept_block(&block))?.is_some();
-            findings
-                .expect(is_kept && offset == 0, || format!(
-                    "{block} is referenced by backups but is not retained for them"
-                ));
+            findings.expect(is_kept && offset == 0, || {
+                format!("{block} is referenced by backups but is not retained for them")
+            });
             return Ok(());
         }
         let extent: Option<Extent> =

@@ -49,15 +49,14 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         let session = SessionId(key.u64()?);
         key.end()?;
         let found = per_session.remove(&session).unwrap_or(0);
-        findings.expect(found == count.0, || format!(
-            "session {session} has {found} locks, but the counter is {}",
-            count.0));
+        findings.expect(found == count.0, || {
+            format!("session {session} has {found} locks, but the counter is {}", count.0)
+        });
         let there = read::plain::<Session>(view, &keys::session(session))?.is_some();
         findings.expect(there, || format!("session {session} has ended but still has locks"));
         Ok(())
     })?;
-    findings.expect(per_session.is_empty(), || format!(
-        "these sessions have locks but no lock counter: {per_session:?}"
-    ));
+    findings
+        .expect(per_session.is_empty(), || format!("these sessions have locks but no lock counter: {per_session:?}"));
     Ok(())
 }

@@ -42,13 +42,12 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         let parent = InodeId(key.u64()?);
         let name = key.rest().to_vec();
         let subject = || format!("entry {:?} of directory {parent}", String::from_utf8_lossy(&name));
-        findings.expect(sequence <= last_sequence, || format!(
-            "{} has a sequence number beyond the last command",
-            subject()));
+        findings.expect(sequence <= last_sequence, || {
+            format!("{} has a sequence number beyond the last command", subject())
+        });
         findings.expect(Name::new(name.clone()).is_ok(), || format!("{} has an invalid name", subject()));
-        findings.expect(entry.cookie >= FIRST_COOKIE, || format!(
-            "{} has the invalid cookie {}",
-            subject(), entry.cookie));
+        findings
+            .expect(entry.cookie >= FIRST_COOKIE, || format!("{} has the invalid cookie {}", subject(), entry.cookie));
         let ordered = read::latest::<OrderedEntry>(view, &keys::entry_order(parent, entry.cookie))?;
         let same = ordered.is_some_and(|(_, ordered)| {
             (ordered.inode, ordered.kind, &ordered.name[..]) == (entry.inode, entry.kind, &name[..])
@@ -57,13 +56,12 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         let is_recorded = read::plain::<Marker>(view, &keys::name(entry.inode, parent, entry.cookie))?.is_some();
         findings.expect(is_recorded || !all_are_recorded, || format!("{} is not recorded for its inode", subject()));
         match read::inode(view, entry.inode)? {
-            None => findings.expect(false, || format!(
-                "{} refers to inode {}, which does not exist",
-                subject(), entry.inode)),
+            None => findings
+                .expect(false, || format!("{} refers to inode {}, which does not exist", subject(), entry.inode)),
             Some(inode) => {
-                findings.expect(inode.kind == entry.kind, || format!(
-                    "{} has a different file type than its inode",
-                    subject()));
+                findings.expect(inode.kind == entry.kind, || {
+                    format!("{} has a different file type than its inode", subject())
+                });
                 findings.expect(!inode.is_directory() || inode.parent == parent, || {
                     format!("{} is a directory whose recorded parent is {}", subject(), inode.parent)
                 });
@@ -79,9 +77,9 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     each_versioned::<OrderedEntry>(view, Table::EntryOrder, &mut |mut key, sequence, ordered| {
         let (parent, cookie) = (InodeId(key.u64()?), key.u64()?);
         key.end()?;
-        findings.expect(sequence <= last_sequence, || format!(
-            "cookie {cookie} of directory {parent} has a sequence number beyond the last command"
-        ));
+        findings.expect(sequence <= last_sequence, || {
+            format!("cookie {cookie} of directory {parent} has a sequence number beyond the last command")
+        });
         let entry = read::entry(view, parent, &ordered.name)?;
         findings.expect(entry.is_some_and(|entry| entry.cookie == cookie), || {
             format!("cookie {cookie} of directory {parent} has no entry")
@@ -104,20 +102,20 @@ fn check_inodes(
         let id = InodeId(key.u64()?);
         key.end()?;
         count += 1;
-        findings.expect(sequence <= last_sequence, || format!(
-            "inode {id} has a sequence number beyond the last command"
-        ));
+        findings
+            .expect(sequence <= last_sequence, || format!("inode {id} has a sequence number beyond the last command"));
         findings.expect(id.0 <= last_inode, || format!("inode number {id} was never allocated"));
         let listed = named.remove(&id).unwrap_or_default();
         if inode.is_directory() {
             let names = u32::from(id != InodeId::ROOT);
-            findings.expect(listed.names == names, || format!(
-                "directory {id} is referenced by {} directory entries",
-                listed.names));
+            findings.expect(listed.names == names, || {
+                format!("directory {id} is referenced by {} directory entries", listed.names)
+            });
             findings.expect(inode.links == 2 + listed.subdirectories, || {
                 format!(
                     "directory {id} has a link count of {} but {} subdirectories",
-                    inode.links, listed.subdirectories)
+                    inode.links, listed.subdirectories
+                )
             });
             findings.expect(inode.size == listed.entries, || {
                 format!("directory {id} has size {} but {} entries", inode.size, listed.entries)
@@ -134,10 +132,12 @@ fn check_inodes(
         });
         findings.expect(listed.entries == 0, || format!("inode {id} has entries but is not a directory"));
         let orphan = read::plain::<Orphan>(view, &keys::orphan(id))?.is_some();
-        findings
-            .expect(orphan == (inode.links == 0), || format!(
+        findings.expect(orphan == (inode.links == 0), || {
+            format!(
                 "inode {id} has a link count of {}, which does not match its orphan record (present: {orphan})",
-                inode.links));
+                inode.links
+            )
+        });
         if orphan {
             let open = read::any(view, keys::opens(id))?;
             findings.expect(open, || format!("orphan {id} is not open in any session"));
@@ -145,9 +145,8 @@ fn check_inodes(
         Ok(())
     })?;
     for id in named.keys() {
-        findings.expect(false, || format!(
-            "inode {id} does not exist, but directory entries refer to it or belong to it"
-        ));
+        findings
+            .expect(false, || format!("inode {id} does not exist, but directory entries refer to it or belong to it"));
     }
     each::<Orphan>(view, Table::Orphan, &mut |mut key, _| {
         let id = InodeId(key.u64()?);

@@ -45,9 +45,8 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         let subject = || format!("the open record of inode {id} for session {session}");
         findings.expect(open != Open::default(), || format!("{} has only zero counts", subject()));
         let file = read::inode(view, id)?.is_some_and(|inode| inode.is_file());
-        findings.expect(file, || format!(
-            "{} refers to an inode that does not exist or is not a regular file",
-            subject()));
+        findings
+            .expect(file, || format!("{} refers to an inode that does not exist or is not a regular file", subject()));
         let other = read::plain::<Marker>(view, &keys::session_open(session, id))?.is_some();
         findings.expect(other, || format!("{} is missing from the session's list of open files", subject()));
         let there = read::plain::<Session>(view, &keys::session(session))?.is_some();
@@ -59,31 +58,29 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         key.end()?;
         let is_held = read::exclusive_holder(view, id)? == Some(session);
         let other = is_held || read::plain::<Open>(view, &keys::open(id, session))?.is_some();
-        findings.expect(other, || format!(
-            "session {session} lists inode {id} as open, but the inode has no open record"
-        ));
+        findings
+            .expect(other, || format!("session {session} lists inode {id} as open, but the inode has no open record"));
         Ok(())
     })?;
     each::<Number>(view, Table::Exclusive, &mut |mut key, holder| {
         let (id, session) = (InodeId(key.u64()?), SessionId(holder.0));
         key.end()?;
         let there = read::inode(view, id)?.is_some();
-        findings.expect(there, || format!(
-            "session {session} has an exclusive lease on inode {id}, which does not exist"
-        ));
+        findings
+            .expect(there, || format!("session {session} has an exclusive lease on inode {id}, which does not exist"));
         let known = read::plain::<Marker>(view, &keys::session_open(session, id))?.is_some();
-        findings.expect(known, || format!(
-            "the exclusive lease of session {session} on inode {id} is not recorded for the session"
-        ));
+        findings.expect(known, || {
+            format!("the exclusive lease of session {session} on inode {id} is not recorded for the session")
+        });
         Ok(())
     })?;
     each::<Slot>(view, Table::Slot, &mut |mut key, slot| {
         let (session, number) = (SessionId(key.u64()?), key.u16()?);
         key.end()?;
         let slots = read::plain::<Session>(view, &keys::session(session))?.map_or(0, |session| session.slots);
-        findings.expect(number < slots, || format!(
-            "slot {number} of session {session} is out of range; the session has {slots} slots"
-        ));
+        findings.expect(number < slots, || {
+            format!("slot {number} of session {session} is out of range; the session has {slots} slots")
+        });
         let outcome = codec::decode::<Result<MutationResult, FsError>>(&slot.outcome);
         findings.expect(outcome.is_ok() && slot.sequence > 0, || {
             format!("slot {number} of session {session} contains no readable result")

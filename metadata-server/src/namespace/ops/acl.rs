@@ -89,10 +89,9 @@ fn stored(state: &State<'_, '_>, id: InodeId, inode: &Inode, kind: AclKind) -> R
         return Ok(None);
     }
     let key = keys::xattr(id, kind.xattr_name().as_bytes());
-    let (_, Opaque(value)) = read::latest(state.view(), &key)?
-        .ok_or_else(|| corrupt(format!(
-            "inode {id} is marked as having {}, but the attribute is missing",
-            kind.xattr_name())))?;
+    let (_, Opaque(value)) = read::latest(state.view(), &key)?.ok_or_else(|| {
+        corrupt(format!("inode {id} is marked as having {}, but the attribute is missing", kind.xattr_name()))
+    })?;
     let acl = PosixAcl::from_xattr(&value)
         .map_err(|error| corrupt(format!("{} of inode {id}: {error}", kind.xattr_name())))?;
     Ok(acl)

@@ -56,9 +56,12 @@ pub(crate) fn mutate(
         let changed = slot.changed;
         return codec::decode(&slot.outcome)
             .map(|result| Outcome::Mutated { result, changed, remembered: true })
-            .map_err(|error| corrupt(format!(
-                "cannot decode the result in slot {} of session {}: {error}",
-                stamp.slot, stamp.session)));
+            .map_err(|error| {
+                corrupt(format!(
+                    "cannot decode the result in slot {} of session {}: {error}",
+                    stamp.slot, stamp.session
+                ))
+            });
     }
     if stamp.sequence - 1 != last {
         return Ok(Outcome::BadSequence);
@@ -86,9 +89,8 @@ pub(crate) fn mutate(
         Err(Fault::OutsideFence(inodes)) => return Ok(Outcome::OutsideFence { inodes }),
         Err(Fault::Storage(error)) => return Err(error),
     };
-    let outcome = codec::encode(&result).map_err(|error| StorageError::Engine(format!(
-        "cannot encode the result for a slot: {error}"
-    )))?;
+    let outcome = codec::encode(&result)
+        .map_err(|error| StorageError::Engine(format!("cannot encode the result for a slot: {error}")))?;
     let slot = Slot { sequence: stamp.sequence, changed: changed.clone(), outcome: Bytes::from(outcome) };
     state.put(slot_key, &slot);
     Ok(Outcome::Mutated { result, changed, remembered: false })

@@ -164,7 +164,8 @@ fn settle(
         if inode.parent != old_parent {
             return Err(corrupt(format!(
                 "the recorded parent of directory {} is not the directory that contains it",
-                entry.inode)));
+                entry.inode
+            )));
         }
         inode.parent = new_parent;
     }

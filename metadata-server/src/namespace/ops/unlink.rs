@@ -67,9 +67,10 @@ pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[Ses
         folder_replicas::forget(state, id)?;
         return removal::remove_inode(state, id, inode);
     }
-    inode.links = inode.links.checked_sub(1).ok_or_else(|| corrupt(format!(
-        "inode {id} has a directory entry, but its link count is zero"
-    )))?;
+    inode.links = inode
+        .links
+        .checked_sub(1)
+        .ok_or_else(|| corrupt(format!("inode {id} has a directory entry, but its link count is zero")))?;
     inode.ctime = state.changed_at(inode.ctime);
     if inode.links == 0 {
         if inode.is_file() {

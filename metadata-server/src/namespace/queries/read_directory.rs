@@ -43,9 +43,8 @@ pub(super) fn read_directory(view: &dyn ReadView, page: &Page) -> Result<QueryRe
         let cookie = fields.u64()?;
         fields.end()?;
         let (_, OrderedEntry { inode, kind, name }) = records::decode_versioned(value)?;
-        let name = Name::new(name).map_err(|_| corrupt(format!(
-            "directory {} contains an invalid file name",
-            page.inode)))?;
+        let name =
+            Name::new(name).map_err(|_| corrupt(format!("directory {} contains an invalid file name", page.inode)))?;
         entries.push(DirectoryEntry { name, inode, kind, cookie, attributes: None });
         Ok(ControlFlow::Continue(()))
     })?;

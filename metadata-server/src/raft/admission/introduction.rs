@@ -168,8 +168,7 @@ impl Introduction {
             match asked {
                 Ok(0) => return,
                 Ok(_) => {}
-                Err(error) => return tracing::warn!(
-                    error, "another metadata server does not accept this one"),
+                Err(error) => return tracing::warn!(error, "another metadata server does not accept this one"),
             }
             tokio::time::sleep(PAUSE * 5).await;
         }

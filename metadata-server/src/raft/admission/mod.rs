@@ -81,9 +81,9 @@ impl Gate {
             State::Shut(_) => "it has no Raft state and is still checking whether it has participated before",
             State::Refused => "it has lost votes or log entries and must be replaced with `cairnctl node replace`",
         };
-        Err(ServiceError::Unavailable { reason: format!(
-            "this metadata server is not participating in the group: {reason}"
-        ) })
+        Err(ServiceError::Unavailable {
+            reason: format!("this metadata server is not participating in the group: {reason}"),
+        })
     }
 
     /// Returns whether this server is permanently excluded from the group.

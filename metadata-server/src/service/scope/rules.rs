@@ -146,8 +146,9 @@ impl Check<'_> {
             // them.
             Mutation::ReserveInodes { .. } => {
                 self.demand_writable()?;
-                self.demand(self.grant.users == Grant::ALL.users,
-                    "is restricted to certain users and cannot use directory delegations"
+                self.demand(
+                    self.grant.users == Grant::ALL.users,
+                    "is restricted to certain users and cannot use directory delegations",
                 )
             }
             Mutation::Batch { operations } => self.batch(operations),

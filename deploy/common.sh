@@ -44,7 +44,7 @@ refuse() {
     exit 1
 }
 
-# absolute PATH: as whoever called the script meant it.
+# absolute PATH: resolves a path against the caller's working directory.
 absolute() { (cd "$OLDPWD" && realpath -m "$1"); }
 
 # as_root COMMAND…: runs it as root, or fails if there is no way to.

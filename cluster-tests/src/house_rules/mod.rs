@@ -2,9 +2,11 @@
 //! production code told from test code; and the names that no code has.
 
 mod imports;
+mod prose;
 pub mod source;
 mod words;
 
 pub use imports::circles;
+pub use prose::{retired_in_document, retired_in_source};
 pub use source::SourceFile;
 pub use words::refused_words;

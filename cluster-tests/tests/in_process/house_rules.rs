@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cairn_cluster_tests::house_rules::{SourceFile, circles, refused_words};
+use cairn_cluster_tests::house_rules::{SourceFile, circles, refused_words, retired_in_document, retired_in_source};
 
 /// Folders of the workspace that hold Rust code.
 const CRATES: &[&str] =
@@ -354,6 +354,22 @@ fn unwraps_state_their_invariant() {
 #[test]
 fn one_term_names_a_concept() {
     fail_if_any(&sources().iter().flat_map(refused_words).collect::<Vec<_>>());
+}
+
+#[test]
+fn the_product_and_its_manual_use_no_retired_phrase() {
+    let sources = sources();
+    let product = sources.iter().filter(|file| !file.path.starts_with("cluster-tests/"));
+    let mut faults: Vec<String> = product.flat_map(retired_in_source).collect();
+    for directory in ["", "docs", "docs/design"] {
+        let paths = std::fs::read_dir(root().join(directory)).expect("a directory");
+        let paths = paths.map(|entry| entry.expect("an entry").path());
+        for path in paths.filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
+            let text = std::fs::read_to_string(&path).expect("a document");
+            faults.extend(retired_in_document(&path.to_string_lossy(), &text));
+        }
+    }
+    fail_if_any(&faults);
 }
 
 #[test]

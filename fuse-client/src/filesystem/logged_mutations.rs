@@ -405,7 +405,7 @@ impl Filesystem {
             tracing::error!(
                 %error,
                 "the cluster refused operations that this client had already performed locally; the client closes its \
-                 session and begins anew"
+                 session and opens a new one"
             );
             if let Err(error) = self.backend.close(CLOSE_WITHIN).await {
                 tracing::warn!(%error, "cannot close the session");

@@ -52,8 +52,8 @@ impl Context {
 
     /// Returns the CA with which this server issues certificates.
     pub(crate) fn joining_authority(&self) -> Result<&JoiningAuthority, ServiceError> {
-        let reason = "this metadata server has no [joining] section in its configuration; run `cairnctl cluster joining` \
-             for instructions";
+        let reason = "this metadata server has no [joining] section in its configuration; run \
+                      `cairnctl cluster joining` for instructions";
         self.joining.get().ok_or_else(|| ServiceError::Invalid { reason: reason.to_owned() })
     }
 

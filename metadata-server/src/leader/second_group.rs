@@ -22,9 +22,9 @@ use tokio::time::Instant;
 /// The time within which running chunk servers find a new leader.
 const FIRST_LINEAGE_WAIT: Duration = Duration::from_secs(1);
 
-const SUPERSEDED: &str = "the chunk servers follow a metadata group that was restored or recovered later than this one, so this group \
-     serves no requests. Stop these metadata servers. If you have just restored them, restore again with \
-     --access-list (see \"After a restore or a recovery\" in docs/operations.md)";
+const SUPERSEDED: &str = "the chunk servers follow a metadata group that was restored or recovered later than this \
+     one, so this group serves no requests. Stop these metadata servers. If you have just restored them, restore again \
+     with --access-list (see \"After a restore or a recovery\" in docs/operations.md)";
 
 /// The evidence from the chunk servers about this group.
 pub(crate) struct SecondGroup {

@@ -157,7 +157,14 @@ impl ChunkServer {
             disks: vec![RegisteredDisk { uuid, capacity_bytes: CAPACITY }],
         };
         let client = cluster.client(Role::Chunk, name);
-        let (node, disk) = match client.control(ChunkControlRequest::Register(registration.clone())).await? {
+        // The leader's probe can time out, or use its connection to the former server. A real server also tries again.
+        let response = until("the leader's probe", || async {
+            let response = client.control(ChunkControlRequest::Register(registration.clone())).await;
+            let is_unreached = response.as_ref().is_err_and(|error| error.to_string().contains("cannot reach"));
+            (!is_unreached).then_some(response)
+        })
+        .await;
+        let (node, disk) = match response? {
             ChunkControlReply::Registered { node, disks } => (node, disks[0]),
             other => panic!("{other:?}"),
         };

@@ -23,13 +23,14 @@ use crate::{disk_removal, output};
 /// `cairnctl disk add`
 #[derive(Args)]
 pub(crate) struct AddArguments {
-    /// An empty directory on each new disk. If the server already has the disk, only its systemd unit is updated.
+    /// An empty directory on each new disk. If the server already has the disk, only the server's systemd unit is
+    /// updated.
     #[arg(required = true, value_name = "DIR", value_parser = directories::parser())]
     folders: Vec<PathBuf>,
     /// The chunk server's configuration file [default: the only NAME-chunk.toml in /etc/cairn]
     #[arg(long, value_name = "FILE")]
     server: Option<PathBuf>,
-    /// Accept a directory that is on the same file system as another disk of the server, its data directory or `/`.
+    /// Accept a directory that shares a file system with `/`, with the server's data directory or with another disk.
     #[arg(long)]
     same_disk: bool,
     #[command(flatten)]

@@ -53,7 +53,7 @@ pub(crate) struct Machine {
     /// The directory in which the servers' data directories are created.
     #[arg(long, value_name = "DIR", default_value = UNITS_WRITE, value_parser = directories::parser())]
     data_dir: PathBuf,
-    /// Do not start anything, and print the commands for starting it instead.
+    /// Print the commands that start the services, instead of running them.
     #[arg(long)]
     no_start: bool,
 }

@@ -26,7 +26,7 @@ const FAR_BEHIND: u64 = 10_000;
 pub(crate) struct MayStopArguments {
     #[command(flatten)]
     target: Target,
-    /// The names of the servers, as shown by `cairnctl status`. List all servers that would be down at the same time,
+    /// The names of the servers, as shown by `cairnctl status`. Name every server that would be down at the same time,
     /// for example during a reboot of their machine.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,

@@ -32,7 +32,7 @@ pub(crate) struct AddArguments {
     /// when they start.
     #[arg(long, value_name = "NAME=ADDRESS:PORT", value_parser = parse_server)]
     metadata: (String, SocketAddr),
-    /// The node ID that an interrupted run of this command printed. Give it to resume that run.
+    /// The node ID that an interrupted run of this command printed. With this option, the command resumes that run.
     #[arg(long, requires = "incarnation", value_name = "N")]
     node_id: Option<u64>,
     /// The incarnation that the interrupted run printed.

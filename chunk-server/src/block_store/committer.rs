@@ -170,8 +170,8 @@ impl Committer {
         places.into_iter().map(|places| places.into_iter().map(outcome).collect()).collect()
     }
 
-    /// Makes the file system update its free space if the writes that it may not have counted, plus `incoming` bytes,
-    /// could reach the write reserve. Returns whether an update was requested.
+    /// Makes the file system update its free space when the write reserve is near. Its figure may lack recent writes,
+    /// so these and the `incoming` bytes count as used. Returns whether an update was requested.
     fn update_space(&mut self, room: Room, incoming: u64) -> bool {
         let is_due = self.uncounted_bytes > 0 && self.uncounted_bytes + incoming > room.for_puts(false);
         if is_due {

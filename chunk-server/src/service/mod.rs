@@ -170,7 +170,7 @@ impl RequestHandler for ChunkService {
     }
 
     fn answer_bytes(&self, incoming: &Incoming) -> usize {
-        // Only a put has a payload, so such a request need not be decoded here.
+        // A request with a payload can only be a put, and need not be decoded here.
         let message = if incoming.payload.is_empty() { incoming.message().ok() } else { None };
         let Some(ChunkRequest::Get { ranges }) = message else { return 0 };
         let groups = |range: &GetRange| (range.length as usize).min(MAX_BLOCK_BYTES) + 2 * VERIFY_GROUP_BYTES;

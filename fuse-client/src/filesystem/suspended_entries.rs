@@ -110,7 +110,7 @@ impl SuspendedEntries {
         self.inner.lock().change.take()
     }
 
-    /// Marks files as registered for reading if the mutation removed their last name while applications had them open.
+    /// Records that the leader keeps a file for this client, if the mutation removed its last name while it was open.
     pub(super) async fn register_readers(&self, backend: &dyn Backend, outcome: &Result<Changed, ClientError>) {
         let readers = std::mem::take(&mut self.inner.lock().readers);
         let Ok(Changed { result: Ok(_), effects }) = outcome else { return };

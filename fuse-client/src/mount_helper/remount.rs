@@ -58,7 +58,8 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     stored(store())
 }
 
-/// Refuses options that only a new client could apply. mount(8) also passes on the unchanged options of /etc/fstab.
+/// Refuses options that would need a restart of the client. mount(8) also passes on the unchanged options of
+/// /etc/fstab.
 fn check_changes(mounted: &TableEntry, options: &Options) -> Result<(), String> {
     let command_line = Server::find(mounted.user, &mounted.device).and_then(|client| client.command_line());
     let mut changed = options.unchangeable(command_line.as_deref().unwrap_or_default());

@@ -1,4 +1,4 @@
-//! The leader's write reserve. It passes the reports of disks and clients to the ledger, and returns space
+//! The leader's write reserve. It passes the reports of disks and clients to the ledger, and hands out space
 //! reservations.
 
 use cairn_common::ids::SessionId;

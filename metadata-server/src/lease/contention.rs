@@ -21,7 +21,7 @@ pub(super) struct Contention {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Heat {
-    /// The times of the most recent recalls, up to the number that makes an inode contended.
+    /// The times of the most recent recalls. The list is no longer than the count that makes an inode contended.
     recalls: Vec<Duration>,
     contended_until: Option<Duration>,
     last_change: Option<(SessionId, Duration)>,

@@ -94,7 +94,7 @@ fn is_directory(entry: &Entry) -> bool {
     entry.kind == cairn_common::protocol::metadata::NodeKind::Directory
 }
 
-/// Returns whether a directory is `above` itself or one of its descendants.
+/// Returns whether `directory` is in the subtree whose root is the directory `above`.
 fn lies_within(view: &dyn ReadView, directory: InodeId, above: InodeId) -> Result<bool, Fault> {
     let mut at = directory;
     for _ in 0..MAX_DEPTH {

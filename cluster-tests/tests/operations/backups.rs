@@ -38,7 +38,7 @@ fn lose_metadata(cluster: &DevCluster, backup: &Path) {
     cluster.kill9_all(&lost);
     lost.iter().for_each(|name| fs::remove_dir_all(cluster.data().join(name)).expect("a disk is lost"));
     let said = cairnctl(&["meta", "restore", "--config"], &[&cluster.config("meta1"), backup]);
-    assert!(said.contains("meta1 contains the metadata as of"), "{said}");
+    assert!(said.contains("meta1 has the metadata of the backup made at"), "{said}");
     cluster.prepare_start("meta1").go();
 }
 

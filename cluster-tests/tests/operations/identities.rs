@@ -224,7 +224,7 @@ fn a_restored_backup_widens_nothing() {
     assert!(restore(&mut machines, &[]).contains("--access-list"));
     assert!(renew(&guest).expect_err("it joined after the backup").contains("no record"));
     succeeded(&machines.administrator(&["certificate", "admit", guest.with_extension("pem").to_str().expect("UTF-8")]));
-    assert_eq!(succeeded(&machines.administrator(&["grant", "list"])).trim(), "m3-mount  opens nothing");
+    assert_eq!(succeeded(&machines.administrator(&["grant", "list"])).trim(), "m3-mount  no access");
 
     restore(&mut machines, &[Path::new("--access-list"), &list]);
     renew(&guest).expect("the list has its key");

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_chunk::block_store::file_disk::FileDisk;
 use cairn_chunk::block_store::{DiskStore, PreparedBlock, ReadOutcome, StoreOptions};
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::ids::{DiskUuid, PoolId};
-use cairn_common::protocol::chunk::{Encoding, PutOutcome};
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::ids::{DiskUuid, PoolId};
+use cairn_proto::protocol::chunk::{Encoding, PutOutcome};
 use rand::RngCore;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cairn_common::address;
-use cairn_common::config::NodeConfig;
+use cairn_runtime::address;
+use cairn_runtime::config::NodeConfig;
 use clap::Parser;
 
 /// Run a Cairn chunk server, which stores file data as blocks on the disks of one machine.
 #[derive(Parser)]
-#[command(name = "cairn-chunk", version = cairn_common::program_version::text())]
+#[command(name = "cairn-chunk", version = cairn_runtime::program_version::text())]
 pub struct Arguments {
     /// The configuration file, in TOML format. The other options override its settings.
     #[arg(long)]

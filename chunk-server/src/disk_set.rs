@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, DiskUuid};
-use cairn_common::short_circuit::{Record, Shelf};
+use cairn_net::short_circuit::{Record, Shelf};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, DiskUuid};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 

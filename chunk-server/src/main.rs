@@ -13,18 +13,18 @@ use cairn_chunk::identity::{DataFolder, FolderError};
 use cairn_chunk::opening::Opening;
 use cairn_chunk::reopening;
 use cairn_chunk::server::{ChunkServer, ServerSettings};
-use cairn_common::client::{KnownServers, RENEWED, follow_access_list, keep_renewed};
-use cairn_common::config::{self, NodeConfig};
-use cairn_common::exit_status::{self, Misconfigured};
-use cairn_common::identity::{ACCESS_FILE, Identity};
-use cairn_common::listen_address;
-use cairn_common::locked_storage;
-use cairn_common::program_version;
-use cairn_common::protocol::Role;
-use cairn_common::service_notify::{self, Probe};
-use cairn_common::telemetry::{self, Health, metric_names};
-use cairn_common::transport::quic::QuicTransport;
-use cairn_common::workers;
+use cairn_net::exit_status::{self, Misconfigured};
+use cairn_net::identity::{ACCESS_FILE, Identity};
+use cairn_net::membership::{KnownServers, RENEWED, follow_access_list, keep_renewed};
+use cairn_net::transport::quic::QuicTransport;
+use cairn_proto::protocol::Role;
+use cairn_runtime::config::{self, NodeConfig};
+use cairn_runtime::listen_address;
+use cairn_runtime::locked_storage;
+use cairn_runtime::program_version;
+use cairn_runtime::service_notify::{self, Probe};
+use cairn_runtime::telemetry::{self, Health, metric_names};
+use cairn_runtime::workers;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -94,7 +94,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     }
     let renewed = config.data()?.join(RENEWED);
     let identity = Identity::load_renewed(&config.identity, &renewed)?;
-    identity.watch(Arc::new(cairn_common::clock::SystemClock));
+    identity.watch(Arc::new(cairn_proto::clock::SystemClock));
     let peer = identity.peer();
     anyhow::ensure!(
         peer.role == Role::Chunk && peer.name == config.name,
@@ -133,7 +133,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
         failure_domain: config.failure_domain().to_owned(),
         incarnation: folder.incarnation(),
     };
-    let (clock, servers) = (Arc::new(cairn_common::clock::SystemClock), settings.metadata.clone());
+    let (clock, servers) = (Arc::new(cairn_proto::clock::SystemClock), settings.metadata.clone());
     keep_renewed(&identity, transport.clone(), move || servers.list(), renewed, clock);
     let (servers, file) = (settings.metadata.clone(), config.data()?.join(ACCESS_FILE));
     follow_access_list(&identity, transport.clone(), move || servers.list(), Some(file));

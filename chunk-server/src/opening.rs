@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::{blocking, service_notify};
+use cairn_runtime::{blocking, service_notify};
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::Instant;
 

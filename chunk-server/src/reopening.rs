@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::blocking;
+use cairn_runtime::blocking;
 use tokio::time::Instant;
 
 use crate::block_store::StoreOptions;

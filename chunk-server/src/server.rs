@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::client::KnownServers;
-use cairn_common::identity::Identity;
-use cairn_common::ids::Incarnation;
-use cairn_common::short_circuit;
-use cairn_common::transport::Transport;
-use cairn_common::transport::local::{self, LocalServer};
-use cairn_common::transport::quic::{QuicError, QuicServer, QuicServerHandle};
+use cairn_net::identity::Identity;
+use cairn_net::membership::KnownServers;
+use cairn_net::short_circuit;
+use cairn_net::transport::Transport;
+use cairn_net::transport::local::{self, LocalServer};
+use cairn_net::transport::quic::{QuicError, QuicServer, QuicServerHandle};
+use cairn_proto::ids::Incarnation;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::client::KnownServers;
-use cairn_common::cluster_report::Details;
-use cairn_common::ids::{ChunkNodeId, DiskId, InodeId, MetadataNodeId, RequestId, SessionId};
-use cairn_common::protocol::admin::{
+use cairn_admin::cluster_report::Details;
+use cairn_net::membership::KnownServers;
+use cairn_net::transport::{Transport, TransportError, request};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{ChunkNodeId, DiskId, InodeId, MetadataNodeId, RequestId, SessionId};
+use cairn_proto::protocol::admin::{
     AdminReply, AdminRequest, ClusterStatus, FeatureLevelStatus, LeaseReport, LeasesOf, LocalStatus, LockReport,
     MetadataMember, NamePosition,
 };
-use cairn_common::protocol::availability::Availability;
-use cairn_common::protocol::block_report::CheckedPage;
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::{Transport, TransportError, request};
+use cairn_proto::protocol::availability::Availability;
+use cairn_proto::protocol::block_report::CheckedPage;
+use cairn_proto::protocol::{Service, ServiceError};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
@@ -379,18 +379,18 @@ pub(crate) fn reason(error: &TransportError) -> String {
 #[cfg(test)]
 pub(crate) fn empty_status() -> ClusterStatus {
     ClusterStatus {
-        cluster: cairn_common::ids::ClusterId(7),
+        cluster: cairn_proto::ids::ClusterId(7),
         leader: MetadataNodeId(3),
         term: 5,
         applied_index: 9,
         metadata: Vec::new(),
         chunk: Vec::new(),
-        table: cairn_common::ids::TableEpoch(1),
+        table: cairn_proto::ids::TableEpoch(1),
         replicas: 3,
         moving_partitions: 0,
         under_replicated_blocks: 0,
         sessions: Vec::new(),
-        write_reserve: cairn_common::protocol::write_reserve::ReserveStatus::default(),
+        write_reserve: cairn_proto::protocol::write_reserve::ReserveStatus::default(),
         feature_level: 1,
     }
 }
@@ -400,8 +400,8 @@ mod tests {
     use std::collections::HashMap;
 
     use async_trait::async_trait;
-    use cairn_common::codec;
-    use cairn_common::transport::{Answer, Call};
+    use cairn_net::transport::{Answer, Call};
+    use cairn_proto::codec;
 
     use super::*;
 

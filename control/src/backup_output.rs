@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_common::durable_file;
+use cairn_runtime::durable_file;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 

@@ -3,8 +3,8 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use cairn_common::backing_device::BackingDevice;
-use cairn_common::protocol::admin::SessionStatus;
+use cairn_proto::protocol::admin::SessionStatus;
+use cairn_runtime::backing_device::BackingDevice;
 use rustix::fs::{major, minor};
 
 use crate::error::ControlError;

@@ -3,11 +3,12 @@
 
 use std::path::PathBuf;
 
-use cairn_common::clock::{Clock, SystemClock, Timestamp};
-use cairn_common::identity::{Revocation, ShownCertificate};
-use cairn_common::protocol::Role;
-use cairn_common::protocol::access_list::{AccessEntry, RecordPolicy};
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use cairn_net::identity::ShownCertificate;
+use cairn_proto::clock::{Clock, SystemClock, Timestamp};
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::revocation::Revocation;
 use clap::Subcommand;
 use serde::Serialize;
 

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use cairn_common::client::{KnownServers, RENEWED};
-use cairn_common::config::NodeConfig;
-use cairn_common::identity::Identity;
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::quic::QuicTransport;
-use cairn_common::transport::{TransportError, request};
+use cairn_net::identity::Identity;
+use cairn_net::membership::{KnownServers, RENEWED};
+use cairn_net::transport::quic::QuicTransport;
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::protocol::{Service, ServiceError};
+use cairn_runtime::config::NodeConfig;
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use crate::admin_client::reason;

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_common::config::NodeConfig;
-use cairn_common::durable_file;
-use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_runtime::config::NodeConfig;
+use cairn_runtime::durable_file;
 use clap::Args;
 
 use crate::error::ControlError;

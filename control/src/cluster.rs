@@ -4,11 +4,11 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use cairn_common::config::NodeConfig;
-use cairn_common::identity::ClusterAuthority;
-use cairn_common::ids::{ClusterId, Incarnation};
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::Role;
+use cairn_net::identity::ClusterAuthority;
+use cairn_proto::ids::{ClusterId, Incarnation};
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::Role;
+use cairn_runtime::config::NodeConfig;
 use clap::{Subcommand, ValueEnum};
 
 use crate::create::{self, CreateArguments};
@@ -252,7 +252,7 @@ fn print_identity(dir: &Path, role: Role, name: &str) {
 /// Parses `NAME=ADDRESS:PORT`.
 pub(crate) fn parse_server(text: &str) -> Result<(String, SocketAddr), String> {
     let (name, address) = text.split_once('=').ok_or("expected NAME=ADDRESS:PORT, such as meta1=192.0.2.1:7001")?;
-    cairn_common::config::check_name(name).map_err(|reason| format!("the name {reason}"))?;
+    cairn_runtime::config::check_name(name).map_err(|reason| format!("the name {reason}"))?;
     Ok((name.to_owned(), server_address::parse(address)?))
 }
 
@@ -260,8 +260,8 @@ pub(crate) fn parse_server(text: &str) -> Result<(String, SocketAddr), String> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use cairn_common::config::{IdentityFiles, load};
-    use cairn_common::identity::Identity;
+    use cairn_net::identity::Identity;
+    use cairn_runtime::config::{IdentityFiles, load};
 
     use super::*;
 

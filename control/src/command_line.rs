@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use cairn_common::identity::JoinToken;
+use cairn_proto::protocol::join_token::JoinToken;
 use clap::Parser;
 
 /// The largest number of arguments into which line breaks may have split a token.

@@ -4,11 +4,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use cairn_common::client::{KnownServers, keep_renewed};
-use cairn_common::clock::SystemClock;
-use cairn_common::config::IdentityFiles;
-use cairn_common::identity::Identity;
-use cairn_common::transport::quic::QuicTransport;
+use cairn_net::identity::Identity;
+use cairn_net::membership::{KnownServers, keep_renewed};
+use cairn_net::transport::quic::QuicTransport;
+use cairn_proto::clock::SystemClock;
+use cairn_runtime::config::IdentityFiles;
 
 use crate::admin_client::AdminClient;
 use crate::error::ControlError;

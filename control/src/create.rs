@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use cairn_common::identity::ClusterAuthority;
-use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId};
-use cairn_common::limits::DEFAULT_REPLICAS;
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::Role;
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_net::identity::ClusterAuthority;
+use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId};
+use cairn_proto::limits::DEFAULT_REPLICAS;
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::admin::MetadataMember;
 use clap::Args;
 
 use crate::error::ControlError;

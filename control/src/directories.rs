@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use cairn_common::durable_file;
-use cairn_common::ids::ClusterId;
+use cairn_proto::ids::ClusterId;
+use cairn_runtime::durable_file;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use rustix::fs::{Access, access};
 

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_common::config::NodeConfig;
-use cairn_common::durable_file;
-use cairn_common::ids::DiskUuid;
-use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::ids::DiskUuid;
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_runtime::config::NodeConfig;
+use cairn_runtime::durable_file;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use cairn_common::ids::DiskId;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, ChunkStatus, ClusterStatus};
-use cairn_common::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
+use cairn_proto::ids::DiskId;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ChunkStatus, ClusterStatus};
+use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 use clap::{Args, Subcommand};
 
 use crate::admin_client::{AdminClient, LOOK_INTERVAL, STATUS_WAIT};
@@ -224,8 +224,8 @@ fn time_left(first: u64, left: u64, elapsed: Duration) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::ids::ChunkNodeId;
-    use cairn_common::protocol::admin::NodeState;
+    use cairn_proto::ids::ChunkNodeId;
+    use cairn_proto::protocol::admin::NodeState;
 
     use super::*;
     use crate::admin_client::empty_status;

@@ -6,13 +6,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_common::config::ConfigError;
-use cairn_common::durable_file::DurableFileError;
-use cairn_common::identity::{IdentityError, TokenError};
-use cairn_common::locked_storage;
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::ServiceError;
-use cairn_common::transport::quic::QuicError;
+use cairn_net::identity::IdentityError;
+use cairn_net::transport::quic::QuicError;
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::join_token::TokenError;
+use cairn_runtime::config::ConfigError;
+use cairn_runtime::durable_file::DurableFileError;
+use cairn_runtime::locked_storage;
 
 /// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -232,7 +233,7 @@ pub(crate) enum ControlError {
         /// The name in the certificate.
         name: String,
         /// Its cluster.
-        cluster: cairn_common::ids::ClusterId,
+        cluster: cairn_proto::ids::ClusterId,
     },
     /// The leader is too old to support the request.
     #[error("the leader {address} runs an older release, which cannot {what}: update the metadata servers first")]

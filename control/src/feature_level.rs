@@ -1,8 +1,8 @@
 //! `cairnctl feature-level`: shows or raises the feature level, which determines what the metadata servers may store.
 //! The JSON field names are a stable interface: fields may be added, but are never renamed.
 
-use cairn_common::cluster_report::json_text;
-use cairn_common::protocol::admin::FeatureLevelStatus;
+use cairn_admin::cluster_report::json_text;
+use cairn_proto::protocol::admin::FeatureLevelStatus;
 use clap::Args;
 use serde::Serialize;
 

@@ -6,12 +6,12 @@ use std::fmt;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn_common::cluster_report::{bytes, json_text};
-use cairn_common::ids::{DiskId, InodeId};
-use cairn_common::printable::Printable;
-use cairn_common::protocol::admin::ClusterStatus;
-use cairn_common::protocol::block_report::{CheckedPage, MAX_FINDINGS};
-use cairn_common::protocol::redundancy::Redundancy;
+use cairn_admin::cluster_report::{bytes, json_text};
+use cairn_proto::ids::{DiskId, InodeId};
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::admin::ClusterStatus;
+use cairn_proto::protocol::block_report::{CheckedPage, MAX_FINDINGS};
+use cairn_proto::protocol::redundancy::Redundancy;
 use clap::Args;
 use serde::Serialize;
 
@@ -178,7 +178,7 @@ fn lost_files(redundancy: &Redundancy) -> BTreeSet<InodeId> {
 
 /// Returns all disks, each with the name of its server.
 fn disks(status: &ClusterStatus) -> Vec<(DiskId, String)> {
-    let of_server = |server: &cairn_common::protocol::admin::ChunkStatus| {
+    let of_server = |server: &cairn_proto::protocol::admin::ChunkStatus| {
         let name = server.name.clone();
         server.disks.iter().map(|disk| (disk.disk, name.clone())).collect::<Vec<_>>()
     };

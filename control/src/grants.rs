@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
-use cairn_common::printable::Printable;
-use cairn_common::protocol::Role;
-use cairn_common::protocol::access::GrantStatus;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access::GrantStatus;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -154,8 +154,8 @@ fn parse_users(text: &str) -> Result<(u32, u32), String> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::ids::InodeId;
-    use cairn_common::protocol::access::Grant;
+    use cairn_proto::ids::InodeId;
+    use cairn_proto::protocol::access::Grant;
 
     use super::*;
 

@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use cairn_common::identity::{JoinToken, guest_config};
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::joining::{JoiningReply, JoiningRequest};
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::quic::{QuicTransport, Tuning};
-use cairn_common::transport::{TransportError, request};
+use cairn_net::identity::guest_config;
+use cairn_net::transport::quic::{QuicTransport, Tuning};
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::join_token::JoinToken;
+use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
+use cairn_proto::protocol::{Service, ServiceError};
 
 use crate::admin_client::reason;
 use crate::error::ControlError;

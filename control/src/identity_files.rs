@@ -4,10 +4,10 @@
 
 use std::net::SocketAddr;
 
-use cairn_common::config::{IdentityFiles, JoiningFiles, NodeConfig};
-use cairn_common::identity::ClusterAuthority;
-use cairn_common::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS};
-use cairn_common::protocol::Role;
+use cairn_net::identity::ClusterAuthority;
+use cairn_proto::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS};
+use cairn_proto::protocol::Role;
+use cairn_runtime::config::{IdentityFiles, JoiningFiles, NodeConfig};
 
 use crate::error::ControlError;
 use crate::pending::NewFile;

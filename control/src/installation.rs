@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_common::ids::{ClusterId, TokenId};
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::Role;
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::{config, durable_file};
+use cairn_proto::ids::{ClusterId, TokenId};
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::admin::MetadataMember;
+use cairn_runtime::{config, durable_file};
 use serde::{Deserialize, Serialize};
 
 use crate::directories::is_unused;

@@ -5,14 +5,15 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cairn_common::config::NodeConfig;
-use cairn_common::durable_file;
-use cairn_common::identity::{AuthorityPin, JoinToken, MemberKey, TokenSecret};
-use cairn_common::ids::Incarnation;
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
-use cairn_common::protocol::joining::{Joined, JoiningReply, JoiningRequest};
-use cairn_common::protocol::{Role, ServiceError};
+use cairn_net::identity::MemberKey;
+use cairn_proto::ids::Incarnation;
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
+use cairn_proto::protocol::join_token::{AuthorityPin, JoinToken, TokenSecret};
+use cairn_proto::protocol::joining::{Joined, JoiningReply, JoiningRequest};
+use cairn_proto::protocol::{Role, ServiceError};
+use cairn_runtime::config::NodeConfig;
+use cairn_runtime::durable_file;
 use clap::Args;
 
 use crate::connect::connect;
@@ -245,9 +246,9 @@ async fn enter(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataMember
 mod tests {
     use std::cell::RefCell;
 
-    use cairn_common::clock::Timestamp;
-    use cairn_common::protocol::access::Grant;
-    use cairn_common::protocol::joining::TokenTerms;
+    use cairn_proto::clock::Timestamp;
+    use cairn_proto::protocol::access::Grant;
+    use cairn_proto::protocol::joining::TokenTerms;
 
     use super::*;
     use crate::machine::tests::machine;

@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use cairn_common::durable_file;
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::Role;
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::Role;
+use cairn_runtime::durable_file;
 use clap::Args;
 
 use crate::error::ControlError;

@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use cairn_common::identity::{AuthorityPin, JoinToken, ShownCertificate};
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::Role;
-use cairn_common::{config, durable_file};
+use cairn_net::identity::ShownCertificate;
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::join_token::{AuthorityPin, JoinToken};
+use cairn_runtime::{config, durable_file};
 
 use crate::directories::is_unused;
 use crate::error::ControlError;
@@ -144,7 +145,7 @@ fn has_authority(file: &Path, token: &JoinToken) -> Result<Option<bool>, Control
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::identity::ClusterAuthority;
+    use cairn_net::identity::ClusterAuthority;
 
     use super::*;
     use crate::machine::tests::machine;

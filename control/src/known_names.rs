@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use cairn_common::identity::ShownCertificate;
-use cairn_common::protocol::Role;
-use cairn_common::protocol::access_list::{AccessEntry, RecordPolicy};
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use cairn_net::identity::ShownCertificate;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use clap::Args;
 
 use crate::admin_client::{AdminClient, STATUS_WAIT};

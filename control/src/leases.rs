@@ -5,12 +5,12 @@ use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cairn_common::clock::Timestamp;
-use cairn_common::cluster_report::json_text;
-use cairn_common::ids::SessionId;
-use cairn_common::printable::Printable;
-use cairn_common::protocol::access::{GrantStatus, SessionOrigin};
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, LeaseReport, LeasesOf, SessionLeaseStatus};
+use cairn_admin::cluster_report::json_text;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::SessionId;
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::access::{GrantStatus, SessionOrigin};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeaseReport, LeasesOf, SessionLeaseStatus};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -292,8 +292,8 @@ pub(crate) async fn run(command: &SessionCommand) -> Result<(), ControlError> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::ids::InodeId;
-    use cairn_common::protocol::admin::{HeldLease, InodeLeaseStatus};
+    use cairn_proto::ids::InodeId;
+    use cairn_proto::protocol::admin::{HeldLease, InodeLeaseStatus};
 
     use super::*;
 

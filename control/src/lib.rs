@@ -53,7 +53,7 @@ mod units;
 
 use std::process::ExitCode;
 
-use cairn_common::printable::PrintableLines;
+use cairn_proto::printable::PrintableLines;
 use clap::{CommandFactory, Parser, Subcommand};
 use rustix::fs::Mode;
 use rustix::process::umask;
@@ -63,7 +63,7 @@ use crate::error::ControlError;
 
 /// Set up and administer clusters of the Cairn distributed file system.
 #[derive(Parser)]
-#[command(name = "cairnctl", version = cairn_common::program_version::text(), arg_required_else_help = true)]
+#[command(name = "cairnctl", version = cairn_runtime::program_version::text(), arg_required_else_help = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_common::config::{self, NodeConfig};
-use cairn_common::durable_file;
-use cairn_common::identity::ShownCertificate;
-use cairn_common::locked_storage;
-use cairn_common::protocol::Role;
+use cairn_net::identity::ShownCertificate;
+use cairn_proto::protocol::Role;
+use cairn_runtime::config::{self, NodeConfig};
+use cairn_runtime::durable_file;
+use cairn_runtime::locked_storage;
 use clap::Args;
 use toml_edit::{Array, DocumentMut, value};
 

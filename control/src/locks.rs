@@ -4,11 +4,11 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use cairn_common::cluster_report::json_text;
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::printable::Printable;
-use cairn_common::protocol::admin::LockReport;
-use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange};
+use cairn_admin::cluster_report::json_text;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::admin::LockReport;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
 use clap::Args;
 use serde::Serialize;
 
@@ -140,7 +140,7 @@ pub(crate) async fn show(arguments: &LocksArguments) -> Result<(), ControlError>
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::protocol::locks::{HeldLock, LockRequest};
+    use cairn_proto::protocol::locks::{HeldLock, LockRequest};
 
     use super::*;
 

@@ -4,9 +4,9 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use cairn_common::config::{NodeConfig, check_name};
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::Role;
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::Role;
+use cairn_runtime::config::{NodeConfig, check_name};
 use clap::Args;
 
 use crate::error::ControlError;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use cairn_common::program_version;
+use cairn_runtime::program_version;
 
 fn main() -> anyhow::Result<ExitCode> {
     program_version::set_commit(program_version::commit_id!());

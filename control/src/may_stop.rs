@@ -5,9 +5,9 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use cairn_common::ids::ChunkNodeId;
-use cairn_common::protocol::admin::{ClusterStatus, MetadataStatus, NodeState};
-use cairn_common::protocol::availability::Availability;
+use cairn_proto::ids::ChunkNodeId;
+use cairn_proto::protocol::admin::{ClusterStatus, MetadataStatus, NodeState};
+use cairn_proto::protocol::availability::Availability;
 use clap::Args;
 use serde::Serialize;
 
@@ -199,9 +199,9 @@ impl fmt::Display for Verdict {
 mod tests {
     use std::net::SocketAddr;
 
-    use cairn_common::cluster_report::json_text;
-    use cairn_common::ids::{Incarnation, MetadataNodeId};
-    use cairn_common::protocol::admin::MetadataMember;
+    use cairn_admin::cluster_report::json_text;
+    use cairn_proto::ids::{Incarnation, MetadataNodeId};
+    use cairn_proto::protocol::admin::MetadataMember;
 
     use super::*;
     use crate::admin_client::empty_status;

@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use cairn_common::durable_file;
-use cairn_common::ids::Incarnation;
+use cairn_proto::ids::Incarnation;
+use cairn_runtime::durable_file;
 use serde::Serialize;
 
 use crate::error::ControlError;

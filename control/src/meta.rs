@@ -4,12 +4,12 @@ use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_common::backup_file::BackupWriter;
-use cairn_common::clock::Timestamp;
-use cairn_common::config;
-use cairn_common::ids::BackupId;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
-use cairn_common::protocol::backups::BackupStatus;
+use cairn_admin::backup_file::BackupWriter;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::BackupId;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::backups::BackupStatus;
+use cairn_runtime::config;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

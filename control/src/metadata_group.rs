@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, MetadataMember};
+use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, MetadataMember};
 use clap::Args;
 
 use crate::admin_client::{AdminClient, STATUS_WAIT};

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use cairn_common::cluster_report::{Report, json_text};
-use cairn_common::ids::{Incarnation, MetadataNodeId};
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_admin::cluster_report::{Report, json_text};
+use cairn_proto::ids::{Incarnation, MetadataNodeId};
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::admin::MetadataMember;
 use clap::{Args, Subcommand};
 
 use crate::admin_client::STATUS_WAIT;

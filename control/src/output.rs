@@ -4,8 +4,8 @@
 use std::fmt::Display;
 use std::io::Write;
 
-use cairn_common::cluster_report::json_text;
-use cairn_common::printable::PrintableLines;
+use cairn_admin::cluster_report::json_text;
+use cairn_proto::printable::PrintableLines;
 use serde::Serialize;
 
 /// Writes one or more lines. Control characters other than line breaks are escaped.

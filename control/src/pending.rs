@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_common::durable_file::{self, Access};
+use cairn_runtime::durable_file::{self, Access};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

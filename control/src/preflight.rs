@@ -3,10 +3,10 @@
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 
-use cairn_common::config::NodeConfig;
-use cairn_common::ids::ClusterId;
-use cairn_common::locked_storage;
-use cairn_common::protocol::Role;
+use cairn_proto::ids::ClusterId;
+use cairn_proto::protocol::Role;
+use cairn_runtime::config::NodeConfig;
+use cairn_runtime::locked_storage;
 
 use crate::directories::{check_unused, check_writable, cluster_in, is_unused};
 use crate::error::ControlError;

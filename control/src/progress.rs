@@ -4,7 +4,7 @@
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-use cairn_common::printable::Printable;
+use cairn_proto::printable::Printable;
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// The width of a progress bar, in characters.

@@ -1,8 +1,8 @@
 //! `cairnctl repair`: starts re-creating the replicas of chunk servers that are down, without waiting for the servers
 //! to return.
 
-use cairn_common::cluster_report::{counted, some_of};
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use cairn_admin::cluster_report::{counted, some_of};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use clap::Args;
 
 use crate::admin_client::{AdminClient, STATUS_WAIT};
@@ -58,8 +58,8 @@ mod tests {
     use std::sync::Arc;
 
     use async_trait::async_trait;
-    use cairn_common::protocol::{Versioned, WireVersion};
-    use cairn_common::transport::{Answer, Call, Transport, TransportError};
+    use cairn_net::transport::{Answer, Call, Transport, TransportError};
+    use cairn_proto::protocol::{Versioned, WireVersion};
 
     use super::*;
     use crate::admin_client::empty_status;
@@ -70,7 +70,7 @@ mod tests {
     #[async_trait]
     impl Transport for OldLeader {
         async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
-            match cairn_common::codec::decode::<AdminRequest>(&call.header).unwrap().wire_version() {
+            match cairn_proto::codec::decode::<AdminRequest>(&call.header).unwrap().wire_version() {
                 needs @ WireVersion::V3 => Err(TransportError::TooOld { address, speaks: WireVersion::V2, needs }),
                 _ => Ok(Answer::message(&AdminReply::Status(Box::new(empty_status()))).unwrap()),
             }

@@ -5,11 +5,11 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use cairn_common::cluster_report::bytes;
-use cairn_common::limits::MAX_REPLICAS;
-use cairn_common::printable::Printable;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use cairn_admin::cluster_report::bytes;
+use cairn_proto::limits::MAX_REPLICAS;
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

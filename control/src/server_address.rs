@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use cairn_common::address;
+use cairn_runtime::address;
 
 /// Parses a host without a port.
 pub(crate) fn parse_host(text: &str) -> Result<IpAddr, String> {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use cairn_common::cluster_report::{Assessed, Health, Report, assess};
+use cairn_admin::cluster_report::{Assessed, Health, Report, assess};
 use clap::Args;
 
 use crate::admin_client::{AdminClient, STATUS_WAIT};

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use cairn_common::config;
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::Role;
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::Role;
+use cairn_runtime::config;
 use clap::Args;
 
 use crate::admin_client::AdminClient;

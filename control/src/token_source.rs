@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
-use cairn_common::identity::{JoinToken, TokenError};
+use cairn_proto::protocol::join_token::{JoinToken, TokenError};
 use clap::Args;
 
 use crate::error::{ControlError, FileContext};
@@ -82,8 +82,8 @@ fn read_pasted(terminal: impl BufRead) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use cairn_common::identity::{AuthorityPin, TokenSecret};
-    use cairn_common::ids::ClusterId;
+    use cairn_proto::ids::ClusterId;
+    use cairn_proto::protocol::join_token::{AuthorityPin, TokenSecret};
 
     use super::*;
 

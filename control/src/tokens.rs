@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use cairn_common::clock::Timestamp;
-use cairn_common::identity::{JoinToken, TokenError};
-use cairn_common::ids::TokenId;
-use cairn_common::printable::Printable;
-use cairn_common::protocol::Role;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
-use cairn_common::protocol::joining::TokenStatus;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::TokenId;
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::join_token::{JoinToken, TokenError};
+use cairn_proto::protocol::joining::TokenStatus;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 

@@ -4,9 +4,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_common::durable_file;
-use cairn_common::printable::ShellPath;
-use cairn_common::protocol::Role;
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::Role;
+use cairn_runtime::durable_file;
 
 use crate::directories::{configurable, real};
 use crate::error::ControlError;

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cairn_common::address;
+use cairn_runtime::address;
 use clap::Parser;
 
 /// Mounts a Cairn cluster as an ordinary directory.
 #[derive(Debug, Parser)]
-#[command(version = cairn_common::program_version::text())]
+#[command(version = cairn_runtime::program_version::text())]
 pub struct Arguments {
     /// Read the configuration from this TOML file
     #[arg(long, required_unless_present = "protect")]

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use cairn_common::service_notify::{self, Probe};
-use cairn_common::{config, exit_status, listen_address, program_version, telemetry, workers};
+use cairn_client::serving::Serving;
+use cairn_client::settings::{MountSettings, Relatime};
+use cairn_client::startup::{Connector, StartError};
 use cairn_mount::arguments::Arguments;
 use cairn_mount::background::Waiting;
 use cairn_mount::fuse_adapter::FuseAdapter;
@@ -20,10 +21,10 @@ use cairn_mount::fuse_adapter::mount::{Mounted, mount};
 use cairn_mount::fuse_adapter::mount_point::check_mount_point;
 use cairn_mount::fuse_adapter::remounts;
 use cairn_mount::lifetime::Lifetime;
-use cairn_mount::serving::Serving;
-use cairn_mount::settings::{MountSettings, Relatime};
-use cairn_mount::startup::{Connector, StartError};
 use cairn_mount::{mount_helper, mount_table, protected_directory};
+use cairn_net::exit_status;
+use cairn_runtime::service_notify::{self, Probe};
+use cairn_runtime::{config, listen_address, program_version, telemetry, workers};
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cairn_common::address;
-use cairn_common::ids::{ClusterId, Incarnation};
+use cairn_proto::ids::{ClusterId, Incarnation};
+use cairn_runtime::address;
 use clap::{Args, Parser, Subcommand};
 
 /// Metadata server of the Cairn distributed file system.
 #[derive(Parser)]
-#[command(name = "cairn-meta", version = cairn_common::program_version::text(), args_conflicts_with_subcommands = true)]
+#[command(name = "cairn-meta", version = cairn_runtime::program_version::text(), args_conflicts_with_subcommands = true)]
 pub struct Arguments {
     /// The maintenance command to run instead of the server.
     #[command(subcommand)]

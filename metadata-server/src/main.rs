@@ -13,23 +13,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use cairn_common::client::{RENEWED, follow_access_list, keep_renewed};
-use cairn_common::clock::SystemClock;
-use cairn_common::config::{self, NodeConfig};
-use cairn_common::durable_file;
-use cairn_common::exit_status::{self, Misconfigured};
-use cairn_common::identity::{ACCESS_FILE, AccessList, Identity};
-use cairn_common::ids::MetadataNodeId;
-use cairn_common::listen_address;
-use cairn_common::locked_storage;
-use cairn_common::printable::ShellPath;
-use cairn_common::program_version;
-use cairn_common::protocol::Role;
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::service_notify::{self, Probe};
-use cairn_common::telemetry::{self, AuditLog, Health, metric_names};
-use cairn_common::transport::quic::{QuicServer, QuicTransport};
-use cairn_common::workers;
 use cairn_meta::arguments::{Arguments, Command, FormatArguments, RecoverArguments, RestoreArguments};
 use cairn_meta::namespace;
 use cairn_meta::raft::node_identity::{self, IdentityError};
@@ -38,6 +21,23 @@ use cairn_meta::raft::{recovery, restore};
 use cairn_meta::service::{
     DataFolder, JoiningAuthority, MetadataService, ServiceOptions, ServiceTimings, TEST_TIMEOUTS, TestTimeoutsError,
 };
+use cairn_net::exit_status::{self, Misconfigured};
+use cairn_net::identity::{ACCESS_FILE, AccessList, Identity};
+use cairn_net::membership::{RENEWED, follow_access_list, keep_renewed};
+use cairn_net::transport::quic::{QuicServer, QuicTransport};
+use cairn_proto::clock::SystemClock;
+use cairn_proto::ids::MetadataNodeId;
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::admin::MetadataMember;
+use cairn_runtime::config::{self, NodeConfig};
+use cairn_runtime::durable_file;
+use cairn_runtime::listen_address;
+use cairn_runtime::locked_storage;
+use cairn_runtime::program_version;
+use cairn_runtime::service_notify::{self, Probe};
+use cairn_runtime::telemetry::{self, AuditLog, Health, metric_names};
+use cairn_runtime::workers;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -218,7 +218,7 @@ struct Server {
     group: Arc<MetadataGroup>,
     service: Arc<MetadataService>,
     transport: Arc<QuicTransport>,
-    endpoint: cairn_common::transport::quic::QuicServerHandle,
+    endpoint: cairn_net::transport::quic::QuicServerHandle,
     health: Health,
     _metrics: Option<telemetry::MetricsServer>,
 }

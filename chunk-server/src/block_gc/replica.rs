@@ -1,6 +1,6 @@
 //! The state of one replica of a block, and the effect of each request on it.
 
-use cairn_common::ids::Generation;
+use cairn_proto::ids::Generation;
 
 /// The state of a block's replica on one disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

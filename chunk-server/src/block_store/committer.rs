@@ -14,10 +14,10 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskUuid, Generation};
-use cairn_common::protocol::chunk::PutOutcome;
-use cairn_common::telemetry::metric_names;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskUuid, Generation};
+use cairn_proto::protocol::chunk::PutOutcome;
+use cairn_runtime::telemetry::metric_names;
 
 use super::disk::{SegmentFile, SegmentId};
 use super::health_reports::BlockHealth;

@@ -3,7 +3,7 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use cairn_common::block::BlockId;
+use cairn_proto::block::BlockId;
 
 use super::disk::SegmentId;
 use super::index_entry::IndexEntry;

@@ -9,8 +9,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use cairn_common::backing_device::BackingDevice;
-use cairn_common::page_cache;
+use cairn_runtime::backing_device::BackingDevice;
+use cairn_runtime::page_cache;
 use rustix::fs::{Advice, FallocateFlags, FsWord};
 
 use super::disk::{Disk, PAGE_BYTES, SegmentFile, SegmentId, Space};

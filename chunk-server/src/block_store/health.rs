@@ -14,7 +14,7 @@ impl Health {
     pub fn fail(&self, reason: String) {
         if self.failure.set(reason.clone()).is_ok() {
             tracing::error!(%reason, "disk failed; it accepts no more writes until it is reopened");
-            metrics::counter!(cairn_common::telemetry::metric_names::CHUNK_DISK_FAILURES).increment(1);
+            metrics::counter!(cairn_runtime::telemetry::metric_names::CHUNK_DISK_FAILURES).increment(1);
         }
     }
 

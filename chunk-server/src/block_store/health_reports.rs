@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::block::BlockId;
+use cairn_proto::block::BlockId;
 use parking_lot::Mutex;
 
 /// What a report says about a block.
@@ -65,8 +65,8 @@ impl PendingHealthReports {
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::block::BlockHash;
-    use cairn_common::ids::PoolId;
+    use cairn_proto::block::BlockHash;
+    use cairn_proto::ids::PoolId;
 
     use super::*;
 

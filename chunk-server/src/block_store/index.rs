@@ -10,8 +10,8 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskUuid, Generation};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskUuid, Generation};
 use parking_lot::Mutex;
 
 use super::dead_records::DeadRecord;

@@ -4,8 +4,8 @@
 
 use std::collections::HashMap;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::Generation;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::Generation;
 
 use super::dead_records::DeadRecord;
 use super::disk::SegmentId;

@@ -7,9 +7,9 @@
 //! The value of a block in version 1 has 40 bytes, with little-endian integers: `{version u8}{flags u8: 1 =
 //! damaged}{encoding u8}{0 u8}{segment u64}{offset u64} {generation u64}{key id u32}{logical u32}{stored u32}`.
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::ids::{Generation, PoolId};
-use cairn_common::protocol::chunk::Encoding;
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::ids::{Generation, PoolId};
+use cairn_proto::protocol::chunk::Encoding;
 
 use super::disk::SegmentId;
 use super::record::{RecordHeader, encoding_byte, encoding_of_byte, record_bytes};

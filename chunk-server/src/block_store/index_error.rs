@@ -1,6 +1,6 @@
 //! The errors of the index, and whether each of them requires a rebuild.
 
-use cairn_common::block::BlockId;
+use cairn_proto::block::BlockId;
 
 /// The index failed.
 #[derive(Debug, thiserror::Error)]

@@ -7,8 +7,8 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_common::durable_file;
-use cairn_common::ids::DiskUuid;
+use cairn_proto::ids::DiskUuid;
+use cairn_runtime::durable_file;
 
 use super::index::Index;
 use super::index_error::IndexError;

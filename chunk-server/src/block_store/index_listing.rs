@@ -3,8 +3,8 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::ids::{Generation, PartitionId, PoolId};
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::ids::{Generation, PartitionId, PoolId};
 
 use super::disk::SegmentId;
 use super::index::{Index, KEY_SCRUB};

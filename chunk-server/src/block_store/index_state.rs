@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use cairn_common::block::BlockId;
+use cairn_proto::block::BlockId;
 
 use super::dead_records::DeadRecords;
 use super::disk::SegmentId;

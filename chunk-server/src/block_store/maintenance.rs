@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cairn_common::ids::Generation;
+use cairn_proto::ids::Generation;
 use parking_lot::{Condvar, Mutex};
 
 use super::reclaim::Reclaimer;

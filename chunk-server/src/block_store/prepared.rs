@@ -2,10 +2,10 @@
 //! match its hash never reaches the disk. The hash is computed by the caller, not on the writer's thread.
 
 use bytes::Bytes;
-use cairn_common::block::BlockId;
-use cairn_common::block_tree::BlockTree;
-use cairn_common::ids::Generation;
-use cairn_common::protocol::chunk::Encoding;
+use cairn_proto::block::BlockId;
+use cairn_proto::block_tree::BlockTree;
+use cairn_proto::ids::Generation;
+use cairn_proto::protocol::chunk::Encoding;
 
 use super::index_entry::IndexEntry;
 
@@ -29,7 +29,7 @@ pub struct PreparedBlock {
 impl PreparedBlock {
     /// Hashes the data. Returns `None` if it does not match the block hash, or if its length is invalid for a block.
     pub fn check(block: BlockId, encoding: Encoding, logical_bytes: u32, data: Bytes) -> Option<Self> {
-        if data.is_empty() || data.len() > cairn_common::limits::MAX_BLOCK_BYTES {
+        if data.is_empty() || data.len() > cairn_proto::limits::MAX_BLOCK_BYTES {
             return None;
         }
         let tree = BlockTree::of(&data);

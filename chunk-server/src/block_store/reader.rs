@@ -5,10 +5,10 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 use bytes::Bytes;
-use cairn_common::block::BlockId;
-use cairn_common::block_tree::{CHAINING_VALUE_BYTES, covering_groups, proof, verify};
-use cairn_common::protocol::chunk::Encoding;
-use cairn_common::short_circuit::Record;
+use cairn_net::short_circuit::Record;
+use cairn_proto::block::BlockId;
+use cairn_proto::block_tree::{CHAINING_VALUE_BYTES, covering_groups, proof, verify};
+use cairn_proto::protocol::chunk::Encoding;
 
 use super::disk::is_shortage;
 use super::index_entry::IndexEntry;

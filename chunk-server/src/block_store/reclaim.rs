@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 
-use cairn_common::telemetry::metric_names;
+use cairn_runtime::telemetry::metric_names;
 
 use super::dead_records::DeadRecord;
 use super::disk::{PAGE_BYTES, SegmentFile, SegmentId, is_shortage};
@@ -237,8 +237,8 @@ fn remove(shared: &Shared, segment: SegmentId) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::block::{BlockHash, BlockId};
-    use cairn_common::ids::PoolId;
+    use cairn_proto::block::{BlockHash, BlockId};
+    use cairn_proto::ids::PoolId;
 
     use super::*;
 

@@ -37,11 +37,11 @@
 //! record that became corrupt later. The chaining values need no checksum of their own, because they must combine to
 //! the payload's hash. Later versions must keep the magic number, the version and the checksum at the same offsets.
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::block_tree::{CHAINING_VALUE_BYTES, stored_group_count};
-use cairn_common::ids::{DiskUuid, PoolId};
-use cairn_common::limits::{MAX_BLOCK_BYTES, VERIFY_GROUP_BYTES};
-use cairn_common::protocol::chunk::Encoding;
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::block_tree::{CHAINING_VALUE_BYTES, stored_group_count};
+use cairn_proto::ids::{DiskUuid, PoolId};
+use cairn_proto::limits::{MAX_BLOCK_BYTES, VERIFY_GROUP_BYTES};
+use cairn_proto::protocol::chunk::Encoding;
 
 use super::disk::SegmentId;
 

@@ -18,7 +18,7 @@ use std::collections::HashSet;
 use std::io::{self, IoSlice};
 use std::time::{Duration, Instant};
 
-use cairn_common::ids::DiskUuid;
+use cairn_proto::ids::DiskUuid;
 
 use super::disk::{SegmentFile, SegmentId};
 use super::index::{Change, Index, Position};

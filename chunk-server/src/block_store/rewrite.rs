@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::Generation;
-use cairn_common::protocol::chunk::PutOutcome;
-use cairn_common::telemetry::metric_names;
+use cairn_proto::ids::Generation;
+use cairn_proto::protocol::chunk::PutOutcome;
+use cairn_runtime::telemetry::metric_names;
 
 use super::disk::SegmentId;
 use super::index_entry::IndexEntry;

@@ -3,9 +3,9 @@
 
 use std::io;
 
-use cairn_common::block::BlockHash;
-use cairn_common::block_tree::{BlockTree, CHAINING_VALUE_BYTES};
-use cairn_common::ids::DiskUuid;
+use cairn_proto::block::BlockHash;
+use cairn_proto::block_tree::{BlockTree, CHAINING_VALUE_BYTES};
+use cairn_proto::ids::DiskUuid;
 
 use super::disk::{SegmentFile, SegmentId, is_shortage};
 use super::record::{HEADER_BYTES, HeaderError, MAGIC, RECORD_ALIGN, RecordHeader, groups_bytes};

@@ -2,13 +2,13 @@
 //! marks damaged records in the index, and the metadata leader then schedules their repair. The scrub's position is
 //! stored in the index, so it survives a restart once the index has been flushed.
 
-use cairn_common::block::BlockId;
+use cairn_proto::block::BlockId;
 
 use super::disk::SegmentId;
 use super::index_entry::IndexEntry;
 use super::scan::{Condition, Found, Scan, ScanError};
 use super::shared::Shared;
-use cairn_common::telemetry::metric_names;
+use cairn_runtime::telemetry::metric_names;
 
 /// The scrub of one disk.
 pub(super) struct Scrub {

@@ -4,10 +4,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::DiskUuid;
-use cairn_common::service_notify::DiskWait;
-use cairn_common::telemetry::metric_names;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::DiskUuid;
+use cairn_runtime::service_notify::DiskWait;
+use cairn_runtime::telemetry::metric_names;
 
 use super::health::Health;
 use super::health_reports::{BlockHealth, PendingHealthReports};

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskUuid, Generation, PartitionId};
-use cairn_common::protocol::chunk::PutOutcome;
-use cairn_common::service_notify::DiskWait;
-use cairn_common::short_circuit::Record;
-use cairn_common::telemetry::metric_names;
+use cairn_net::short_circuit::Record;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskUuid, Generation, PartitionId};
+use cairn_proto::protocol::chunk::PutOutcome;
+use cairn_runtime::service_notify::DiskWait;
+use cairn_runtime::telemetry::metric_names;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use cairn_common::ids::Generation;
+use cairn_proto::ids::Generation;
 use tokio::sync::watch;
 
 /// The newest generation and the floor generation that this server knows.

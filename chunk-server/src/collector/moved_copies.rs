@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::blocking;
-use cairn_common::ids::{DiskId, Generation, RequestId};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::Service;
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_common::transport::{Transport, request};
+use cairn_net::transport::{Transport, request};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_runtime::blocking;
 use futures::future::join_all;
 
 use super::Generations;

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_common::durable_file;
-use cairn_common::ids::{ClusterId, DiskUuid, Incarnation};
-use cairn_common::locked_storage::{self, Locked};
+use cairn_proto::ids::{ClusterId, DiskUuid, Incarnation};
+use cairn_runtime::durable_file;
+use cairn_runtime::locked_storage::{self, Locked};
 
 use super::FolderError;
 use super::disk_folder::{DiskFolder, DiskIdentity, holds_segments, identity_of};

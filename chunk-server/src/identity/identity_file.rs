@@ -15,8 +15,8 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_common::durable_file;
-use cairn_common::ids::{ClusterId, DiskUuid, Incarnation};
+use cairn_proto::ids::{ClusterId, DiskUuid, Incarnation};
+use cairn_runtime::durable_file;
 use serde::{Deserialize, Serialize};
 
 use super::FolderError;

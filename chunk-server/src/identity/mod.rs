@@ -15,7 +15,7 @@ pub use data_folder::{DataFolder, DiskState, KnownDisk};
 
 use std::path::PathBuf;
 
-use cairn_common::durable_file::DurableFileError;
+use cairn_runtime::durable_file::DurableFileError;
 
 /// The reason why a directory cannot be used. The messages tell the administrator what to do.
 #[derive(Debug, thiserror::Error)]

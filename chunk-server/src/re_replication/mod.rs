@@ -9,11 +9,11 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::DiskId;
-use cairn_common::protocol::chunk_control::RepairTask;
-use cairn_common::telemetry::metric_names;
-use cairn_common::transport::Transport;
+use cairn_net::transport::Transport;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::DiskId;
+use cairn_proto::protocol::chunk_control::RepairTask;
+use cairn_runtime::telemetry::metric_names;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -161,8 +161,8 @@ impl Replicator {
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::block::BlockHash;
-    use cairn_common::ids::PoolId;
+    use cairn_proto::block::BlockHash;
+    use cairn_proto::ids::PoolId;
 
     use super::*;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation, PoolId, RequestId};
-use cairn_common::protocol::Service;
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutOutcome};
-use cairn_common::protocol::chunk_control::RepairTask;
-use cairn_common::transport::request;
+use cairn_net::transport::request;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, PoolId, RequestId};
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutOutcome};
+use cairn_proto::protocol::chunk_control::RepairTask;
 
 use super::Replicator;
 use crate::block_store::health_reports::BlockHealth;
@@ -102,7 +102,7 @@ impl Replicator {
             (ChunkReply::Got(got), data) => match got.as_slice() {
                 [GotRange::Found { data_offset: 0, .. }] => {
                     let prepare = move || PreparedBlock::check(block, Encoding::Plain, data.len() as u32, data);
-                    cairn_common::blocking::run(prepare).await.map_err(|_| "the server is shutting down")?.ok_or_else(
+                    cairn_runtime::blocking::run(prepare).await.map_err(|_| "the server is shutting down")?.ok_or_else(
                         || {
                             format!(
                                 "{} ({}) sent data that does not match the block hash",
@@ -121,5 +121,5 @@ impl Replicator {
 /// Returns whether the disk already has the block, after reading and verifying all of it.
 async fn is_whole(store: Arc<DiskStore>, block: BlockId) -> Result<bool, PullError> {
     let look = move || store.has(&block) && matches!(store.read(&block, 0, u32::MAX), ReadOutcome::Found { .. });
-    cairn_common::blocking::run(look).await.map_err(|_| PullError::Ending)
+    cairn_runtime::blocking::run(look).await.map_err(|_| PullError::Ending)
 }

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_common::client::KnownServers;
-use cairn_common::client::leader_route::LeaderRoute;
-use cairn_common::ids::RequestId;
-use cairn_common::limits::ATTEMPT_TIMEOUT;
-use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::{Transport, TransportError, request};
+use cairn_net::membership::KnownServers;
+use cairn_net::membership::leader_route::LeaderRoute;
+use cairn_net::transport::{Transport, TransportError, request};
+use cairn_proto::ids::RequestId;
+use cairn_proto::limits::ATTEMPT_TIMEOUT;
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::protocol::{Service, ServiceError};
 
 /// The delay before trying another server, if the last one did not name a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

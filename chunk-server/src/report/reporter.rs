@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::ids::{ChunkNodeId, DiskId, Incarnation};
-use cairn_common::limits::CHUNK_HEARTBEAT_INTERVAL;
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::chunk_control::{
+use cairn_net::transport::TransportError;
+use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
+use cairn_proto::limits::CHUNK_HEARTBEAT_INTERVAL;
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::chunk_control::{
     ChunkControlReply, ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration,
 };
-use cairn_common::telemetry::metric_names;
-use cairn_common::transport::TransportError;
+use cairn_runtime::telemetry::metric_names;
 use tokio::sync::watch;
 
 use super::leader::{LeaderError, MetadataLeader};
@@ -92,7 +92,7 @@ impl Reporter {
     async fn register(&self) -> ChunkNodeId {
         loop {
             let disks = self.disks.clone();
-            let Ok(disks) = cairn_common::blocking::run(move || introduce(&disks)).await else {
+            let Ok(disks) = cairn_runtime::blocking::run(move || introduce(&disks)).await else {
                 tracing::error!("cannot determine the sizes of the disks");
                 tokio::time::sleep(CHUNK_HEARTBEAT_INTERVAL).await;
                 continue;
@@ -134,7 +134,7 @@ impl Reporter {
             let (disks, incarnation) = (self.disks.clone(), self.introduction.incarnation);
             let table = self.tables.current();
             let gather = move || gather(&disks, node, incarnation, &table);
-            let Ok((heartbeat, pending)) = cairn_common::blocking::run(gather).await else {
+            let Ok((heartbeat, pending)) = cairn_runtime::blocking::run(gather).await else {
                 tracing::error!("cannot determine the state of the disks");
                 continue;
             };

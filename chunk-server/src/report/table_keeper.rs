@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_common::client::table_cache::TableCache;
-use cairn_common::ids::TableEpoch;
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
-use cairn_common::transport::TransportError;
+use cairn_net::membership::table_cache::TableCache;
+use cairn_net::transport::TransportError;
+use cairn_proto::ids::TableEpoch;
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::identity::{AccessList, Gate, ShownCertificate};
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::chunk::{ChunkRequest, LocalConnection};
-use cairn_common::protocol::{Role, ServiceError};
-use cairn_common::transport::PeerIdentity;
-use cairn_common::transport::local::Attachment;
+use cairn_net::identity::{AccessList, Gate, ShownCertificate};
+use cairn_net::transport::PeerIdentity;
+use cairn_net::transport::local::Attachment;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::chunk::{ChunkRequest, LocalConnection};
+use cairn_proto::protocol::{Role, ServiceError};
 
 /// What the access list must say about a peer.
 #[derive(Clone, Copy, Debug)]
@@ -110,8 +110,8 @@ pub(super) fn local_attachment(
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::ids::ClusterId;
-    use cairn_common::protocol::access_list::{AccessEntry, RecordPolicy};
+    use cairn_proto::ids::ClusterId;
+    use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
     use tokio::time::Instant;
 
     use super::*;

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::block::BlockId;
-use cairn_common::blocking;
-use cairn_common::ids::{DiskId, Generation, TableEpoch};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock, MAX_DELETES, MAX_INVENTORY_PAGE};
-use cairn_common::protocol::chunk::ChunkReply;
-use cairn_common::transport::Answer;
+use cairn_net::transport::Answer;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, TableEpoch};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock, MAX_DELETES, MAX_INVENTORY_PAGE};
+use cairn_proto::protocol::chunk::ChunkReply;
+use cairn_runtime::blocking;
 
 use super::{ChunkService, ending};
 use crate::block_store::HeldRecord;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::ids::{Generation, TableEpoch};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::{Role, ServiceError};
+use cairn_proto::ids::{Generation, TableEpoch};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::{Role, ServiceError};
 
 use super::ChunkService;
 

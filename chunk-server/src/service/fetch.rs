@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation, PoolId, TableEpoch};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::chunk::PutOutcome;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, PoolId, TableEpoch};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::PutOutcome;
 
 use super::ChunkService;
 use super::put::owns;

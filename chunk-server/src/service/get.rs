@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_common::ids::DiskId;
-use cairn_common::limits::MAX_PAYLOAD_BYTES;
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::chunk::{ChunkReply, GetRange, GotRange};
-use cairn_common::protocol::{Role, ServiceError};
-use cairn_common::telemetry::metric_names;
-use cairn_common::transport::Answer;
+use cairn_net::transport::Answer;
+use cairn_proto::ids::DiskId;
+use cairn_proto::limits::MAX_PAYLOAD_BYTES;
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::chunk::{ChunkReply, GetRange, GotRange};
+use cairn_proto::protocol::{Role, ServiceError};
+use cairn_runtime::telemetry::metric_names;
 
 use super::{ChunkService, ending};
 use crate::block_store::health_reports::BlockHealth;
@@ -22,7 +22,7 @@ impl ChunkService {
         // The semaphore is never closed.
         let _turn = self.reads.acquire().await.map_err(|error| ServiceError::Internal { reason: error.to_string() })?;
         let table = self.tables.current();
-        cairn_common::blocking::run(move || read(role, &table, &ranges, &stores)).await.map_err(ending)?
+        cairn_runtime::blocking::run(move || read(role, &table, &ranges, &stores)).await.map_err(ending)?
     }
 }
 

@@ -1,11 +1,11 @@
 //! Handles has and list requests, which report the blocks on a disk that are durable and not known to be damaged.
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, PartitionId};
-use cairn_common::limits::MAX_BLOCKS_PER_REQUEST;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::chunk::ChunkReply;
-use cairn_common::transport::Answer;
+use cairn_net::transport::Answer;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, PartitionId};
+use cairn_proto::limits::MAX_BLOCKS_PER_REQUEST;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::ChunkReply;
 
 use super::{ChunkService, ending};
 
@@ -16,7 +16,7 @@ impl ChunkService {
             None => vec![false; blocks.len()],
             Some(store) => {
                 let look = move || blocks.iter().map(|block| store.has(block)).collect();
-                cairn_common::blocking::run(look).await.map_err(ending)?
+                cairn_runtime::blocking::run(look).await.map_err(ending)?
             }
         };
         Answer::message(&ChunkReply::Has(held))
@@ -42,7 +42,7 @@ impl ChunkService {
             ServiceError::Internal { reason: format!("disk {disk} is not on this server or has failed") }
         })?;
         let list = move || store.list(partition, partitions, after.as_ref(), limit);
-        let (blocks, end) = cairn_common::blocking::run(list)
+        let (blocks, end) = cairn_runtime::blocking::run(list)
             .await
             .map_err(ending)?
             .map_err(|error| ServiceError::Internal { reason: error.to_string() })?;

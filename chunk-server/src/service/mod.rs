@@ -12,14 +12,14 @@ mod put;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cairn_common::identity::Gate;
-use cairn_common::ids::{Generation, Incarnation};
-use cairn_common::limits::{MAX_BLOCK_BYTES, MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES, VERIFY_GROUP_BYTES};
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, GetRange};
-use cairn_common::protocol::programs::Program;
-use cairn_common::protocol::{Role, Service, ServiceError};
-use cairn_common::transport::local::PendingConnections;
-use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use cairn_net::identity::Gate;
+use cairn_net::transport::local::PendingConnections;
+use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use cairn_proto::ids::{Generation, Incarnation};
+use cairn_proto::limits::{MAX_BLOCK_BYTES, MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES, VERIFY_GROUP_BYTES};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange};
+use cairn_proto::protocol::programs::Program;
+use cairn_proto::protocol::{Role, Service, ServiceError};
 use tokio::sync::Semaphore;
 use tokio::task::JoinError;
 

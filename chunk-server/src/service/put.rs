@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation, TableEpoch};
-use cairn_common::limits::MAX_BLOCK_BYTES;
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::chunk::{PutBlock, PutOutcome};
-use cairn_common::telemetry::metric_names;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, TableEpoch};
+use cairn_proto::limits::MAX_BLOCK_BYTES;
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::{PutBlock, PutOutcome};
+use cairn_runtime::telemetry::metric_names;
 use futures::future::join_all;
 
 use super::{ChunkService, ending};
@@ -51,7 +51,7 @@ impl ChunkService {
         let prepared = if payload.len() <= HASH_INLINE_BYTES {
             prepare(accepted)
         } else {
-            cairn_common::blocking::run(move || prepare(accepted)).await.map_err(ending)?
+            cairn_runtime::blocking::run(move || prepare(accepted)).await.map_err(ending)?
         };
         let mut by_disk: BTreeMap<DiskId, (Vec<usize>, Vec<PreparedBlock>)> = BTreeMap::new();
         for (index, disk, block) in prepared {

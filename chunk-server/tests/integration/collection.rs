@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::support::cluster::{Cluster, Running};
 use crate::support::{bytes, name_of, wait_until};
-use cairn_common::ids::{DiskId, Generation, TableEpoch};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::block_gc::DeleteReplicas;
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, PutOutcome};
-use cairn_common::transport::TransportError;
+use cairn_net::transport::TransportError;
+use cairn_proto::ids::{DiskId, Generation, TableEpoch};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::block_gc::DeleteReplicas;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutOutcome};
 use futures::future::join_all;
 
 /// What the leader says; answers the server's number and what was done.

@@ -10,7 +10,7 @@ use cairn_chunk::block_store::health_reports::BlockHealth;
 use cairn_chunk::block_store::index_entry::IndexEntry;
 use cairn_chunk::block_store::record::{HEADER_BYTES, groups_bytes, record_bytes};
 use cairn_chunk::block_store::{DiskStore, ReadOutcome, StoreOptions};
-use cairn_common::protocol::chunk::PutOutcome;
+use cairn_proto::protocol::chunk::PutOutcome;
 
 const FIRST: SegmentId = SegmentId(1);
 
@@ -27,7 +27,7 @@ fn entry_of(store: &DiskStore, data: &bytes::Bytes) -> IndexEntry {
     found.expect("the block is indexed")
 }
 
-fn reports(store: &DiskStore) -> Vec<(cairn_common::block::BlockId, BlockHealth)> {
+fn reports(store: &DiskStore) -> Vec<(cairn_proto::block::BlockId, BlockHealth)> {
     store.health_reports().pending(usize::MAX).items.into_iter().map(|(block, health, _)| (block, health)).collect()
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use cairn_chunk::block_store::disk::SegmentId;
 use cairn_chunk::block_store::file_disk::FileDisk;
 use cairn_chunk::block_store::{DiskStore, PreparedBlock, ReadOutcome, StoreOptions};
-use cairn_common::protocol::chunk::{Encoding, PutOutcome};
+use cairn_proto::protocol::chunk::{Encoding, PutOutcome};
 use futures::future::join_all;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -56,7 +56,7 @@ fn data_that_are_not_their_name_are_refused() {
     let other = bytes(4096, 2);
     assert!(PreparedBlock::check(name_of(&data), Encoding::Plain, 4096, other).is_none());
     assert!(PreparedBlock::check(name_of(&[]), Encoding::Plain, 0, Bytes::new()).is_none());
-    let large = bytes(cairn_common::limits::MAX_BLOCK_BYTES + 1, 3);
+    let large = bytes(cairn_proto::limits::MAX_BLOCK_BYTES + 1, 3);
     assert!(PreparedBlock::check(name_of(&large), Encoding::Plain, 0, large).is_none());
 }
 
@@ -272,7 +272,7 @@ async fn real_files_hold_blocks_over_restarts_and_rebuilds() {
 
 #[tokio::test]
 async fn list_goes_through_a_partition_in_order() {
-    use cairn_common::ids::PartitionId;
+    use cairn_proto::ids::PartitionId;
     let f = fixture(quiet());
     let blocks: Vec<Bytes> = (0..300).map(|seed| bytes(100, seed)).collect();
     join_all(blocks.iter().map(|block| put(&f.store, block))).await;

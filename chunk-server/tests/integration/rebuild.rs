@@ -10,7 +10,7 @@ use crate::support::forgetful_index::ForgetfulIndex;
 use crate::support::{UUID, bytes, is_found, name_of, open, prepared, quiet, read_whole};
 use bytes::Bytes;
 use cairn_chunk::block_store::{DiskStore, Progress, StoreError, StoreOptions};
-use cairn_common::protocol::chunk::PutOutcome;
+use cairn_proto::protocol::chunk::PutOutcome;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

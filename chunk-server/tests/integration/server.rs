@@ -11,13 +11,13 @@ use cairn_chunk::block_store::Progress;
 use cairn_chunk::disk_set::DiskSet;
 use cairn_chunk::identity::DataFolder;
 use cairn_chunk::reopening;
-use cairn_common::block::BlockId;
-use cairn_common::block_tree::verify;
-use cairn_common::ids::{DiskId, Generation, PartitionId, TableEpoch};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutBlock, PutOutcome};
-use cairn_common::protocol::chunk_control::RepairTask;
-use cairn_common::transport::TransportError;
+use cairn_net::transport::TransportError;
+use cairn_proto::block::BlockId;
+use cairn_proto::block_tree::verify;
+use cairn_proto::ids::{DiskId, Generation, PartitionId, TableEpoch};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutBlock, PutOutcome};
+use cairn_proto::protocol::chunk_control::RepairTask;
 
 /// Rot in the payload of a record, in the file itself.
 fn rot(cluster: &Cluster, server: &str, data: &Bytes) {

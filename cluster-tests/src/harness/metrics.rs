@@ -25,7 +25,7 @@ impl DevCluster {
     /// # Panics
     /// If it has none.
     pub fn metrics_address(&self, program: &str) -> SocketAddr {
-        let config = cairn_common::config::load(&self.config(program)).expect("configuration");
+        let config = cairn_runtime::config::load(&self.config(program)).expect("configuration");
         config.metrics.expect("the program has an endpoint")
     }
 

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::block_tree::covering_groups;
-use cairn_common::client::{
+use cairn_client::backend::Backend;
+use cairn_client::cluster::{
     Answer, Changed, ClientError, LeaseClock, MetadataClient, Placed, PutRoom, PutTerms, Reclaimed, SenderMemory,
     VerifiedRange, WriteGrant,
 };
-use cairn_common::ids::{Generation, InodeId, LeaseGeneration, RequestId, SessionId, TableEpoch};
-use cairn_common::protocol::locks::{LockRequest, LockWait};
-use cairn_common::protocol::metadata::{Mutation, Query};
-use cairn_mount::backend::Backend;
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::block_tree::covering_groups;
+use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, RequestId, SessionId, TableEpoch};
+use cairn_proto::protocol::locks::{LockRequest, LockWait};
+use cairn_proto::protocol::metadata::{Mutation, Query};
 use futures::future::BoxFuture;
 
 use super::MemoryCluster;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cairn_mount::filesystem::Filesystem;
+use cairn_client::filesystem::Filesystem;
 use cairn_mount::fuse_adapter::FuseAdapter;
 use cairn_mount::fuse_adapter::guarded::Guarded;
 use fuser::{Config, Session, SessionACL};

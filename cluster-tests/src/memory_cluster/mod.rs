@@ -18,14 +18,14 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_common::block::BlockId;
-use cairn_common::extent::{Extent, ExtentContent};
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
-use cairn_common::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, Query, QueryResult};
-use cairn_common::protocol::{FsError, Service, ServiceError};
 use cairn_meta::namespace::{self, access, cluster, locks};
 use cairn_meta::storage::ReadView;
+use cairn_proto::block::BlockId;
+use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, Query, QueryResult};
+use cairn_proto::protocol::{FsError, Service, ServiceError};
 use parking_lot::Mutex;
 
 pub use kernel::{Answer, Kernel};

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_common::client::{ClientError, LeaseClock, MetadataClient, MetadataClientSettings};
-use cairn_common::ids::{InodeId, RequestId, SessionId};
-use cairn_common::name::Name;
-use cairn_mount::filesystem::{Caller, Filesystem};
-use cairn_mount::open_files::OpenOptions;
-use cairn_mount::outlive::{keep, outlive};
-use cairn_mount::settings::MountSettings;
+use cairn_client::cluster::{ClientError, LeaseClock, MetadataClient, MetadataClientSettings};
+use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::open_files::OpenOptions;
+use cairn_client::outlive::{keep, outlive};
+use cairn_client::settings::MountSettings;
+use cairn_proto::ids::{InodeId, RequestId, SessionId};
+use cairn_proto::name::Name;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cairn_common::codec;
-use cairn_common::extent::{ExtentContent, NewExtent};
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::INLINE_MAX_BYTES;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{
+use cairn_net::transport::{Answer, Call, Incoming, Transport, TransportError};
+use cairn_proto::codec;
+use cairn_proto::extent::{ExtentContent, NewExtent};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::limits::INLINE_MAX_BYTES;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
     MetadataReply, MetadataRequest, Mutation, MutationResult, Query, QueryResult, SessionEvent,
 };
-use cairn_common::protocol::write_reserve::ReserveShare;
-use cairn_common::transport::{Answer, Call, Incoming, Transport, TransportError};
+use cairn_proto::protocol::write_reserve::ReserveShare;
 use parking_lot::Mutex;
 
 use super::MemoryCluster;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_common::clock::{Clock, SystemClock, Timestamp};
+use cairn_proto::clock::{Clock, SystemClock, Timestamp};
 use tokio::time::Instant;
 
 /// Returns whether the time of the current runtime is paused.

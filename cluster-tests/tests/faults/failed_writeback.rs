@@ -11,13 +11,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cairn_cluster_tests::harness::{Seed, program, wait_for};
 use cairn_cluster_tests::power_loss::Control;
-use cairn_common::clock::SystemClock;
-use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId};
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::transport::{Answer, Call, Transport, TransportError};
 use cairn_meta::namespace::command::{Action, Command as Entry, Outcome};
 use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup};
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
+use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_proto::clock::SystemClock;
+use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId};
+use cairn_proto::protocol::admin::MetadataMember;
 use rand::Rng;
 
 const DATA: &str = "CAIRN_TEST_GROUP";

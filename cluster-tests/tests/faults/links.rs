@@ -7,11 +7,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_cluster_tests::harness::{NEAR, ip, own_network};
-use cairn_common::identity::{ClusterAuthority, Identity};
-use cairn_common::ids::{ClusterId, RequestId};
-use cairn_common::protocol::{Role, Service, ServiceError};
-use cairn_common::transport::quic::{QuicServer, QuicTransport};
-use cairn_common::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport};
+use cairn_net::identity::{ClusterAuthority, Identity};
+use cairn_net::transport::quic::{QuicServer, QuicTransport};
+use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport};
+use cairn_proto::ids::{ClusterId, RequestId};
+use cairn_proto::protocol::{Role, Service, ServiceError};
 use tokio::sync::Notify;
 
 /// The response follows the change of address by this long: more than the client needs to notice its new address, less

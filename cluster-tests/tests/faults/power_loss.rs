@@ -243,7 +243,7 @@ fn a_failed_fsync_leaves_clean_pages_that_the_disk_never_got() {
     let seen = [[1; 10_000].as_slice(), &[2; 10_000]].concat();
     let durable = [[1; 10_000].as_slice(), &[0; 10_000]].concat();
     assert_eq!(fs::read(&path).expect("read"), seen, "from memory");
-    cairn_common::page_cache::settle(&File::open(&path).expect("open")).expect("settle");
+    cairn_runtime::page_cache::settle(&File::open(&path).expect("open")).expect("settle");
     assert_eq!(fs::read(&path).expect("read"), durable, "from the disk");
     layer.lose_all();
     assert_eq!(fs::read(&path).expect("read"), durable, "after the power");
@@ -252,7 +252,7 @@ fn a_failed_fsync_leaves_clean_pages_that_the_disk_never_got() {
 /// What `durable_file` says is there stays there, also when a step failed and is tried again.
 #[test]
 fn small_files_are_durable_after_a_failed_sync_and_a_retry() {
-    use cairn_common::durable_file;
+    use cairn_runtime::durable_file;
     let layer = Mounted::new();
     let (old, new) = (layer.path("old"), layer.path("folder/new"));
     let twice = |step: &dyn Fn() -> Result<(), durable_file::DurableFileError>| {

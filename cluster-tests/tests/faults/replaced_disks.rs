@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_for};
 use cairn_cluster_tests::oracle::tree;
-use cairn_common::config;
+use cairn_runtime::config;
 
 /// Longest time until a replaced disk is filled.
 const REFILL: Duration = Duration::from_secs(120);

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, ThinDisk, wait_for};
-use cairn_common::page_cache;
+use cairn_runtime::page_cache;
 use rand::RngCore;
 
 /// Behind the disk at first, and later, in MiB.

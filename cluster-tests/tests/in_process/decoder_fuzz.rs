@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_common::codec;
-use cairn_common::protocol::{FsError, ServiceError};
-use cairn_common::protocol::{admin, chunk, chunk_control, metadata};
+use cairn_proto::codec;
+use cairn_proto::protocol::{FsError, ServiceError};
+use cairn_proto::protocol::{admin, chunk, chunk_control, metadata};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
 use serde::Serialize;
@@ -280,7 +280,7 @@ fn configurations() {
         if toml::from_str::<toml::Value>(&String::from_utf8_lossy(&bytes)).is_ok_and(|value| names_a_host(&value)) {
             continue;
         }
-        match cairn_common::config::read(&bytes, std::path::Path::new("/x.toml")) {
+        match cairn_runtime::config::read(&bytes, std::path::Path::new("/x.toml")) {
             Ok(config) => {
                 config.to_toml().expect("what was read can be written");
                 read += 1;

@@ -8,26 +8,26 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use cairn_common::extent::ExtentContent;
-use cairn_common::posix_acl::AclKind;
-use cairn_common::protocol::access_list::{AccessEntry, RecordPolicy};
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, LeasesOf, NodeState};
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutOutcome};
-use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
-use cairn_common::protocol::joining::{JoiningReply, JoiningRequest};
-use cairn_common::protocol::locks::{LockKind, LockWait};
-use cairn_common::protocol::metadata::{
-    AllocateMode, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, NodeKind, OpenMode, Query,
-    QueryResult, RenameMode, SessionEvent, TimeChange, XattrMode,
-};
-use cairn_common::protocol::weights::Weighed;
-use cairn_common::protocol::{FsError, Role, ServiceError, WireVersion};
 use cairn_meta::namespace::command::{Action, Command};
 use cairn_meta::namespace::feature_level::NEWEST_FEATURE_LEVEL;
 use cairn_meta::raft::records::{
     AppendAnswer, AppliedRecord, Content, EntryRecord, HandoverRefusal, SnapshotRecord, VoteRecord,
 };
 use cairn_meta::raft::wire::{Envelope, RaftReply, RaftRequest};
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::posix_acl::AclKind;
+use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeasesOf, NodeState};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutOutcome};
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
+use cairn_proto::protocol::locks::{LockKind, LockWait};
+use cairn_proto::protocol::metadata::{
+    AllocateMode, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, NodeKind, OpenMode, Query,
+    QueryResult, RenameMode, SessionEvent, TimeChange, XattrMode,
+};
+use cairn_proto::protocol::weights::Weighed;
+use cairn_proto::protocol::{FsError, Role, ServiceError, WireVersion};
 use serde::de::DeserializeOwned;
 use serde_reflection::{ContainerFormat, Error, Samples, Tracer, TracerConfig};
 

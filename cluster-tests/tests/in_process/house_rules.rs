@@ -36,7 +36,7 @@ const PURE: &[&str] = &[
     "metadata-server/src/placement/",
     "metadata-server/src/write_reserve/",
     "chunk-server/src/block_gc/",
-    "fuse-client/src/lease/",
+    "common/client/src/lease/",
 ];
 const EVERYWHERE: &[&str] = &[""];
 const SERVERS_AND_MOUNT: &[&str] =
@@ -72,8 +72,8 @@ const BANS: &[Ban] = &[
     Ban {
         word: "bincode",
         within: EVERYWHERE,
-        except: &["common/src/codec.rs"],
-        instead: "cairn_common::codec, the one bounded decoder",
+        except: &["common/proto/src/codec.rs"],
+        instead: "cairn_proto::codec, the one bounded decoder",
     },
     Ban {
         word: "rocksdb::",
@@ -90,8 +90,8 @@ const BANS: &[Ban] = &[
     Ban {
         word: "quinn",
         within: EVERYWHERE,
-        except: &["common/src/transport/"],
-        instead: "cairn_common::transport::Transport",
+        except: &["common/net/src/transport/"],
+        instead: "cairn_net::transport::Transport",
     },
     Ban {
         word: "anyhow",
@@ -136,48 +136,48 @@ const BANS: &[Ban] = &[
         word: "crate::filesystem",
         within: &["fuse-client/src/"],
         except: &[
-            "fuse-client/src/filesystem",
+            "common/client/src/filesystem",
             "fuse-client/src/fuse_adapter",
             "fuse-client/src/main.rs",
-            "fuse-client/src/serving.rs",
-            "fuse-client/src/startup.rs",
+            "common/client/src/serving.rs",
+            "common/client/src/startup.rs",
         ],
         instead: MOUNT_LAYERS,
     },
     Ban {
         word: "crate::open_files",
-        within: &["fuse-client/src/blocks/", "fuse-client/src/lease/", "fuse-client/src/backend.rs"],
+        within: &["common/client/src/blocks/", "common/client/src/lease/", "common/client/src/backend.rs"],
         except: &[],
         instead: MOUNT_LAYERS,
     },
-    Ban { word: "crate::lease", within: &["fuse-client/src/blocks/"], except: &[], instead: MOUNT_LAYERS },
-    Ban { word: "crate::blocks", within: &["fuse-client/src/backend.rs"], except: &[], instead: MOUNT_LAYERS },
+    Ban { word: "crate::lease", within: &["common/client/src/blocks/"], except: &[], instead: MOUNT_LAYERS },
+    Ban { word: "crate::blocks", within: &["common/client/src/backend.rs"], except: &[], instead: MOUNT_LAYERS },
     // Durable files are made in one way.
     Ban {
         word: "fs::write(",
         within: SERVERS_AND_MOUNT,
         // The mount sets its read-ahead in /sys, which is no file to be kept.
-        except: &["common/src/durable_file", "fuse-client/src/fuse_adapter/mount.rs"],
-        instead: "cairn_common::durable_file (write, fsync, rename, fsync of the folder)",
+        except: &["common/runtime/src/durable_file", "fuse-client/src/fuse_adapter/mount.rs"],
+        instead: "cairn_runtime::durable_file (write, fsync, rename, fsync of the folder)",
     },
     Ban {
         word: "fs::rename(",
         within: SERVERS_AND_MOUNT,
-        except: &["common/src/durable_file"],
-        instead: "cairn_common::durable_file (a rename is durable only after fsync of the folder)",
+        except: &["common/runtime/src/durable_file"],
+        instead: "cairn_runtime::durable_file (a rename is durable only after fsync of the folder)",
     },
     Ban {
         word: "File::create(",
         within: SERVERS_AND_MOUNT,
-        except: &["common/src/durable_file"],
-        instead: "cairn_common::durable_file, or OpenOptions in the room that syncs the file and its folder itself",
+        except: &["common/runtime/src/durable_file"],
+        instead: "cairn_runtime::durable_file, or OpenOptions in the room that syncs the file and its folder itself",
     },
     Ban {
         word: "spawn_blocking(",
         within: SERVERS_AND_MOUNT,
         // A simulation has one thread. The programs' outermost layer is not in it, nor are threads that end.
-        except: &["common/src/blocking.rs", "chunk-server/src/main.rs", "fuse-client/src/main.rs"],
-        instead: "cairn_common::blocking::run, which a simulation runs on its only thread",
+        except: &["common/runtime/src/blocking.rs", "chunk-server/src/main.rs", "fuse-client/src/main.rs"],
+        instead: "cairn_runtime::blocking::run, which a simulation runs on its only thread",
     },
     // Never.
     never("todo!(", "the code"),
@@ -195,7 +195,7 @@ const BANS: &[Ban] = &[
         word: "unbounded_channel(",
         within: SERVERS_AND_MOUNT,
         // Flush requests of the leader: one a file that is open for writing, handed out again every 2 s.
-        except: &["fuse-client/src/startup.rs"],
+        except: &["common/client/src/startup.rs"],
         instead: "tokio::sync::mpsc::channel with a named limit: a queue without a bound hides overload",
     },
 ];
@@ -416,7 +416,7 @@ fn every_metric_is_recorded_and_explained() {
     let list = files.iter().find(|file| file.path.ends_with("telemetry/metric_names.rs")).expect("the list");
     let page = std::fs::read_to_string(root().join("docs/metrics.md")).expect("the page");
     fail_if_any(&untold_metrics(list, &files, &page));
-    assert_eq!(untold_metrics(list, &[], "").len(), 2 * cairn_common::telemetry::metric_names::all().count());
+    assert_eq!(untold_metrics(list, &[], "").len(), 2 * cairn_runtime::telemetry::metric_names::all().count());
 }
 
 /// The rules can fail: each of these breaks one.

@@ -7,12 +7,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, program};
-use cairn_common::config::{self, IdentityFiles};
-use cairn_common::identity::{ClusterAuthority, Identity, client_config_without_certificate};
-use cairn_common::ids::{ClusterId, RequestId};
-use cairn_common::protocol::{Role, Service, ServiceError};
-use cairn_common::transport::quic::{QuicTransport, Tuning};
-use cairn_common::transport::{Call, Transport, TransportError};
+use cairn_net::identity::{ClusterAuthority, Identity, client_config_without_certificate};
+use cairn_net::transport::quic::{QuicTransport, Tuning};
+use cairn_net::transport::{Call, Transport, TransportError};
+use cairn_proto::ids::{ClusterId, RequestId};
+use cairn_proto::protocol::{Role, Service, ServiceError};
+use cairn_runtime::config::{self, IdentityFiles};
 
 const SERVICES: [Service; 5] =
     [Service::Metadata, Service::ChunkControl, Service::Admin, Service::Raft, Service::Chunk];
@@ -206,6 +206,6 @@ fn mixed_client(ca: &rustls::pki_types::CertificateDer<'static>, files: &Identit
         .with_root_certificates(roots)
         .with_client_auth_cert(vec![certificate], key)
         .expect("certificate and key fit");
-    config.alpn_protocols = cairn_common::protocol::WireVersion::offered();
+    config.alpn_protocols = cairn_proto::protocol::WireVersion::offered();
     config
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use cairn_chunk::identity::DataFolder;
 use cairn_cluster_tests::harness::{DevCluster, EncryptedDisk, OwnFiles, Policy, Shape, program, run, said, wait_for};
-use cairn_common::config;
-use cairn_common::ids::{ClusterId, Incarnation};
-use cairn_common::locked_storage::Locked;
+use cairn_proto::ids::{ClusterId, Incarnation};
+use cairn_runtime::config;
+use cairn_runtime::locked_storage::Locked;
 use rustix::fs::{SeekFrom, seek};
 use rustix::process::{Pid, Signal, kill_process};
 

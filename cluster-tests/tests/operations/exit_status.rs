@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use cairn_cluster_tests::harness::{DevCluster, OwnFiles, Shape, program, said};
-use cairn_common::config::{self, NodeConfig};
+use cairn_runtime::config::{self, NodeConfig};
 
 #[test]
 fn only_a_broken_configuration_exits_with_78() {

@@ -11,9 +11,9 @@ use cairn_chunk::block_store::file_disk::FileDisk;
 use cairn_chunk::block_store::options::Threads;
 use cairn_chunk::block_store::{DiskStore, PreparedBlock, ReadOutcome, StoreOptions};
 use cairn_cluster_tests::harness::{DevCluster, FileSystem, LoopDisk, Seed, Shape, program, run, said, size, wait_for};
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::ids::{DiskUuid, Generation, PoolId};
-use cairn_common::protocol::chunk::{Encoding, PutOutcome};
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::ids::{DiskUuid, Generation, PoolId};
+use cairn_proto::protocol::chunk::{Encoding, PutOutcome};
 use futures::FutureExt;
 use rand::Rng;
 

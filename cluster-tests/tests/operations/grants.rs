@@ -10,20 +10,20 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, program, wait_for};
-use cairn_common::clock::Timestamp;
-use cairn_common::config;
-use cairn_common::identity::{ClusterAuthority, Identity};
-use cairn_common::ids::{InodeId, RequestId, SessionEpoch, SessionId, SlotId, TableEpoch};
-use cairn_common::name::Name;
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_common::protocol::metadata::{
+use cairn_net::identity::{ClusterAuthority, Identity};
+use cairn_net::transport::quic::QuicTransport;
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{InodeId, RequestId, SessionEpoch, SessionId, SlotId, TableEpoch};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::{
     AttributeChanges, LoggedOperation, MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query,
     QueryResult, RenameMode, Stamp, TakenFor,
 };
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::quic::QuicTransport;
-use cairn_common::transport::{TransportError, request};
+use cairn_proto::protocol::{Service, ServiceError};
+use cairn_runtime::config;
 
 const BOUND: Duration = Duration::from_secs(60);
 /// A stolen key is worthless a second after it was revoked; a busy machine may take longer.
@@ -44,7 +44,7 @@ fn issue(cluster: &DevCluster, name: &str) -> PathBuf {
     let authority = ClusterAuthority::load(&pki.join("ca.pem"), &pki.join("ca.key")).expect("authority");
     let mut config = config::load(&cluster.config("mount1")).expect("configuration");
     let folder = cluster.outside().join(format!("{name}-pki"));
-    config.identity = authority.issue_into(&folder, cairn_common::protocol::Role::Mount, name).expect("identity");
+    config.identity = authority.issue_into(&folder, cairn_proto::protocol::Role::Mount, name).expect("identity");
     (config.name, config.metrics) = (name.to_owned(), None);
     let path = cluster.outside().join(format!("{name}.toml"));
     fs::write(&path, config.to_toml().expect("TOML")).expect("write");

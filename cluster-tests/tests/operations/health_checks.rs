@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, free_address, own_loopback, program, wait_for};
-use cairn_common::config;
+use cairn_runtime::config;
 use rustix::mount::{UnmountFlags, unmount};
 
 const BOUND: Duration = Duration::from_secs(60);

@@ -121,7 +121,7 @@ fn what_would_be_ignored_or_cannot_work_is_refused_before_the_token_is_used() {
 
     let directory = machines.path("m2").canonicalize().expect("it exists");
     succeeded(&run(machines.command(2, &["join", &chunk, "--disk", "x/../my disk"]).current_dir(&directory)));
-    let config = cairn_common::config::load(&directory.join("etc/m2-chunk.toml")).expect("a configuration");
+    let config = cairn_runtime::config::load(&directory.join("etc/m2-chunk.toml")).expect("a configuration");
     assert_eq!(config.disks, [directory.join("my disk")]);
     let mut command = machines.command(2, &["join", &mount, "--mount", "my files", "--allow-devices"]);
     let said = succeeded(&run(command.current_dir(&directory)));

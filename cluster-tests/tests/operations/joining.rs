@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use cairn_cluster_tests::harness::{program, wait_for};
-use cairn_common::identity::{ClusterAuthority, Validity};
-use cairn_common::protocol::Role;
+use cairn_net::identity::{ClusterAuthority, Validity};
+use cairn_proto::protocol::Role;
 
 use crate::machines::{BOUND, Machines, succeeded};
 

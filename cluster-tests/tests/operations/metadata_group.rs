@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, free_address, program, run, wait_for};
-use cairn_common::config;
+use cairn_runtime::config;
 
 /// Longest time until a new server has caught up, on a busy machine.
 const JOIN: Duration = Duration::from_secs(90);

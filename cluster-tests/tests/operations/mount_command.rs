@@ -347,7 +347,7 @@ fn an_ordinary_user_mounts_and_is_told_where_that_is_not_allowed() {
     let point = home.join("x");
     fs::create_dir(&point).expect("mkdir");
     // The user's own copy of the identity.
-    let config = cairn_common::config::load(&machine.cluster.config("mount1")).expect("configuration");
+    let config = cairn_runtime::config::load(&machine.cluster.config("mount1")).expect("configuration");
     let (mut own, identity) = (config.clone(), &config.identity);
     own.metrics = None;
     for (from, to) in [

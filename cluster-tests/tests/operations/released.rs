@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, program, wait_for};
 use cairn_cluster_tests::oracle::listing;
-use cairn_common::telemetry::metric_names;
+use cairn_runtime::telemetry::metric_names;
 use serde_json::Value;
 
 /// Turns a hang into a failure.
@@ -273,7 +273,7 @@ fn every_command_line_is_taken() {
 fn every_configuration_key_is_taken() {
     for release in releases() {
         let file = release.join("configuration.toml");
-        let config = cairn_common::config::load(&file).expect("the configuration is taken");
+        let config = cairn_runtime::config::load(&file).expect("the configuration is taken");
         let written: toml::Table = config.to_toml().expect("it can be written").parse().expect("TOML");
         let keys: toml::Table = fs::read_to_string(&file).expect("read").parse().expect("TOML");
         for (key, value) in &keys {

@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{Stopped, free_address, own_loopback, program, wait_for};
-use cairn_common::config::{self, NodeConfig};
+use cairn_runtime::config::{self, NodeConfig};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 /// Longest time for a start, an end, a message.

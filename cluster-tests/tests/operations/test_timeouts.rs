@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, program, said, wait_for};
-use cairn_common::limits::{EXCLUSIVE_LEASE, SESSION_TIMEOUT};
 use cairn_meta::service::{ServiceTimings, TEST_TIMEOUTS, TestTimeoutsError};
+use cairn_proto::limits::{EXCLUSIVE_LEASE, SESSION_TIMEOUT};
 
 const BOUND: Duration = Duration::from_secs(60);
 

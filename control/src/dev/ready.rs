@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_common::protocol::admin::{ClusterStatus, NodeState};
+use cairn_proto::protocol::admin::{ClusterStatus, NodeState};
 
 use super::layout::Layout;
 use super::mount_point::{Probe, is_mounted, probe};

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_common::ids::{Incarnation, MetadataNodeId};
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_proto::ids::{Incarnation, MetadataNodeId};
+use cairn_proto::protocol::admin::MetadataMember;
 
 use super::layout::{Layout, is_empty};
 use super::process::{program, raise_file_limit, running};

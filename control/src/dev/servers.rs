@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_common::config::{IdentityFiles, NodeConfig};
-use cairn_common::durable_file;
-use cairn_common::identity::ClusterAuthority;
-use cairn_common::protocol::Role;
+use cairn_net::identity::ClusterAuthority;
+use cairn_proto::protocol::Role;
+use cairn_runtime::config::{IdentityFiles, NodeConfig};
+use cairn_runtime::durable_file;
 
 use super::layout::{Layout, is_empty};
 use super::process::program;

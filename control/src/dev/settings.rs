@@ -5,7 +5,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use cairn_common::ids::{ClusterId, Incarnation};
+use cairn_proto::ids::{ClusterId, Incarnation};
 use serde::{Deserialize, Serialize};
 
 use super::layout::Layout;
@@ -150,7 +150,7 @@ impl Settings {
             toml::to_string(self).map_err(|e| ControlError::BadFile { path: path.clone(), reason: e.to_string() })?;
         let header =
             "# Written by cairnctl dev. Addresses are part of the metadata group's member list: do not edit.\n";
-        Ok(cairn_common::durable_file::write(&path, format!("{header}{text}").as_bytes())?)
+        Ok(cairn_runtime::durable_file::write(&path, format!("{header}{text}").as_bytes())?)
     }
 
     /// Refuses flags that contradict the settings.

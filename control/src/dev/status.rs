@@ -13,8 +13,8 @@ use super::process::running;
 use super::settings::{MountEntry, Settings};
 use crate::error::ControlError;
 use crate::output;
-use cairn_common::cluster_report::{Assessed, MountReport, NodeReport, Report};
-use cairn_common::printable::ShellPath;
+use cairn_admin::cluster_report::{Assessed, MountReport, NodeReport, Report};
+use cairn_proto::printable::ShellPath;
 
 /// The timeout of a request to a server.
 const ANSWER_WAIT: Duration = Duration::from_millis(1800);

@@ -6,7 +6,7 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cairn_common::printable::ShellPath;
+use cairn_proto::printable::ShellPath;
 
 use super::layout::{Layout, is_empty};
 use super::mount_point::{self, is_mounted};

@@ -8,7 +8,7 @@ use std::io;
 
 use fuser::{FopenFlags, InitFlags, KernelConfig};
 
-use crate::open_files::{FileHandle, KernelPages};
+use cairn_client::open_files::{FileHandle, KernelPages};
 
 /// The maximum size of one write request from the kernel, in bytes.
 const MAX_WRITE_BYTES: u32 = 1 << 20;

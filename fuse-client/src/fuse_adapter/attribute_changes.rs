@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_common::ids::InodeId;
+use cairn_proto::ids::InodeId;
 use futures::FutureExt;
 use parking_lot::Mutex;
 

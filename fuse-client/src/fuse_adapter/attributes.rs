@@ -5,9 +5,9 @@ use std::ffi::OsStr;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use cairn_common::clock::Timestamp;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::Attributes;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::Attributes;
 use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, Request, StatxAttr};
 
 use super::convert::file_attr;

@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
-use cairn_common::protocol::metadata::Attributes;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::Attributes;
 
 use super::FuseAdapter;
 use super::kernel::Kernel;
 use super::name_ttls::{Moment, Reader};
-use crate::filesystem::Filesystem;
-use crate::kernel_caches::KernelCaches;
-use crate::serving::Serving;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::kernel_caches::KernelCaches;
+use cairn_client::serving::Serving;
 
 /// Decides the TTLs of responses.
 #[derive(Clone)]

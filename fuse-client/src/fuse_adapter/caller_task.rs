@@ -10,7 +10,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use cairn_common::blocking;
+use cairn_runtime::blocking;
 
 /// The initial and the maximum pause between checks of a task that is still running on a CPU.
 const FIRST_PAUSE: Duration = Duration::from_micros(100);

@@ -5,13 +5,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use cairn_common::clock::Timestamp;
-use cairn_common::name::Name;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{AllocateMode, Attributes, NewNode, NodeKind, TimeChange, XattrMode};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AllocateMode, Attributes, NewNode, NodeKind, TimeChange, XattrMode};
 use fuser::{FileAttr, FileType, INodeNo, OpenAccMode, OpenFlags, TimeOrNow};
 
-use crate::open_files::OpenOptions;
+use cairn_client::open_files::OpenOptions;
 
 /// The preferred I/O size that stat(2) reports, in bytes. stdio writes in pieces of this size.
 const PREFERRED_IO_BYTES: u32 = 128 << 10;

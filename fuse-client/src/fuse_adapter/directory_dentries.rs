@@ -4,8 +4,8 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
 use parking_lot::Mutex;
 
 /// The number of responses that are kept.

@@ -4,13 +4,13 @@
 use std::future::Future;
 use std::time::Instant;
 
-use cairn_common::client::ClientError;
-use cairn_common::ids::RequestId;
+use cairn_client::cluster::ClientError;
+use cairn_proto::ids::RequestId;
 use fuser::Errno;
 
 use super::{FuseAdapter, fuse_errno, meters};
-use crate::errno::errno;
-use crate::outlive::{answer_within, begin_here, keep};
+use cairn_client::errno::errno;
+use cairn_client::outlive::{answer_within, begin_here, keep};
 
 impl FuseAdapter {
     /// Runs `work` to completion. `reply` receives its result, or ETIMEDOUT if the timeout expires first. `work` starts

@@ -6,10 +6,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
-use cairn_common::protocol::metadata::{Attributes, NodeKind};
-use cairn_common::telemetry::metric_names::MOUNT_NAME_WAITS;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use cairn_runtime::telemetry::metric_names::MOUNT_NAME_WAITS;
 use parking_lot::RwLockReadGuard;
 
 use super::attribute_changes::{ChangeInProgress, ChangeTracker};
@@ -18,7 +18,7 @@ use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
 use super::recent_replies::RecentReplies;
 use super::release_barrier::ReleaseBarrier;
-use crate::kernel_caches::KernelCaches;
+use cairn_client::kernel_caches::KernelCaches;
 
 /// The maximum TTL of any response. After this time, the kernel's cached entry has expired without a notification.
 pub(super) const LONGEST_TTL: Duration = Duration::from_secs(1);

@@ -5,10 +5,10 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
-use cairn_common::client::ClientError;
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
-use cairn_common::protocol::metadata::NodeKind;
+use cairn_client::cluster::ClientError;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::NodeKind;
 use fuser::{FileAttr, Generation, INodeNo, ReplyDirectoryPlus};
 use parking_lot::Mutex;
 
@@ -16,8 +16,8 @@ use super::FuseAdapter;
 use super::cache_ttls::CacheTtls;
 use super::convert::{file_attr, no_attr};
 use super::name_ttls::Moment;
-use crate::filesystem::Caller;
-use crate::filesystem::directories::ListedEntry;
+use cairn_client::filesystem::Caller;
+use cairn_client::filesystem::directories::ListedEntry;
 
 /// An open directory that is being listed.
 pub(super) struct Listing {

@@ -3,16 +3,16 @@
 
 use std::time::Instant;
 
-use cairn_common::client::ClientError;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_client::cluster::ClientError;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use fuser::{Errno, ReplyEmpty, ReplyLock};
 
 use super::FuseAdapter;
 use super::caller_task::{CallerTask, LockCall};
 use super::dispatch::finish;
 use super::replies::reply_empty;
-use crate::filesystem::locks::Locked;
+use cairn_client::filesystem::locks::Locked;
 
 /// A request to acquire, release or test a lock.
 #[derive(Clone, Copy, Debug)]

@@ -4,16 +4,16 @@
 use std::ffi::OsStr;
 use std::time::Duration;
 
-use cairn_common::client::ClientError;
-use cairn_common::protocol::metadata::{Attributes, NewNode};
+use cairn_client::cluster::ClientError;
+use cairn_proto::protocol::metadata::{Attributes, NewNode};
 use fuser::{FileHandle, Generation, INodeNo, ReplyCreate, ReplyEntry};
 
 use super::convert::{file_attr, name};
 use super::replies::reply_made;
 use super::requests::inode;
 use super::{FuseAdapter, fuse_errno};
-use crate::errno::fs_errno;
-use crate::filesystem::Caller;
+use cairn_client::errno::fs_errno;
+use cairn_client::filesystem::Caller;
 
 impl FuseAdapter {
     #[expect(clippy::too_many_arguments, reason = "the kernel's request, taken apart")]

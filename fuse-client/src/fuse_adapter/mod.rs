@@ -38,7 +38,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use cairn_common::ids::RequestId;
+use cairn_proto::ids::RequestId;
 use fuser::{Errno, Request};
 
 use self::abilities::Abilities;
@@ -46,9 +46,9 @@ use self::cpu_affinity::CpuAffinity;
 use self::kernel::Kernel;
 use self::space::Space;
 use self::unmounting::UnmountGuard;
-use crate::filesystem::{Caller, Filesystem};
-use crate::outlive::Bound;
-use crate::serving::Serving;
+use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::outlive::Bound;
+use cairn_client::serving::Serving;
 
 /// The FUSE interface of a mounted file system.
 pub struct FuseAdapter {

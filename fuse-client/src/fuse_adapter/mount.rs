@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_common::service_notify::Probe;
+use cairn_runtime::service_notify::Probe;
 use fuser::BackgroundSession;
 
 use super::guarded::Guarded;

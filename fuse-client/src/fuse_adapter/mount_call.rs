@@ -12,7 +12,7 @@ use rustix::process::{geteuid, getgid, getuid};
 
 use super::guarded::Guarded;
 use crate::mount_table;
-use crate::settings::MountSettings;
+use cairn_client::settings::MountSettings;
 
 /// The number of threads that read the kernel's queue. They never block, so a few are enough.
 const THREADS: usize = 2;

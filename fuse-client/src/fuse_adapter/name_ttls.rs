@@ -15,8 +15,8 @@ use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 

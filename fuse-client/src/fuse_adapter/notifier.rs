@@ -27,8 +27,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
 use fuser::Session;
 use rustix::io::Errno;
 use rustix::thread::{Pid, gettid};

@@ -8,7 +8,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_common::ids::InodeId;
+use cairn_proto::ids::InodeId;
 use tokio::time::Instant;
 
 /// The number of slots. It is large enough that collisions are rare even on a busy mount.

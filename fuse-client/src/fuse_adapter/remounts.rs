@@ -11,7 +11,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::mount_table;
-use crate::serving::Serving;
+use cairn_client::serving::Serving;
 
 /// The minimum pause between two reads of the mount table, which is long on machines that mount and unmount frequently.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -30,7 +30,7 @@ async fn try_to_follow(path: &Path, serving: &Serving) -> io::Result<()> {
     let table = unsafe { AsyncFd::register_with_interest(table, Interest::PRIORITY) }?;
     while let Some(entry) = mount_table::find(path)? {
         let core = serving.core();
-        if core.settings.relatime.set(!entry.is_noatime && !entry.is_read_only) {
+        if core.settings().relatime.set(!entry.is_noatime && !entry.is_read_only) {
             tracing::info!(
                 read_only = entry.is_read_only,
                 noatime = entry.is_noatime,

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
-use cairn_common::protocol::metadata::RenameMode;
-use cairn_common::telemetry::metric_names::MOUNT_NAME_WAITS;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::RenameMode;
+use cairn_runtime::telemetry::metric_names::MOUNT_NAME_WAITS;
 use fuser::ReplyEmpty;
 use tokio::time::{sleep_until, timeout_at};
 
@@ -14,8 +14,8 @@ use super::FuseAdapter;
 use super::cache_ttls::CacheTtls;
 use super::name_ttls::NameTtl;
 use super::replies::reply_empty;
-use crate::filesystem::{Caller, Filesystem};
-use crate::on_behalf_of::on_behalf_of;
+use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::on_behalf_of::on_behalf_of;
 
 type Place = (InodeId, Name);
 

@@ -3,16 +3,16 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
-use cairn_common::protocol::metadata::{Attributes, NodeKind};
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyWrite, ReplyXattr};
 
 use super::cache_ttls::CacheTtls;
 use super::convert::{file_attr, no_attr};
 use super::kernel::Kernel;
 use super::name_ttls::{Moment, Reader};
-use crate::filesystem::from_memory::CachedName;
+use cairn_client::filesystem::from_memory::CachedName;
 
 /// Replies to a LOOKUP. The kernel may also cache that the name does not exist.
 pub(super) fn reply_lookup(

@@ -9,12 +9,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use cairn_common::client::ClientError;
-use cairn_common::ids::InodeId;
-use cairn_common::posix_acl::AclKind;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::locks::LockRange;
-use cairn_common::protocol::metadata::{AttributeChanges, NewNode, RenameMode};
+use cairn_client::cluster::ClientError;
+use cairn_proto::ids::InodeId;
+use cairn_proto::posix_acl::AclKind;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::LockRange;
+use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode};
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, FopenFlags, INodeNo, IoctlFlags, KernelConfig, LockOwner,
     OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
@@ -32,12 +32,12 @@ use super::replies::{reply_attr, reply_cached, reply_empty, reply_lookup, reply_
 use super::space::reply_space;
 use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, fuse_errno, meters};
-use crate::errno::{errno, fs_errno};
-use crate::filesystem::Caller;
-use crate::filesystem::page_cache::KernelWrite;
-use crate::filesystem::synced_writes::SyncScope;
-use crate::on_behalf_of::on_behalf_of;
-use crate::outlive::end_within;
+use cairn_client::errno::{errno, fs_errno};
+use cairn_client::filesystem::Caller;
+use cairn_client::filesystem::page_cache::KernelWrite;
+use cairn_client::filesystem::synced_writes::SyncScope;
+use cairn_client::on_behalf_of::on_behalf_of;
+use cairn_client::outlive::end_within;
 
 /// The maximum number of bytes that one copy_file_range request copies. It is below 4 GiB, and is a multiple of every
 /// block size.

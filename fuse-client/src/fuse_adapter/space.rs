@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_common::protocol::metadata::Statfs;
+use cairn_proto::protocol::metadata::Statfs;
 use fuser::ReplyStatfs;
 use parking_lot::Mutex;
 

@@ -14,15 +14,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_common::client::ClientError;
+use cairn_client::cluster::ClientError;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::filesystem::Filesystem;
-use crate::filesystem::shutdown::STORE_TIMEOUT;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::shutdown::STORE_TIMEOUT;
 
 /// The timeout of a request about the mount point from a process that is unmounting it.
 const PATIENCE: Duration = Duration::from_millis(1500);

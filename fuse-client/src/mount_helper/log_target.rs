@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use cairn_common::telemetry;
+use cairn_runtime::telemetry;
 
 /// The journal's socket. It accepts log lines after a header that identifies the sender.
 const JOURNAL: &str = "/run/systemd/journal/stdout";

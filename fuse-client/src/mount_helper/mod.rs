@@ -15,7 +15,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::ExitCode;
 
-use cairn_common::telemetry;
+use cairn_runtime::telemetry;
 use clap::{CommandFactory, Parser};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 

@@ -6,9 +6,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_common::config::{self, ConfigError};
-use cairn_common::printable::PrintableLines;
-use cairn_common::telemetry;
+use cairn_proto::printable::PrintableLines;
+use cairn_runtime::config::{self, ConfigError};
+use cairn_runtime::telemetry;
 use clap::Parser;
 
 use super::log_target::LogTarget;
@@ -20,7 +20,7 @@ use crate::{background, protected_directory};
 
 /// Mounts a Cairn cluster. mount(8) runs this helper for the file system type cairn
 #[derive(Debug, Parser)]
-#[command(version = cairn_common::program_version::text())]
+#[command(version = cairn_runtime::program_version::text())]
 pub(super) struct MountCall {
     /// What to mount, as NAME:/DIRECTORY. NAME selects the configuration file /etc/cairn/NAME.toml, and can be replaced
     /// by the path of a configuration file

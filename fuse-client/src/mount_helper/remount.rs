@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use cairn_common::telemetry;
+use cairn_runtime::telemetry;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount_remount};
 

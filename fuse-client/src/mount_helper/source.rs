@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_common::config::check_name;
+use cairn_runtime::config::check_name;
 
 /// The directory that contains the named configuration files.
 const FOLDER: &str = "/etc/cairn";

@@ -20,7 +20,7 @@ const BOUND: Duration = Duration::from_secs(60);
 
 /// Unmounts a Cairn cluster. umount(8) runs this helper for the file system type fuse.cairn
 #[derive(Debug, Parser)]
-#[command(version = cairn_common::program_version::text())]
+#[command(version = cairn_runtime::program_version::text())]
 pub(super) struct UnmountCall {
     /// The mount point
     directory: PathBuf,

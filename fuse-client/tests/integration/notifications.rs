@@ -8,9 +8,9 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use crate::support_kernel::{Mounted, SOON};
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
 use cairn_mount::fuse_adapter::notifier::InvalidateResult;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
 
 fn size(mounted: &Mounted, name: &str) -> Option<u64> {
     match fs::metadata(mounted.path(name)) {

@@ -1,6 +1,6 @@
 //! Decides whether a commit may reference a block that was stored some time earlier.
 
-use cairn_common::ids::Generation;
+use cairn_proto::ids::Generation;
 
 use super::Watermark;
 

@@ -1,7 +1,7 @@
 //! The two cluster-wide numbers that garbage collection needs. They are replicated, and take 16 bytes regardless of how
 //! many blocks have been collected.
 
-use cairn_common::ids::Generation;
+use cairn_proto::ids::Generation;
 
 /// The progress of garbage collection: the newest generation that has begun, and the newest that was closed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

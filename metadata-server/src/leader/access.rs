@@ -4,9 +4,9 @@
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::access::Grant;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::access::Grant;
 use parking_lot::{Mutex, RwLock};
 
 use super::context::{Context, broken};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::protocol::ServiceError;
+use cairn_proto::protocol::ServiceError;
 
 use super::context::{Context, broken};
 use super::held_lists::Lists;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::{SessionId, SlotId};
-use cairn_common::protocol::metadata::Stamp;
-use cairn_common::telemetry::AuditLog;
+use cairn_proto::ids::{SessionId, SlotId};
+use cairn_proto::protocol::metadata::Stamp;
+use cairn_runtime::telemetry::AuditLog;
 use parking_lot::Mutex;
 
 /// The maximum number of slots that are tracked. Dropping a slot can at worst add a log line that is marked as
@@ -35,7 +35,7 @@ impl SeenRequests {
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::ids::SessionEpoch;
+    use cairn_proto::ids::SessionEpoch;
 
     use super::*;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairn_common::ids::{ChunkNodeId, DiskId, PartitionId};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::availability::Availability;
+use cairn_proto::ids::{ChunkNodeId, DiskId, PartitionId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::availability::Availability;
 
 use super::context::{Context, read_state};
 use super::leadership::Leader;
@@ -69,10 +69,10 @@ fn assess(view: &dyn ReadView, sight: Sight, away: Option<&BTreeSet<DiskId>>) ->
 mod tests {
     use std::collections::BTreeMap;
 
-    use cairn_common::block::{BlockHash, BlockId};
-    use cairn_common::ids::{DiskUuid, Incarnation, PoolId, TableEpoch};
-    use cairn_common::partition_table::{DiskLocation, PartitionRow, PartitionTable};
-    use cairn_common::protocol::chunk_control::{RegisteredDisk, Registration};
+    use cairn_proto::block::{BlockHash, BlockId};
+    use cairn_proto::ids::{DiskUuid, Incarnation, PoolId, TableEpoch};
+    use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
+    use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
 
     use super::*;
     use crate::namespace::command::Action;

@@ -15,10 +15,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, PartitionId};
-use cairn_common::partition_table::{PartitionRow, PartitionTable};
-use cairn_common::protocol::ServiceError;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, PartitionId};
+use cairn_proto::partition_table::{PartitionRow, PartitionTable};
+use cairn_proto::protocol::ServiceError;
 
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::context::{Context, read_state};

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::protocol::ServiceError;
+use cairn_proto::protocol::ServiceError;
 
 use super::backfill::Backfill;
 use super::context::{Context, broken};

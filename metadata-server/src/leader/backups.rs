@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_common::codec;
-use cairn_common::ids::{BackupId, RequestId};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::backups::{BackupHead, BackupPage};
-use cairn_common::tunables::tunables;
+use cairn_proto::codec;
+use cairn_proto::ids::{BackupId, RequestId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::backups::{BackupHead, BackupPage};
+use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 
 use super::context::{Context, broken, read_state, unexpected};

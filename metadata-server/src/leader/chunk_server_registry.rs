@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cairn_common::ids::{ChunkNodeId, DiskId, Incarnation};
-use cairn_common::partition_table::DiskLocation;
-use cairn_common::protocol::chunk_control::DiskReport;
-use cairn_common::protocol::slow_disks::SlowDisk;
+use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
+use cairn_proto::partition_table::DiskLocation;
+use cairn_proto::protocol::chunk_control::DiskReport;
+use cairn_proto::protocol::slow_disks::SlowDisk;
 use parking_lot::Mutex;
 
 use crate::leader::slow_disks;
@@ -396,7 +396,7 @@ impl ChunkServerRegistry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_common::ids::DiskUuid;
+    use cairn_proto::ids::DiskUuid;
 
     const SECOND: Duration = Duration::from_secs(1);
 

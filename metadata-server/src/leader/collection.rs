@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation};
-use cairn_common::protocol::block_gc::DiskSpace;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation};
+use cairn_proto::protocol::block_gc::DiskSpace;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

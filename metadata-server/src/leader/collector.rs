@@ -10,14 +10,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{ChunkNodeId, DiskId, Generation, RequestId};
-use cairn_common::protocol::block_gc::DeleteReplicas;
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::telemetry::metric_names as names;
-use cairn_common::transport::{TransportError, request};
-use cairn_common::tunables::tunables;
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{ChunkNodeId, DiskId, Generation, RequestId};
+use cairn_proto::protocol::block_gc::DeleteReplicas;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::tunables::tunables;
+use cairn_runtime::telemetry::metric_names as names;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 

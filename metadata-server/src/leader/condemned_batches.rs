@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation};
-use cairn_common::protocol::block_gc::{DeleteReplicas, MAX_DELETES};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation};
+use cairn_proto::protocol::block_gc::{DeleteReplicas, MAX_DELETES};
 
 /// The maximum number of batches whose blocks are deleted concurrently.
 const UNDER_WAY: usize = 8;
@@ -205,8 +205,8 @@ impl CondemnedBatches {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_common::block::BlockHash;
-    use cairn_common::ids::PoolId;
+    use cairn_proto::block::BlockHash;
+    use cairn_proto::ids::PoolId;
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -3,12 +3,12 @@
 
 use std::sync::{Arc, OnceLock};
 
-use cairn_common::clock::Clock;
-use cairn_common::identity::KnownCertificates;
-use cairn_common::ids::RequestId;
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::ServiceError;
-use cairn_common::transport::Transport;
+use cairn_net::identity::KnownCertificates;
+use cairn_net::transport::Transport;
+use cairn_proto::clock::Clock;
+use cairn_proto::ids::RequestId;
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
 
 use super::audit_trail::AuditTrail;
 use super::data_folder::DataFolder;
@@ -90,7 +90,7 @@ pub(crate) fn unexpected(outcome: &Outcome) -> ServiceError {
 pub(crate) async fn read_state<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, ServiceError> {
-    match cairn_common::blocking::run(read).await {
+    match cairn_runtime::blocking::run(read).await {
         Ok(result) => result.map_err(broken),
         Err(error) => Err(ServiceError::Internal { reason: format!("cannot read the metadata state: {error}") }),
     }

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::extent::{BlockReference, ExtentContent};
-use cairn_common::ids::{DiskId, Generation, InodeId, PoolId, RequestId};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest, PutOutcome};
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::request;
-use cairn_common::tunables::tunables;
+use cairn_net::transport::request;
+use cairn_proto::block::BlockId;
+use cairn_proto::extent::{BlockReference, ExtentContent};
+use cairn_proto::ids::{DiskId, Generation, InodeId, PoolId, RequestId};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutOutcome};
+use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::tunables::tunables;
 use futures::StreamExt;
 use futures::future::try_join_all;
 

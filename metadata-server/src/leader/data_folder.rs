@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_common::protocol::programs::DataRoom;
-use cairn_common::telemetry::metric_names as names;
+use cairn_proto::protocol::programs::DataRoom;
+use cairn_runtime::telemetry::metric_names as names;
 use tokio::task::JoinHandle;
 
 /// The interval at which the gauges are updated.
@@ -39,7 +39,7 @@ impl DataFolder {
     pub(crate) async fn room(&self) -> Option<DataRoom> {
         let path = self.0.clone();
         // A disk that hangs must not block other tasks.
-        let space = cairn_common::blocking::run(move || rustix::fs::statvfs(&path)).await.ok()?.ok()?;
+        let space = cairn_runtime::blocking::run(move || rustix::fs::statvfs(&path)).await.ok()?.ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
         Some(DataRoom { capacity_bytes: bytes(space.f_blocks), free_bytes: bytes(space.f_bavail) })
     }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use cairn_common::ids::{DiskId, DiskUuid, RequestId};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
+use cairn_proto::ids::{DiskId, DiskUuid, RequestId};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 
 use super::chunk_server_registry::Server;
 use super::context::{Context, broken, unexpected};

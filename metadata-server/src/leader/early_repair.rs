@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::repair::{AbsentServer, RepairOutlook};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::repair::{AbsentServer, RepairOutlook};
 
 use super::chunk_server_registry::Server;
 use super::context::Context;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{RequestId, SessionId};
-use cairn_common::protocol::{Role, ServiceError};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{RequestId, SessionId};
+use cairn_proto::protocol::{Role, ServiceError};
 
 use super::context::{Context, broken};
 use super::leadership::Leader;

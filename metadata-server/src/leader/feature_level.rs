@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::admin::{Abilities, AdminReply, AdminRequest, FeatureLevelStatus};
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::{self, TransportError};
+use cairn_net::transport::{self, TransportError};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::admin::{Abilities, AdminReply, AdminRequest, FeatureLevelStatus};
+use cairn_proto::protocol::{Service, ServiceError};
 use futures::future::join_all;
 
 use super::context::{Context, broken};

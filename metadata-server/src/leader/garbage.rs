@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::ServiceError;
-use cairn_common::tunables::tunables;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::tunables::tunables;
 
 use super::context::{Context, broken};
 use super::leadership::Leader;

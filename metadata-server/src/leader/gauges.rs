@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_common::ids::{DiskId, TableEpoch};
-use cairn_common::telemetry::metric_names as names;
+use cairn_proto::ids::{DiskId, TableEpoch};
+use cairn_runtime::telemetry::metric_names as names;
 
 use super::context::Context;
 use super::leadership::Leader;

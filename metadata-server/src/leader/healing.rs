@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, InodeId, PoolId, SessionId, TableEpoch};
-use cairn_common::partition_table::{PartitionRow, PartitionTable};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::chunk_control::{DiskReport, RegisteredDisk, Registration, RepairTask};
-use cairn_common::protocol::metadata::{Mutation, NewNode};
-use cairn_common::protocol::redundancy::Redundancy;
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, InodeId, PoolId, SessionId, TableEpoch};
+use cairn_proto::partition_table::{PartitionRow, PartitionTable};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::chunk_control::{DiskReport, RegisteredDisk, Registration, RepairTask};
+use cairn_proto::protocol::metadata::{Mutation, NewNode};
+use cairn_proto::protocol::redundancy::Redundancy;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -64,7 +64,7 @@ struct Leader {
     repair: RepairTasks,
     rebalance: Rebalance,
     backfill: Backfill,
-    queued: (TableEpoch, BTreeSet<cairn_common::ids::PartitionId>),
+    queued: (TableEpoch, BTreeSet<cairn_proto::ids::PartitionId>),
 }
 
 /// A put that a quorum has confirmed, and whose commit is in flight.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation, RequestId};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::Service;
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_common::transport::{TransportError, request};
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 
 use super::context::Context;
 

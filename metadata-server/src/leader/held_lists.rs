@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_common::identity::AccessList;
+use cairn_net::identity::AccessList;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -10,14 +10,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation, RequestId};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::block_gc::{HeldBlock, MAX_INVENTORY_PAGE};
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::{TransportError, request};
-use cairn_common::tunables::tunables;
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::block_gc::{HeldBlock, MAX_INVENTORY_PAGE};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::tunables::tunables;
 
 use super::chunk_server_registry::Server;
 use super::context::{Context, broken, read_state};
@@ -325,11 +325,11 @@ fn owned_runs(table: &PartitionTable, disk: DiskId, (after, upto): (Option<Block
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_common::block::BlockHash;
-    use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-    use cairn_common::ids::{InodeId, PoolId, TableEpoch};
-    use cairn_common::partition_table::PartitionRow;
-    use cairn_common::protocol::metadata::{Mutation, NewNode};
+    use cairn_proto::block::BlockHash;
+    use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+    use cairn_proto::ids::{InodeId, PoolId, TableEpoch};
+    use cairn_proto::partition_table::PartitionRow;
+    use cairn_proto::protocol::metadata::{Mutation, NewNode};
 
     use crate::namespace::feature_level::BLOCK_GC_LEVEL;
     use crate::namespace::tests::machine::Machine;

@@ -1,9 +1,10 @@
 //! The joining CA, with which metadata servers issue certificates to machines that have a token. This module does not
 //! have the key of the cluster's own CA. That CA can be replaced while the server runs, so nothing about it is cached.
 
-use cairn_common::config::JoiningFiles;
-use cairn_common::identity::{AuthorityPin, ClusterAuthority, Identity, IdentityError};
-use cairn_common::protocol::ServiceError;
+use cairn_net::identity::{ClusterAuthority, Identity, IdentityError};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::join_token::AuthorityPin;
+use cairn_runtime::config::JoiningFiles;
 
 /// The CA with which this server issues certificates to joining machines.
 pub struct JoiningAuthority {

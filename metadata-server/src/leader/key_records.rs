@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use cairn_common::identity::{AccessList, NotAdmitted};
-use cairn_common::ids::{RequestId, TokenId};
-use cairn_common::protocol::access_list::{NamedKey, RecordPolicy};
-use cairn_common::protocol::{Role, ServiceError};
-use cairn_common::tunables::tunables;
+use cairn_net::identity::{AccessList, NotAdmitted};
+use cairn_proto::ids::{RequestId, TokenId};
+use cairn_proto::protocol::access_list::{NamedKey, RecordPolicy};
+use cairn_proto::protocol::{Role, ServiceError};
+use cairn_proto::tunables::tunables;
 
 use super::access_lists;
 use super::context::{Context, unexpected};

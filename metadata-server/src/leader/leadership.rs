@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cairn_common::protocol::ServiceError;
+use cairn_proto::protocol::ServiceError;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, Notify, watch};
 

@@ -6,9 +6,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::ids::SessionId;
-use cairn_common::protocol::metadata::SessionEvent;
-use cairn_common::telemetry::metric_names as names;
+use cairn_proto::ids::SessionId;
+use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_runtime::telemetry::metric_names as names;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

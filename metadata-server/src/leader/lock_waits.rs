@@ -4,10 +4,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::locks::{LockRequest, LockWait};
-use cairn_common::protocol::metadata::{Mutation, MutationResult};
-use cairn_common::protocol::{FsError, ServiceError};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::locks::{LockRequest, LockWait};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult};
+use cairn_proto::protocol::{FsError, ServiceError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_common::protocol::programs::{DataRoom, Member, Program};
-use cairn_common::protocol::{Role, Service, ServiceError};
-use cairn_common::transport::{self, TransportError};
+use cairn_net::transport::{self, TransportError};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::programs::{DataRoom, Member, Program};
+use cairn_proto::protocol::{Role, Service, ServiceError};
 use futures::future::join_all;
 
 use super::chunk_server_registry::Server;

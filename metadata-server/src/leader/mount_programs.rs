@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use cairn_common::ids::SessionId;
-use cairn_common::protocol::programs::Program;
+use cairn_proto::ids::SessionId;
+use cairn_proto::protocol::programs::Program;
 use parking_lot::Mutex;
 
 /// The reported release of each session's client.

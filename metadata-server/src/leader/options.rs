@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_common::ids::ClusterId;
-use cairn_common::limits::{CHUNK_SERVER_TIMEOUT, SESSION_TIMEOUT};
+use cairn_proto::ids::ClusterId;
+use cairn_proto::limits::{CHUNK_SERVER_TIMEOUT, SESSION_TIMEOUT};
 
 use crate::lease::LeaseRules;
 

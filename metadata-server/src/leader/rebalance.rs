@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_common::ids::{DiskId, PartitionId, PoolId, TableEpoch};
-use cairn_common::partition_table::{PartitionRow, PartitionTable};
-use cairn_common::protocol::ServiceError;
+use cairn_proto::ids::{DiskId, PartitionId, PoolId, TableEpoch};
+use cairn_proto::partition_table::{PartitionRow, PartitionTable};
+use cairn_proto::protocol::ServiceError;
 
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::context::{Context, broken, unexpected};
@@ -44,7 +44,7 @@ impl Rebalance {
         };
         let (input, before) = (disks.clone(), table.clone());
         let compute = move || plan_pools(&input, partitions, &before, &pools);
-        let Plan { changes, is_part, .. } = cairn_common::blocking::run(compute).await.map_err(|e| {
+        let Plan { changes, is_part, .. } = cairn_runtime::blocking::run(compute).await.map_err(|e| {
             ServiceError::Internal { reason: format!("cannot compute the placement of partitions: {e}") }
         })?;
         if !changes.is_empty() {
@@ -127,7 +127,7 @@ pub(crate) async fn are_leaving(
     let disks =
         leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now);
     let compute = move || leave(&table, &disks, &gone);
-    cairn_common::blocking::run(compute)
+    cairn_runtime::blocking::run(compute)
         .await
         .map_err(|e| ServiceError::Internal { reason: format!("cannot compute the placement of partitions: {e}") })
 }
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    use cairn_common::ids::ChunkNodeId;
+    use cairn_proto::ids::ChunkNodeId;
 
     #[test]
     fn the_first_table_never_has_fewer_owners_than_a_write_quorum() {

@@ -10,12 +10,12 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, PartitionId, PoolId, TableEpoch};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::redundancy::{LostBlock, MAX_LOST_BLOCK_FILES, MAX_LOST_BLOCKS, Redundancy};
-use cairn_common::telemetry::metric_names::BLOCKS_BY_COPIES;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, PartitionId, PoolId, TableEpoch};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::redundancy::{LostBlock, MAX_LOST_BLOCK_FILES, MAX_LOST_BLOCKS, Redundancy};
+use cairn_runtime::telemetry::metric_names::BLOCKS_BY_COPIES;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 

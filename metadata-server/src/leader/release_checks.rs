@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, RequestId, SessionId};
-use cairn_common::protocol::locks::RELEASE_CHECK;
-use cairn_common::protocol::metadata::SessionEvent;
-use cairn_common::tunables::tunables;
+use cairn_proto::ids::{InodeId, RequestId, SessionId};
+use cairn_proto::protocol::locks::RELEASE_CHECK;
+use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation, RequestId};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::chunk_control::RepairTask;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk_control::RepairTask;
 use futures::future::join_all;
 
 use super::collector;

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::DiskId;
-use cairn_common::partition_table::{PartitionRow, PartitionTable};
-use cairn_common::protocol::chunk_control::RepairTask;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::DiskId;
+use cairn_proto::partition_table::{PartitionRow, PartitionTable};
+use cairn_proto::protocol::chunk_control::RepairTask;
 use parking_lot::Mutex;
 
 /// The maximum number of tasks in one heartbeat response.
@@ -203,8 +203,8 @@ fn sources(table: &PartitionTable, block: &BlockId, disk: DiskId, live: &BTreeSe
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_common::block::BlockHash;
-    use cairn_common::ids::{PoolId, TableEpoch};
+    use cairn_proto::block::BlockHash;
+    use cairn_proto::ids::{PoolId, TableEpoch};
 
     fn block(n: u16) -> BlockId {
         let [high, low] = n.to_be_bytes();

@@ -1,10 +1,10 @@
 //! The leader's write reserve. It passes the reports of disks and clients to the ledger, and hands out space
 //! reservations.
 
-use cairn_common::ids::SessionId;
-use cairn_common::limits::KEEP_ALIVE_INTERVAL;
-use cairn_common::protocol::write_reserve::{ReserveReport, ReserveShare, ReserveStatus};
-use cairn_common::telemetry::metric_names as names;
+use cairn_proto::ids::SessionId;
+use cairn_proto::limits::KEEP_ALIVE_INTERVAL;
+use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare, ReserveStatus};
+use cairn_runtime::telemetry::metric_names as names;
 use parking_lot::Mutex;
 
 use super::chunk_server_registry::ChunkServerRegistry;

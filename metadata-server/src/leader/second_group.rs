@@ -13,9 +13,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use cairn_common::ids::TableEpoch;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::chunk_control::DiskReport;
+use cairn_proto::ids::TableEpoch;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk_control::DiskReport;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

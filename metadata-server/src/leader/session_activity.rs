@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use cairn_common::ids::SessionId;
+use cairn_proto::ids::SessionId;
 use parking_lot::Mutex;
 
 /// The last request of each session, on the leader's monotonic clock.

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_common::ids::{RequestId, SessionId};
-use cairn_common::limits::{KEEP_ALIVE_INTERVAL, SHARED_LEASE};
-use cairn_common::protocol::ServiceError;
-use cairn_common::telemetry::metric_names as names;
+use cairn_proto::ids::{RequestId, SessionId};
+use cairn_proto::limits::{KEEP_ALIVE_INTERVAL, SHARED_LEASE};
+use cairn_proto::protocol::ServiceError;
+use cairn_runtime::telemetry::metric_names as names;
 
 use super::context::{Context, broken};
 use super::leadership::Leader;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use cairn_common::ids::DiskId;
-use cairn_common::protocol::slow_disks::SlowDisk;
+use cairn_proto::ids::DiskId;
+use cairn_proto::protocol::slow_disks::SlowDisk;
 
 /// The minimum number of disks that is needed to identify a slow one.
 const ENOUGH: usize = 3;

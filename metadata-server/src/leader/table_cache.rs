@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_common::partition_table::PartitionTable;
+use cairn_proto::partition_table::PartitionTable;
 use parking_lot::Mutex;
 
 use crate::namespace::cluster;

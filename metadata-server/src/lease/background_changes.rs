@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, SessionId};
+use cairn_proto::ids::{InodeId, SessionId};
 
 use super::table::LeaseTable;
 

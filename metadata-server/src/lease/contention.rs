@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, SessionId};
+use cairn_proto::ids::{InodeId, SessionId};
 
 use super::rules::LeaseRules;
 

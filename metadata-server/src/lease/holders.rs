@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_common::ids::{InodeId, SessionId};
+use cairn_proto::ids::{InodeId, SessionId};
 
 /// The lease state of one session for one inode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, SessionId};
+use cairn_proto::ids::{InodeId, SessionId};
 
 use super::pending_mutation::{MutationId, Need, PendingMutation, Readiness};
 use super::table::{LeaseTable, Output};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, SessionId};
+use cairn_proto::ids::{InodeId, SessionId};
 
 /// Identifies a mutation in progress on one leader, or a query that recalls an exclusive lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

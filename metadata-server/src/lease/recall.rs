@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::metadata::SessionEvent;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::SessionEvent;
 
 use super::pending_mutation::MutationId;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, LeaseGeneration, SessionId};
+use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
 
 use super::table::LeaseTable;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_common::limits::{EXCLUSIVE_LEASE, SHARED_LEASE};
-use cairn_common::tunables::tunables;
+use cairn_proto::limits::{EXCLUSIVE_LEASE, SHARED_LEASE};
+use cairn_proto::tunables::tunables;
 
 /// The durations and limits of leases.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_common::ids::LeaseGeneration;
+use cairn_proto::ids::LeaseGeneration;
 
 use super::recall::Recalls;
 use super::rules::LeaseRules;

@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, LeaseGeneration, SessionId};
-use cairn_common::protocol::metadata::SessionEvent;
-use cairn_common::tunables::tunables;
+use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
+use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::tunables::tunables;
 
 use super::contention::Contention;
 use super::holders::Holders;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use cairn_common::ids::SessionId;
-use cairn_common::protocol::locks::{HeldLock, LockKind, LockOwner, LockRequest};
+use cairn_proto::ids::SessionId;
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRequest};
 
 use super::{LockQueue, Locks};
 use crate::storage::StorageError;

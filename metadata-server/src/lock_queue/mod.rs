@@ -12,9 +12,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::locks::{HeldLock, LockRequest, LockWait};
-use cairn_common::tunables::tunables;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::locks::{HeldLock, LockRequest, LockWait};
+use cairn_proto::tunables::tunables;
 
 use crate::storage::StorageError;
 

@@ -3,9 +3,9 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::MAX_LOCK_WAITS_PER_SESSION;
-use cairn_common::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::limits::MAX_LOCK_WAITS_PER_SESSION;
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
 
 use super::{LockQueue, SILENCE, TURN, as_held};
 

@@ -3,14 +3,14 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::clock::Timestamp;
-use cairn_common::grant_rules::InodeFacts;
-use cairn_common::identity::Revocation;
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::name::Name;
-use cairn_common::posix_acl::{AclKind, PosixAcl};
-use cairn_common::protocol::access::Grant;
-use cairn_common::protocol::metadata::Stamp;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::grant_rules::InodeFacts;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::name::Name;
+use cairn_proto::posix_acl::{AclKind, PosixAcl};
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::metadata::Stamp;
+use cairn_proto::protocol::revocation::Revocation;
 
 use super::fault::corrupt;
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use cairn_common::identity::AccessList;
-use cairn_common::protocol::access_list::{AccessEntry, KeyRecord, RecordPolicy};
+use cairn_net::identity::AccessList;
+use cairn_proto::protocol::access_list::{AccessEntry, KeyRecord, RecordPolicy};
 
 use super::feature_level::{self, KEY_RECORDS_LEVEL};
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};

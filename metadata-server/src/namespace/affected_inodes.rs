@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_common::ids::{InodeId, SessionId};
+use cairn_proto::ids::{InodeId, SessionId};
 
 use super::fault::Fault;
 use super::read;

@@ -2,10 +2,10 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::backup_file::Record;
-use cairn_common::block::BlockId;
-use cairn_common::ids::{BackupId, CommitSequence};
-use cairn_common::protocol::backups::BackupStatus;
+use cairn_admin::backup_file::Record;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{BackupId, CommitSequence};
+use cairn_proto::protocol::backups::BackupStatus;
 
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
 use super::read::{self, Direction};

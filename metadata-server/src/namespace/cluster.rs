@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 
-use cairn_common::block::BlockId;
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::PoolId;
-use cairn_common::ids::{
+use cairn_proto::block::BlockId;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::PoolId;
+use cairn_proto::ids::{
     ChunkNodeId, ClusterId, CommitSequence, DiskId, DiskUuid, Incarnation, InodeId, SessionEpoch, SessionId, TableEpoch,
 };
-use cairn_common::limits::MAX_REPLICAS;
-use cairn_common::partition_table::{DiskLocation, PartitionRow, PartitionTable};
-use cairn_common::protocol::weights::{FULL_WEIGHT, Weighed};
+use cairn_proto::limits::MAX_REPLICAS;
+use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
+use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed};
 
 use super::fault::corrupt;
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, ROWS_PER_CHUNK, Table, VOLUME};

@@ -6,21 +6,21 @@
 
 use std::collections::BTreeSet;
 
-use cairn_common::block::BlockId;
-use cairn_common::clock::Timestamp;
-use cairn_common::identity::Revocation;
-use cairn_common::ids::{
+use cairn_proto::block::BlockId;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{
     BackupId, ChunkNodeId, ClusterId, DiskId, Generation, InodeId, MetadataNodeId, PartitionId, PoolId, RequestId,
     SessionEpoch, SessionId, TableEpoch, TokenId,
 };
-use cairn_common::partition_table::PartitionRow;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::access::Grant;
-use cairn_common::protocol::access_list::NamedKey;
-use cairn_common::protocol::chunk_control::Registration;
-use cairn_common::protocol::joining::TokenTerms;
-use cairn_common::protocol::metadata::{Mutation, MutationResult, Stamp, TakenFor};
-use cairn_common::protocol::weights::Weighed;
+use cairn_proto::partition_table::PartitionRow;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::access_list::NamedKey;
+use cairn_proto::protocol::chunk_control::Registration;
+use cairn_proto::protocol::joining::TokenTerms;
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, Stamp, TakenFor};
+use cairn_proto::protocol::revocation::Revocation;
+use cairn_proto::protocol::weights::Weighed;
 use serde::{Deserialize, Serialize};
 
 /// One command of an entry.

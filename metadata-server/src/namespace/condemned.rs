@@ -3,8 +3,8 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation};
 
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
 use super::read::{self, Direction};

@@ -1,8 +1,8 @@
 //! Performs the operations of a batch on a temporary copy of the state, to find the state that each operation will see.
 
-use cairn_common::ids::SessionId;
-use cairn_common::protocol::metadata::LoggedOperation;
-use cairn_common::tunables::tunables;
+use cairn_proto::ids::SessionId;
+use cairn_proto::protocol::metadata::LoggedOperation;
+use cairn_proto::tunables::tunables;
 
 use super::fault::Fault;
 use super::ops;

@@ -1,7 +1,7 @@
 //! The reasons why an operation stops: an error for the application, a missing mutation fence, or a server failure.
 
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::FsError;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
 
 use crate::storage::StorageError;
 

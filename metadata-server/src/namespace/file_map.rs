@@ -3,9 +3,9 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::extent::{BlockReference, Extent, ExtentContent};
-use cairn_common::ids::{CommitSequence, InodeId};
-use cairn_common::protocol::FsError;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
+use cairn_proto::ids::{CommitSequence, InodeId};
+use cairn_proto::protocol::FsError;
 
 use super::fault::{Fault, corrupt};
 use super::feature_level::BLOCK_GC_LEVEL;

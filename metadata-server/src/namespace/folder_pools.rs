@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use cairn_common::extent::{Extent, ExtentContent};
-use cairn_common::ids::{InodeId, PoolId};
+use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::ids::{InodeId, PoolId};
 
 pub use super::cluster::pools;
 use super::keys::{self, KeyFields, Table, VOLUME};

@@ -2,8 +2,8 @@
 //! transferred to the backups. Everything that counts references (garbage collection, repair and partition moves)
 //! therefore also counts those of the backups.
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::CommitSequence;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::CommitSequence;
 
 use super::backups::{is_needed, records};
 use super::keys::{self, Counter};

@@ -4,15 +4,15 @@
 //!
 //! Cluster-wide tables use volume 0. Table 0x00 belongs to the storage engine.
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::ids::{
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::ids::{
     BackupId, ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, KeyId, PoolId, SessionId, SlotId,
     TokenId, VolumeId,
 };
-use cairn_common::protocol::Role;
-use cairn_common::protocol::access_list::NamedKey;
-use cairn_common::protocol::locks::{LockKind, LockOwner};
-use cairn_common::protocol::weights::Weighed;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access_list::NamedKey;
+use cairn_proto::protocol::locks::{LockKind, LockOwner};
+use cairn_proto::protocol::weights::Weighed;
 
 use crate::storage::StorageError;
 

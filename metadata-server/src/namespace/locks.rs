@@ -2,8 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::locks::{HeldLock, LockRange, LockRequest};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::locks::{HeldLock, LockRange, LockRequest};
 
 use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};

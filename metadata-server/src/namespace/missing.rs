@@ -2,8 +2,8 @@
 
 use std::ops::{ControlFlow, Range};
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, PartitionId};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, PartitionId};
 
 use super::keys::{self, KeyFields};
 use super::partition_blocks::first_block;

@@ -37,10 +37,10 @@ pub(crate) mod tests;
 pub mod tokens;
 pub mod weights;
 
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{Query, QueryResult};
-use cairn_common::tunables::tunables;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Query, QueryResult};
+use cairn_proto::tunables::tunables;
 
 use crate::storage::{ReadView, StorageError, Transaction};
 use command::{Action, Command, Outcome};

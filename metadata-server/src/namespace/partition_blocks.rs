@@ -2,8 +2,8 @@
 
 use std::ops::{ControlFlow, Range};
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::ids::{InodeId, PartitionId, PoolId};
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::ids::{InodeId, PartitionId, PoolId};
 
 use super::keys::{self, KeyFields};
 use super::read::{self, Direction};

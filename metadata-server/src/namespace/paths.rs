@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
 
 use super::fault::corrupt;
 use super::keys::{self, KeyFields, Table, VOLUME};

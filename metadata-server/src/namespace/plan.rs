@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::name::Name;
-use cairn_common::protocol::metadata::{Mutation, NodeKind, OpenMode};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{Mutation, NodeKind, OpenMode};
 
 use super::keys;
 use super::ops;

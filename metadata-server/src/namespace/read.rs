@@ -3,8 +3,8 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::ids::{CommitSequence, InodeId, SessionId};
-use cairn_common::protocol::FsError;
+use cairn_proto::ids::{CommitSequence, InodeId, SessionId};
+use cairn_proto::protocol::FsError;
 
 use super::fault::{Fault, corrupt};
 use super::keys::{self, Counter};

@@ -3,9 +3,9 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::extent::Extent;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::metadata::NodeKind;
+use cairn_proto::extent::Extent;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::NodeKind;
 
 use super::file_map;
 use super::keys::{self, Counter, KeyFields, Table};
@@ -51,7 +51,7 @@ pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: In
     Ok(())
 }
 
-type Stored = (Extent, cairn_common::ids::CommitSequence);
+type Stored = (Extent, cairn_proto::ids::CommitSequence);
 
 /// Returns up to `limit` stored extents from an offset on, including hidden ones, and whether the list is complete.
 fn stored(state: &State<'_, '_>, id: InodeId, from: u64, limit: usize) -> Result<(Vec<Stored>, bool), StorageError> {

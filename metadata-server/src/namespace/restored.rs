@@ -1,10 +1,10 @@
 //! Turns the state from a backup into the initial state of a new group.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::identity::AccessList;
-use cairn_common::ids::{Generation, MetadataNodeId};
-use cairn_common::protocol::access_list::{AccessEntry, RecordPolicy};
-use cairn_common::tunables::tunables;
+use cairn_net::identity::AccessList;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{Generation, MetadataNodeId};
+use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
+use cairn_proto::tunables::tunables;
 
 use super::condemned::watermark;
 use super::feature_level::KEY_RECORDS_LEVEL;

@@ -1,9 +1,9 @@
 //! The state while one command changes it: a transaction together with the command's time and commit sequence. All
 //! changes pass through this type, so that versioned records always carry the sequence.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{CommitSequence, InodeId};
-use cairn_common::name_rules;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{CommitSequence, InodeId};
+use cairn_proto::name_rules;
 
 use super::affected_inodes::AffectedInodes;
 use super::fault::{Fault, corrupt};

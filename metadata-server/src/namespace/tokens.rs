@@ -2,8 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::ids::TokenId;
-use cairn_common::protocol::joining::TokenTerms;
+use cairn_proto::ids::TokenId;
+use cairn_proto::protocol::joining::TokenTerms;
 
 use super::keys::{self, CLUSTER_WIDE, KeyFields, Table};
 use super::read::{self, Direction};

@@ -2,8 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::ids::{ChunkNodeId, DiskId, Incarnation};
-use cairn_common::protocol::weights::{FULL_WEIGHT, Weighed};
+use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
+use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed};
 
 use super::fault::corrupt;
 use super::keys::{self, CLUSTER_WIDE, KeyFields, Table};

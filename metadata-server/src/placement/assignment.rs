@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::DiskId;
+use cairn_proto::ids::DiskId;
 
 use super::rendezvous::exponential;
 use super::topology::{Candidate, PlacementDisk, Topology};

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use cairn_common::ids::{DiskId, PartitionId};
-use cairn_common::partition_table::PartitionRow;
+use cairn_proto::ids::{DiskId, PartitionId};
+use cairn_proto::partition_table::PartitionRow;
 
 use super::takers::takers;
 use super::{PlacementDisk, assign};
@@ -87,7 +87,7 @@ fn towards(row: &PartitionRow, mut owners: Vec<DiskId>, there: &BTreeSet<DiskId>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_common::ids::ChunkNodeId;
+    use cairn_proto::ids::ChunkNodeId;
 
     fn disks(numbers: &[u32]) -> Vec<PlacementDisk> {
         let disk = |number: &u32| PlacementDisk {

@@ -26,7 +26,7 @@ fn spread(disks: &[PlacementDisk], replicas: u8) -> (usize, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_common::ids::{ChunkNodeId, DiskId};
+    use cairn_proto::ids::{ChunkNodeId, DiskId};
 
     /// Creates disks from pairs of server and weight.
     fn disks(of: &[(u32, u64)]) -> Vec<PlacementDisk> {

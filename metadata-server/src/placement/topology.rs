@@ -1,7 +1,7 @@
 //! Arranges the disks in a tree of failure domains, nodes and disks. The tree records the fair share of replicas of
 //! each element, and how many replicas of one row may be in the same domain or node.
 
-use cairn_common::ids::{ChunkNodeId, DiskId};
+use cairn_proto::ids::{ChunkNodeId, DiskId};
 
 use super::rendezvous::{name_seed, number_seed};
 use super::{CAP, FLOOR};

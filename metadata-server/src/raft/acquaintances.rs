@@ -11,8 +11,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_common::durable_file;
-use cairn_common::ids::{Incarnation, MetadataNodeId};
+use cairn_proto::ids::{Incarnation, MetadataNodeId};
+use cairn_runtime::durable_file;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -88,7 +88,7 @@ impl Acquaintances {
         }
         self.known.lock().peers.entry(peer).or_insert(0);
         let this = self.clone();
-        cairn_common::blocking::run(move || this.write()).await.map_err(io::Error::other)?
+        cairn_runtime::blocking::run(move || this.write()).await.map_err(io::Error::other)?
     }
 
     /// Notes that `peer` has all entries up to the committed entry `index`.

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::clock::Clock;
-use cairn_common::protocol::ServiceError;
+use cairn_proto::clock::Clock;
+use cairn_proto::protocol::ServiceError;
 
 use super::options::GroupTimings;
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cairn_common::ids::SessionId;
+use cairn_proto::ids::SessionId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::clock::{Clock, HybridClock};
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::Service;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
-use cairn_common::transport::{Transport, TransportError, request};
+use cairn_net::transport::{Transport, TransportError, request};
+use cairn_proto::clock::{Clock, HybridClock};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use futures::future::join_all;
 use tokio::sync::watch;
 

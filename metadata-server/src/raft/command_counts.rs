@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::protocol::metadata::Mutation;
+use cairn_proto::protocol::metadata::Mutation;
 
 use crate::namespace::command::{Action, Outcome};
 
@@ -105,9 +105,9 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::ids::{InodeId, SessionEpoch, SessionId, SlotId};
-    use cairn_common::protocol::FsError;
-    use cairn_common::protocol::metadata::{MutationResult, Stamp};
+    use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+    use cairn_proto::protocol::FsError;
+    use cairn_proto::protocol::metadata::{MutationResult, Stamp};
 
     use super::*;
 

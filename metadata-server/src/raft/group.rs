@@ -8,11 +8,11 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_common::clock::{HybridClock, Timestamp};
-use cairn_common::ids::{MetadataNodeId, RequestId};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::service_notify::{DiskWait, Probe};
+use cairn_proto::clock::{HybridClock, Timestamp};
+use cairn_proto::ids::{MetadataNodeId, RequestId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::MetadataMember;
+use cairn_runtime::service_notify::{DiskWait, Probe};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, Raft, ServerState, SnapshotPolicy};
@@ -98,7 +98,7 @@ impl MetadataGroup {
 
     async fn start_inside(options: GroupOptions) -> Result<Self, GroupError> {
         let (data, cache_bytes) = (options.data.clone(), options.timings.cache_bytes);
-        let (store, mut log) = cairn_common::blocking::run(move || {
+        let (store, mut log) = cairn_runtime::blocking::run(move || {
             let open = RocksEngine::opener(Cache::new_hyper_clock_cache(cache_bytes, 0));
             if let Some(reason) =
                 lineage::superseded(&data).map_err(|e| io_error("cannot use the data directory", e))?
@@ -257,7 +257,7 @@ impl MetadataGroup {
                 // Any result, even an error from a stopped instance, shows that the thread is responsive.
                 let _ = group.raft.last_index().await;
                 let engine = group.store.engine();
-                let _ = cairn_common::blocking::run(move || engine.mark()).await;
+                let _ = cairn_runtime::blocking::run(move || engine.mark()).await;
             }
         });
         self.disks.iter().cloned().fold(probe, Probe::unless_waiting)
@@ -322,7 +322,7 @@ impl MetadataGroup {
             tracing::warn!(%error, "raft did not stop cleanly");
         }
         let engine = self.store.engine();
-        match cairn_common::blocking::run(move || engine.flush()).await {
+        match cairn_runtime::blocking::run(move || engine.flush()).await {
             Ok(Ok(durable)) => tracing::info!(durable, "flushed the metadata state"),
             Ok(Err(error)) => tracing::error!(
                 %error,

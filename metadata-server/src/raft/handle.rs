@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_common::ids::{ClusterId, MetadataNodeId};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_proto::ids::{ClusterId, MetadataNodeId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::MetadataMember;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::metrics::RaftMetrics;

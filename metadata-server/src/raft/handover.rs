@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_common::ids::MetadataNodeId;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_proto::ids::MetadataNodeId;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::MetadataMember;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -4,7 +4,7 @@
 
 use std::io;
 
-use cairn_common::clock::{HybridClock, Timestamp};
+use cairn_proto::clock::{HybridClock, Timestamp};
 use openraft::EntryPayload;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 

@@ -7,8 +7,8 @@
 use std::io;
 use std::path::Path;
 
-use cairn_common::durable_file;
-use cairn_common::printable::ShellPath;
+use cairn_proto::printable::ShellPath;
+use cairn_runtime::durable_file;
 
 /// The number of terms in a lineage.
 const TERMS: u64 = 1 << 20;

@@ -5,10 +5,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_common::ids::{ClusterId, RequestId};
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::{Transport, TransportError, request};
+use cairn_net::transport::{Transport, TransportError, request};
+use cairn_proto::ids::{ClusterId, RequestId};
+use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::{Service, ServiceError};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::metrics::RaftMetrics;

@@ -32,7 +32,7 @@ pub(super) fn start(
             if remembered.elapsed() >= acquaintances::WRITE_INTERVAL {
                 remembered = Instant::now();
                 let known = acquaintances.clone();
-                if let Ok(Err(error)) = cairn_common::blocking::run(move || known.write()).await {
+                if let Ok(Err(error)) = cairn_runtime::blocking::run(move || known.write()).await {
                     tracing::warn!(%error, "cannot record the log positions of the other metadata servers");
                 }
             }
@@ -60,7 +60,7 @@ pub(super) fn start(
                 let _waiting = disk.begin();
                 engine.flush()
             };
-            match cairn_common::blocking::run(flush).await {
+            match cairn_runtime::blocking::run(flush).await {
                 Ok(Ok(durable)) => tracing::debug!(durable, "flushed the metadata state"),
                 Ok(Err(error)) => tracing::error!(
                     %error, "cannot flush the metadata state; keeping the log"),

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use cairn_common::ids::MetadataNodeId;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_proto::ids::MetadataNodeId;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::MetadataMember;
 use openraft::ChangeMembers;
 use openraft::ServerState;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_common::telemetry::metric_names as names;
+use cairn_runtime::telemetry::metric_names as names;
 use metrics::{counter, gauge, histogram};
 
 use super::command_counts::CommandCounts;

@@ -8,10 +8,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::ids::MetadataNodeId;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::transport::TransportError;
+use cairn_net::transport::TransportError;
+use cairn_proto::ids::MetadataNodeId;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::MetadataMember;
 use futures::future::join_all;
 
 use super::handle::RaftHandle;

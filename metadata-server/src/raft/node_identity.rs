@@ -5,9 +5,9 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use cairn_common::durable_file::{self, DurableFileError};
-use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId};
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId};
+use cairn_proto::protocol::admin::MetadataMember;
+use cairn_runtime::durable_file::{self, DurableFileError};
 use serde::{Deserialize, Serialize};
 
 const IDENTITY_FILE: &str = "identity.toml";

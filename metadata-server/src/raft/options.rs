@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::clock::Clock;
-use cairn_common::ids::ClusterId;
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::transport::Transport;
+use cairn_net::transport::Transport;
+use cairn_proto::clock::Clock;
+use cairn_proto::ids::ClusterId;
+use cairn_proto::protocol::admin::MetadataMember;
 
 use super::logic::StateMachineLogic;
 use super::node_identity::IdentityError;

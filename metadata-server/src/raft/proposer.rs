@@ -8,11 +8,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::clock::HybridClock;
-use cairn_common::codec::{self, CodecError};
-use cairn_common::ids::RequestId;
-use cairn_common::limits::{MAX_ENTRY_BYTES, MAX_HEADER_BYTES};
-use cairn_common::protocol::ServiceError;
+use cairn_proto::clock::HybridClock;
+use cairn_proto::codec::{self, CodecError};
+use cairn_proto::ids::RequestId;
+use cairn_proto::limits::{MAX_ENTRY_BYTES, MAX_HEADER_BYTES};
+use cairn_proto::protocol::ServiceError;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
@@ -207,11 +207,11 @@ fn internal(reason: String) -> ServiceError {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use cairn_common::clock::Timestamp;
-    use cairn_common::extent::{Extent, ExtentContent, NewExtent};
-    use cairn_common::ids::{Generation, InodeId, SessionEpoch, SessionId, SlotId, TableEpoch};
-    use cairn_common::limits::MAX_EXTENTS_PER_MESSAGE;
-    use cairn_common::protocol::metadata::{Mutation, Stamp};
+    use cairn_proto::clock::Timestamp;
+    use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
+    use cairn_proto::ids::{Generation, InodeId, SessionEpoch, SessionId, SlotId, TableEpoch};
+    use cairn_proto::limits::MAX_EXTENTS_PER_MESSAGE;
+    use cairn_proto::protocol::metadata::{Mutation, Stamp};
 
     use super::*;
 

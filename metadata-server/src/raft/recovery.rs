@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-use cairn_common::clock::Timestamp;
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::protocol::admin::MetadataMember;
 use openraft::Membership;
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};

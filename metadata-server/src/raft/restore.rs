@@ -6,12 +6,12 @@ use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::path::Path;
 
-use cairn_common::backup_file::BackupReader;
-use cairn_common::durable_file;
-use cairn_common::identity::AccessList;
-use cairn_common::ids::{ClusterId, Incarnation};
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::protocol::backups::BackupHead;
+use cairn_admin::backup_file::BackupReader;
+use cairn_net::identity::AccessList;
+use cairn_proto::ids::{ClusterId, Incarnation};
+use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::backups::BackupHead;
+use cairn_runtime::durable_file;
 use openraft::storage::RaftLogStorage;
 use openraft::vote::RaftLeaderId;
 use rocksdb::Cache;

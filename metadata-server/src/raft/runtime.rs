@@ -4,7 +4,7 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cairn_common::workers;
+use cairn_runtime::workers;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// The maximum number of runtime threads. They neither apply entries nor wait for a disk.
@@ -35,7 +35,7 @@ impl GroupRuntime {
     /// Stops all tasks and waits for them for at most [`STOP_PATIENCE`].
     pub(super) async fn stop(mut self) {
         if let Some(stopping) = self.begin_stop() {
-            let _ = cairn_common::blocking::run(|| stopping.join()).await;
+            let _ = cairn_runtime::blocking::run(|| stopping.join()).await;
         }
     }
 

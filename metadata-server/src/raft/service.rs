@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cairn_common::protocol::ServiceError;
-use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use cairn_proto::protocol::ServiceError;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 
@@ -156,7 +156,7 @@ impl RaftService {
         work: impl FnOnce(&SnapshotInbox) -> io::Result<T> + Send + 'static,
     ) -> Result<T, ServiceError> {
         let inbox = self.inbox.clone();
-        let result = cairn_common::blocking::run(move || work(&inbox)).await.map_err(internal)?;
+        let result = cairn_runtime::blocking::run(move || work(&inbox)).await.map_err(internal)?;
         result.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidInput => ServiceError::Invalid { reason: error.to_string() },
             io::ErrorKind::StorageFull => ServiceError::NoSpace { reason: error.to_string() },

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_common::{durable_file, page_cache};
+use cairn_runtime::{durable_file, page_cache};
 
 use super::log::record;
 use super::types::SnapshotMeta;

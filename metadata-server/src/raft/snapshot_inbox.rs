@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_common::durable_file;
+use cairn_runtime::durable_file;
 use parking_lot::Mutex;
 
 use super::snapshot_folder::SnapshotFolder;

@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-use cairn_common::clock::HybridClock;
-use cairn_common::tunables::tunables;
+use cairn_proto::clock::HybridClock;
+use cairn_proto::tunables::tunables;
 use futures::{Stream, StreamExt};
 use openraft::entry::RaftEntry;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
@@ -51,7 +51,7 @@ impl StateMachine {
     /// stall.
     async fn apply_apart(&mut self, run: Vec<Item>) -> io::Result<()> {
         let mut machine = self.clone();
-        let applying = cairn_common::blocking::run(move || machine.apply_run(run).map(|()| machine.applied));
+        let applying = cairn_runtime::blocking::run(move || machine.apply_run(run).map(|()| machine.applied));
         self.applied = applying.await.map_err(io::Error::other)??;
         Ok(())
     }
@@ -157,7 +157,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     /// Takes the checkpoint here, while no entries are being applied. The builder only returns it.
     async fn get_snapshot_builder(&mut self) -> Builder {
         let store = self.store.clone();
-        let snapshot = cairn_common::blocking::run(move || store.take_snapshot()).await;
+        let snapshot = cairn_runtime::blocking::run(move || store.take_snapshot()).await;
         metrics::snapshot("made");
         Builder { snapshot: Some(snapshot.unwrap_or_else(|panic| Err(io::Error::other(panic)))) }
     }
@@ -165,7 +165,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Arc<SnapshotFolder>) -> Result<(), io::Error> {
         let (store, meta) = (self.store.clone(), meta.clone());
         tracing::info!(%meta, "installing a snapshot");
-        let installed = cairn_common::blocking::run(move || store.install(&meta, &snapshot)).await;
+        let installed = cairn_runtime::blocking::run(move || store.install(&meta, &snapshot)).await;
         installed.unwrap_or_else(|panic| Err(io::Error::other(panic)))?;
         self.applied = self.store.applied()?;
         self.clock.observe(self.applied.time);

@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairn_common::clock::Timestamp;
-use cairn_common::service_notify::DiskWait;
-use cairn_common::{codec, durable_file, page_cache};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::codec;
+use cairn_runtime::service_notify::DiskWait;
+use cairn_runtime::{durable_file, page_cache};
 use parking_lot::{Mutex, RwLock};
 use uuid::Uuid;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_proto::protocol::admin::MetadataMember;
 use openraft::Instant;
 use openraft::ServerState;
 use openraft::type_config::alias::SerdeInstantOf;

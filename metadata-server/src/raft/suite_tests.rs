@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::clock::{HybridClock, SystemClock};
+use cairn_proto::clock::{HybridClock, SystemClock};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use rocksdb::Cache;

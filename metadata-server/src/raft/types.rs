@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use cairn_common::codec::{self, CodecError};
-use cairn_common::ids::{Incarnation, MetadataNodeId};
-use cairn_common::limits::MAX_ENTRY_BYTES;
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_proto::codec::{self, CodecError};
+use cairn_proto::ids::{Incarnation, MetadataNodeId};
+use cairn_proto::limits::MAX_ENTRY_BYTES;
+use cairn_proto::protocol::admin::MetadataMember;
 use openraft::impls::leader_id_std;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -9,10 +9,10 @@
 use std::net::SocketAddr;
 
 use bytes::{BufMut, Bytes};
-use cairn_common::codec;
-use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId};
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::protocol::{Versioned, WireVersion};
+use cairn_proto::codec;
+use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId};
+use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::{Versioned, WireVersion};
 use serde::{Deserialize, Serialize};
 
 use super::records::{

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::identity::AccessList;
-use cairn_common::protocol::access_list::{AccessPage, AccessVersion};
-use cairn_common::protocol::{Role, ServiceError};
-use cairn_common::transport::PeerIdentity;
-use cairn_common::tunables::tunables;
+use cairn_net::identity::AccessList;
+use cairn_net::transport::PeerIdentity;
+use cairn_proto::protocol::access_list::{AccessPage, AccessVersion};
+use cairn_proto::protocol::{Role, ServiceError};
+use cairn_proto::tunables::tunables;
 
 use crate::leader::access_lists;
 use crate::leader::context::Context;

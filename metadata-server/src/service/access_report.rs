@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use cairn_common::config::check_name;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::access::{Grant, GrantStatus, SessionOrigin};
-use cairn_common::protocol::metadata::NodeKind;
-use cairn_common::transport::PeerIdentity;
+use cairn_net::transport::PeerIdentity;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::access::{Grant, GrantStatus, SessionOrigin};
+use cairn_proto::protocol::metadata::NodeKind;
+use cairn_runtime::config::check_name;
 
 use super::{lease_report, mutations};
 use crate::leader::access_lists;

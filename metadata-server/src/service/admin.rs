@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::ids::{RequestId, SessionId};
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
-use cairn_common::protocol::{Role, ServiceError};
-use cairn_common::transport::{Incoming, PeerIdentity};
+use cairn_net::transport::{Incoming, PeerIdentity};
+use cairn_proto::ids::{RequestId, SessionId};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::{Role, ServiceError};
 
 use super::{access_report, block_report, folder_replicas, identities, lease_report, lock_report, status, tokens};
 use crate::leader::context::{Context, broken, unexpected};

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cairn_common::ids::{Incarnation, RequestId};
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_common::protocol::chunk_control::Registration;
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::{TransportError, request};
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::ids::{Incarnation, RequestId};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::chunk_control::Registration;
+use cairn_proto::protocol::{Service, ServiceError};
 
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;

@@ -3,9 +3,9 @@
 
 use std::net::SocketAddr;
 
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::metadata::{AttributeChanges, Mutation, MutationResult, RenameMode, Stamp};
-use cairn_common::telemetry::{AuditLog, Deed};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, MutationResult, RenameMode, Stamp};
+use cairn_runtime::telemetry::{AuditLog, Deed};
 
 use crate::leader::context::Context;
 use crate::namespace::batch_paths::BatchPaths;

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation, InodeId, RequestId};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::{AdminReply, NamePosition};
-use cairn_common::protocol::block_gc::HeldBlock;
-use cairn_common::protocol::block_report::{CheckedPage, Finding, MAX_FILES_OF_FINDING, MAX_FINDINGS, SpaceReport};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, InodeId, RequestId};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::{AdminReply, NamePosition};
+use cairn_proto::protocol::block_gc::HeldBlock;
+use cairn_proto::protocol::block_report::{CheckedPage, Finding, MAX_FILES_OF_FINDING, MAX_FINDINGS, SpaceReport};
 
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;

@@ -2,14 +2,14 @@
 //! client makes them, and numbers must be small enough that their sums cannot overflow. The state machine performs the
 //! remaining checks.
 
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::block_gc::MAX_DELETES;
-use cairn_common::protocol::folder_replicas::MAX_POOL_OF_INODES;
-use cairn_common::protocol::locks::LockRequest;
-use cairn_common::protocol::metadata::{MetadataRequest, Mutation};
-use cairn_common::protocol::programs::MAX_PROGRAM_TEXT;
-use cairn_common::protocol::write_reserve::ReserveReport;
-use cairn_common::tunables::tunables;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::block_gc::MAX_DELETES;
+use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
+use cairn_proto::protocol::locks::LockRequest;
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation};
+use cairn_proto::protocol::programs::MAX_PROGRAM_TEXT;
+use cairn_proto::protocol::write_reserve::ReserveReport;
+use cairn_proto::tunables::tunables;
 
 /// The maximum number of owners that a commit can report as lacking a block. No block has this many owners.
 const MISSED_MAX: usize = 64;
@@ -102,9 +102,9 @@ pub(super) fn bounded(report: ReserveReport) -> ReserveReport {
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::ids::{InodeId, SessionEpoch, SessionId, SlotId};
-    use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange};
-    use cairn_common::protocol::metadata::Stamp;
+    use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+    use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
+    use cairn_proto::protocol::metadata::Stamp;
 
     use super::*;
 

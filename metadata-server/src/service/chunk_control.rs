@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use cairn_common::ids::{RequestId, TableEpoch};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::NodeState;
-use cairn_common::protocol::availability::Availability;
-use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Heartbeat, Registration};
-use cairn_common::transport::{Incoming, PeerIdentity};
+use cairn_net::transport::{Incoming, PeerIdentity};
+use cairn_proto::ids::{RequestId, TableEpoch};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::NodeState;
+use cairn_proto::protocol::availability::Availability;
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Heartbeat, Registration};
 
 use super::metadata::newer_table;
 use super::{admission, status};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use cairn_common::ids::{InodeId, PoolId, RequestId};
-use cairn_common::limits::MAX_REPLICAS;
-use cairn_common::protocol::folder_replicas::{MAX_FOLDERS, ReplicasReport};
-use cairn_common::protocol::{Role, ServiceError, WireVersion};
+use cairn_proto::ids::{InodeId, PoolId, RequestId};
+use cairn_proto::limits::MAX_REPLICAS;
+use cairn_proto::protocol::folder_replicas::{MAX_FOLDERS, ReplicasReport};
+use cairn_proto::protocol::{Role, ServiceError, WireVersion};
 
 use super::access_report;
 use crate::leader::context::{Context, broken, read_state};

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use cairn_common::config::check_name;
-use cairn_common::identity::{AccessList, Revocation};
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::access_list::{AccessEntry, AccessStatus, Identities, NamedKey};
-use cairn_common::protocol::{Role, ServiceError};
-use cairn_common::transport::PeerIdentity;
-use cairn_common::tunables::tunables;
+use cairn_net::identity::AccessList;
+use cairn_net::transport::PeerIdentity;
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::access_list::{AccessEntry, AccessStatus, Identities, NamedKey};
+use cairn_proto::protocol::revocation::Revocation;
+use cairn_proto::protocol::{Role, ServiceError};
+use cairn_proto::tunables::tunables;
+use cairn_runtime::config::check_name;
 
 use super::access_report::{demand_level, invalid};
 use crate::leader::context::{Context, broken};

@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
-use cairn_common::config::check_name;
-use cairn_common::identity::{AccessList, ShownCertificate, TokenSecret, key_id};
-use cairn_common::protocol::access_list::{AccessEntry, NamedKey};
-use cairn_common::protocol::joining::{Joined, JoiningReply, JoiningRequest, TokenTerms};
-use cairn_common::protocol::{Role, ServiceError};
-use cairn_common::transport::{Incoming, PeerIdentity};
+use cairn_net::identity::{AccessList, ShownCertificate, key_id};
+use cairn_net::transport::{Incoming, PeerIdentity};
+use cairn_proto::protocol::access_list::{AccessEntry, NamedKey};
+use cairn_proto::protocol::join_token::TokenSecret;
+use cairn_proto::protocol::joining::{Joined, JoiningReply, JoiningRequest, TokenTerms};
+use cairn_proto::protocol::{Role, ServiceError};
+use cairn_runtime::config::check_name;
 
 use super::access_report::invalid;
 use super::{access_distribution, identities, tokens};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::MAX_LEASES_PER_MESSAGE;
-use cairn_common::name::Name;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::{HeldLease, InodeLeaseStatus, LeaseReport, LeasesOf, SessionLeaseStatus};
-use cairn_common::protocol::metadata::{Query, QueryResult};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::limits::MAX_LEASES_PER_MESSAGE;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::{HeldLease, InodeLeaseStatus, LeaseReport, LeasesOf, SessionLeaseStatus};
+use cairn_proto::protocol::metadata::{Query, QueryResult};
 use tokio::time::Instant;
 
 use super::queries::recall_exclusive;

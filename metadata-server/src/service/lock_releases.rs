@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::ids::SessionId;
-use cairn_common::limits::SHARED_LEASE;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::locks::{HeldLock, LockRequest};
+use cairn_proto::ids::SessionId;
+use cairn_proto::limits::SHARED_LEASE;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::locks::{HeldLock, LockRequest};
 use futures::future::join_all;
 use tokio::time::Instant;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_common::limits::MAX_LOCKS_PER_REPORT;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::admin::LockReport;
+use cairn_proto::limits::MAX_LOCKS_PER_REPORT;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::LockReport;
 
 use tokio::time::Instant;
 

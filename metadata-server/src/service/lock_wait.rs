@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::locks::{LockRequest, LockWait};
-use cairn_common::protocol::metadata::MetadataReply;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::locks::{LockRequest, LockWait};
+use cairn_proto::protocol::metadata::MetadataReply;
 use tokio::time::Instant;
 
 use crate::leader::context::Context;

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, TableEpoch};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::access::KnownGrant;
-use cairn_common::protocol::locks::RELEASE_CHECK;
-use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query};
-use cairn_common::rooted_ids::with_root;
-use cairn_common::transport::{Answer, Incoming, PeerIdentity};
+use cairn_net::transport::{Answer, Incoming, PeerIdentity};
+use cairn_proto::ids::{InodeId, TableEpoch};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::access::KnownGrant;
+use cairn_proto::protocol::locks::RELEASE_CHECK;
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query};
+use cairn_proto::rooted_ids::with_root;
 use tokio::time::Instant;
 
 use super::audit::Author;

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::metadata::{MetadataRequest, Mutation, NodeKind, Query, QueryResult, RenameMode};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NodeKind, Query, QueryResult, RenameMode};
 use tokio::time::Instant;
 
 use super::queries::recall_exclusive;

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use cairn_common::ids::{InodeId, LeaseGeneration, SessionId};
-use cairn_common::protocol::ServiceError;
+use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
+use cairn_proto::protocol::ServiceError;
 use tokio::time::Instant;
 
 use crate::leader::context::Context;

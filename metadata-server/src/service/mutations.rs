@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, RequestId, SessionId};
-use cairn_common::protocol::metadata::{
+use cairn_proto::ids::{InodeId, RequestId, SessionId};
+use cairn_proto::protocol::metadata::{
     Attributes, ChangeEffects, Covered, MetadataReply, Mutation, MutationResult, Query, QueryResult, Stamp, TakenFor,
 };
-use cairn_common::protocol::{FsError, ServiceError};
-use cairn_common::telemetry::metric_names as names;
+use cairn_proto::protocol::{FsError, ServiceError};
+use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
 use super::audit::{self, Audited, Author};

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::extent::{ExtentContent, NewExtent};
-use cairn_common::ids::{DiskId, Generation};
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::metadata::{MetadataReply, Mutation};
-use cairn_common::protocol::{FsError, ServiceError};
+use cairn_proto::block::BlockId;
+use cairn_proto::extent::{ExtentContent, NewExtent};
+use cairn_proto::ids::{DiskId, Generation};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::metadata::{MetadataReply, Mutation};
+use cairn_proto::protocol::{FsError, ServiceError};
 use futures::future::join_all;
 
 use crate::leader::context::{Context, broken};
@@ -137,10 +137,10 @@ fn count(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_common::block::BlockHash;
-    use cairn_common::extent::{BlockReference, Extent};
-    use cairn_common::ids::{PoolId, TableEpoch};
-    use cairn_common::partition_table::PartitionRow;
+    use cairn_proto::block::BlockHash;
+    use cairn_proto::extent::{BlockReference, Extent};
+    use cairn_proto::ids::{PoolId, TableEpoch};
+    use cairn_proto::partition_table::PartitionRow;
 
     #[test]
     fn a_commit_counts_a_write_quorum_and_names_its_oldest_replica() {

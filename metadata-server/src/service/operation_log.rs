@@ -1,8 +1,8 @@
 //! Checks for the operation logs of clients, which contain changes that a client has already made locally.
 
-use cairn_common::limits::MAX_STAMP_AHEAD;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::metadata::Mutation;
+use cairn_proto::limits::MAX_STAMP_AHEAD;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::metadata::Mutation;
 
 use crate::leader::context::{Context, broken};
 use crate::namespace::feature_level::{self, OPERATION_LOG_LEVEL};

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::metadata::{LeaseGrant, MetadataReply, NodeKind, Query, QueryResult};
-use cairn_common::protocol::{FsError, ServiceError};
-use cairn_common::telemetry::metric_names as names;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::metadata::{LeaseGrant, MetadataReply, NodeKind, Query, QueryResult};
+use cairn_proto::protocol::{FsError, ServiceError};
+use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
 use super::mutation_fence::MutationFence;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cairn_common::clock::Clock;
-use cairn_common::identity::KnownCertificates;
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::telemetry::{AuditLog, Pages};
-use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler, Transport};
+use cairn_net::identity::KnownCertificates;
+use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler, Transport};
+use cairn_proto::clock::Clock;
+use cairn_proto::protocol::{Service, ServiceError};
+use cairn_runtime::telemetry::{AuditLog, Pages};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 

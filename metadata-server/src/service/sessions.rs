@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId};
-use cairn_common::printable::Printable;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::metadata::{MetadataReply, SessionEvent};
-use cairn_common::protocol::write_reserve::ReserveReport;
-use cairn_common::telemetry::metric_names as names;
-use cairn_common::transport::PeerIdentity;
-use cairn_common::tunables::tunables;
+use cairn_net::transport::PeerIdentity;
+use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId};
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::metadata::{MetadataReply, SessionEvent};
+use cairn_proto::protocol::write_reserve::ReserveReport;
+use cairn_proto::tunables::tunables;
+use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
 use super::mutations;

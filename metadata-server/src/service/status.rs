@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::admin::{
+use cairn_net::transport;
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::admin::{
     AdminReply, AdminRequest, ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus,
 };
-use cairn_common::protocol::certificates::CertificateStatus;
-use cairn_common::protocol::{Role, Service, ServiceError};
-use cairn_common::transport;
+use cairn_proto::protocol::certificates::CertificateStatus;
+use cairn_proto::protocol::{Role, Service, ServiceError};
 use futures::future::join_all;
 
 use crate::leader::chunk_server_registry::Server;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cairn_common::cluster_report::{Assessed, Details, Report, json_text};
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::Service;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
-use cairn_common::telemetry::{Page, Pages};
-use cairn_common::transport::{TransportError, request};
+use cairn_admin::cluster_report::{Assessed, Details, Report, json_text};
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_runtime::telemetry::{Page, Pages};
 use futures::future::join_all;
 use tokio::sync::Mutex;
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use cairn_common::identity::{JoinToken, TokenSecret};
-use cairn_common::ids::TokenId;
-use cairn_common::protocol::access::Grant;
-use cairn_common::protocol::joining::{TokenStatus, TokenTerms};
-use cairn_common::protocol::{Role, ServiceError};
-use cairn_common::transport::Incoming;
+use cairn_net::transport::Incoming;
+use cairn_proto::ids::TokenId;
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::join_token::{JoinToken, TokenSecret};
+use cairn_proto::protocol::joining::{TokenStatus, TokenTerms};
+use cairn_proto::protocol::{Role, ServiceError};
 
 use super::access_report::{check_users, demand_level, folder, invalid};
 use crate::leader::context::{Context, broken};

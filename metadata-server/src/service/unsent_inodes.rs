@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::ServiceError;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::ServiceError;
 use tokio::time::Instant;
 
 use super::queries::recall_exclusive;

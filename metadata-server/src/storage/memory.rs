@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
-use cairn_common::durable_file::{self, DurableFileError};
+use cairn_runtime::durable_file::{self, DurableFileError};
 use parking_lot::Mutex;
 
 use super::engine::{Changes, Mark, StorageEngine, refuse_reserved};

@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::tunables::tunables;
+use cairn_proto::tunables::tunables;
 
 use super::empty_ranges::Split;
 use super::scan_range::ScanRange;

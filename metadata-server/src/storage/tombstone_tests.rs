@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
-use cairn_common::tunables::Tunables;
+use cairn_proto::tunables::Tunables;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use rocksdb::perf::set_perf_stats;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use cairn_common::tunables::tunables;
+use cairn_proto::tunables::tunables;
 
 use super::empty_ranges::{EmptyRanges, Split};
 use super::engine::Changes;

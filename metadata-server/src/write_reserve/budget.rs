@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::DiskId;
-use cairn_common::partition_table::PartitionRow;
+use cairn_proto::ids::DiskId;
+use cairn_proto::partition_table::PartitionRow;
 
 /// A disk's reserve as its server reported it, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

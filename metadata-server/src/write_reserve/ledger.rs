@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_common::ids::SessionId;
-use cairn_common::protocol::write_reserve::{ReserveReport, ReserveShare};
+use cairn_proto::ids::SessionId;
+use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
 
 /// The division of the budget among the sessions.
 #[derive(Debug, Default)]

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::SessionId;
-use cairn_common::protocol::write_reserve::{ReserveReport, ReserveShare};
+use cairn_proto::ids::SessionId;
+use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
 use proptest::prelude::*;
 
 use super::Ledger;
@@ -12,7 +12,7 @@ use super::Ledger;
 const BUDGET: u64 = 1000;
 const LIMIT: u64 = 640;
 
-/// A mount by the rules of `cairn_common::client::WriteGrant`, with its one report under way.
+/// A mount by the rules of `cairn_client::cluster::WriteGrant`, with its one report under way.
 #[derive(Clone, Debug, Default)]
 struct Mount {
     number: u64,

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_common::ids::{ChunkNodeId, DiskId};
+use cairn_proto::ids::{ChunkNodeId, DiskId};
 use proptest::prelude::*;
 use rustix::time::{ClockId, clock_gettime};
 
-use cairn_common::partition_table::PartitionRow;
 use cairn_meta::placement::{PlacementDisk, assign, may_drain, plan};
+use cairn_proto::partition_table::PartitionRow;
 
 type Rows = Vec<Vec<DiskId>>;
 

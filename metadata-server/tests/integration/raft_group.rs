@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use crate::raft_support::*;
 use crate::slow_machine::{LIMIT, timings, tuning};
-use cairn_common::ids::{Incarnation, MetadataNodeId, RequestId, SessionId};
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::quic::QuicTransport;
-use cairn_common::transport::{TransportError, request};
 use cairn_meta::namespace::command::Outcome;
 use cairn_meta::raft::callers::CallerReport;
 use cairn_meta::raft::wire::{Envelope, MemberIncarnation, RaftReply, RaftRequest};
 use cairn_meta::raft::{GroupTimings, MemberRole};
+use cairn_net::transport::quic::QuicTransport;
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::ids::{Incarnation, MetadataNodeId, RequestId, SessionId};
+use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::{Service, ServiceError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_server_keeps_what_it_acknowledged_across_stop_and_crash() {

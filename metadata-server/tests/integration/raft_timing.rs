@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::Service;
-use cairn_common::transport::quic::QuicTransport;
-use cairn_common::transport::{TransportError, request};
 use cairn_meta::raft::records::{Candidacy, VoteRecord};
 use cairn_meta::raft::wire::{Envelope, MemberIncarnation, RaftReply, RaftRequest};
+use cairn_net::transport::quic::QuicTransport;
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::Service;
 
 use crate::raft_support::{Cluster, propose};
 use crate::slow_machine::{LIMIT, timings, tuning};

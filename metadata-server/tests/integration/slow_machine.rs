@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_common::transport::quic::Tuning;
 use cairn_meta::raft::GroupTimings;
+use cairn_net::transport::quic::Tuning;
 
 /// The longest wait for something that must happen. It only turns a hang into a failure.
 pub(crate) const LIMIT: Duration = Duration::from_secs(30);

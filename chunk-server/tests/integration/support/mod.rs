@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_chunk::block_store::disk::Disk;
 use cairn_chunk::block_store::{DiskStore, PreparedBlock, ReadOutcome, StoreOptions};
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::block_tree::verify;
-use cairn_common::ids::{DiskUuid, PoolId};
-use cairn_common::protocol::chunk::{Encoding, PutOutcome};
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::block_tree::verify;
+use cairn_proto::ids::{DiskUuid, PoolId};
+use cairn_proto::protocol::chunk::{Encoding, PutOutcome};
 
 pub(crate) const UUID: DiskUuid = DiskUuid(0x1234_5678_9abc_def0_1122_3344_5566_7788);
 

@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_cluster_tests::checker::Life;
-use cairn_common::client::{
+use cairn_client::backend::{Backend, Cluster};
+use cairn_client::cluster::{
     ChunkClient, ChunkClientSettings, ClientEvent, MetadataClient, MetadataClientSettings, NoCache, TableSource,
 };
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::metadata::{Mutation, SessionEvent};
-use cairn_common::transport::Transport;
-use cairn_mount::backend::{Backend, Cluster};
-use cairn_mount::filesystem::Filesystem;
-use cairn_mount::settings::MountSettings;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::settings::MountSettings;
+use cairn_cluster_tests::checker::Life;
+use cairn_net::transport::Transport;
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::metadata::{Mutation, SessionEvent};
 use tokio::sync::mpsc;
 
 use crate::clock::MachineClock;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_common::clock::{Clock, Timestamp};
+use cairn_proto::clock::{Clock, Timestamp};
 
 use crate::process;
 

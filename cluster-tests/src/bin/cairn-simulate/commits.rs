@@ -1,6 +1,6 @@
 //! Where commits are in what mounts send: alone, or among the changes that a mount has made by itself.
 
-use cairn_common::protocol::metadata::{LoggedOperation, Mutation};
+use cairn_proto::protocol::metadata::{LoggedOperation, Mutation};
 
 /// The changes that a change consists of, in their order.
 pub(crate) fn singles(mutation: &Mutation) -> Vec<&Mutation> {

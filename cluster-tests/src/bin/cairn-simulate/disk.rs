@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use cairn_chunk::block_store::disk::{Disk, SegmentFile, SegmentId, Space};
 use cairn_chunk::block_store::record::{HEADER_BYTES, RecordHeader, groups_bytes};
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::ids::PoolId;
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::ids::PoolId;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;

@@ -1,8 +1,8 @@
 //! The simulated cluster: its name and numbers, and which machine is what.
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::ClusterId;
-use cairn_common::tunables::Tunables;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::ClusterId;
+use cairn_proto::tunables::Tunables;
 
 use crate::network::Node;
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::patience::Patience;
-use cairn_common::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
+use cairn_net::transport::patience::Patience;
+use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
+use cairn_proto::protocol::{Service, ServiceError};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;

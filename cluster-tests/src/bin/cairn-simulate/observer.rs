@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::metadata::{Mutation, Query, QueryResult};
 use cairn_meta::namespace;
 use cairn_meta::namespace::command::{Action, Command, Outcome};
 use cairn_meta::raft::StateMachineLogic;
 use cairn_meta::storage::engine::Changes;
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::{Mutation, Query, QueryResult};
 use parking_lot::Mutex;
 
 use crate::invariants::durable_blocks::DurableBlocks;

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cairn_chunk::collector::Generations;
-use cairn_common::codec;
-use cairn_common::ids::Generation;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_common::protocol::metadata::Mutation;
-use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_meta::namespace::command::{Action, Command};
+use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use cairn_proto::codec;
+use cairn_proto::ids::Generation;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::metadata::Mutation;
 
 use crate::planted::Planted;
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_common::ids::SessionId;
 use cairn_meta::namespace;
 use cairn_meta::namespace::command::{Action, Command, Outcome};
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
+use cairn_proto::ids::SessionId;
 
 use crate::commits::has_commits;
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cairn_common::codec;
-use cairn_common::ids::{InodeId, RequestId, SlotId};
-use cairn_common::protocol::Service;
-use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, Stamp};
-use cairn_common::transport::{Answer, Call, Transport, TransportError};
-use cairn_common::tunables::tunables;
+use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_proto::codec;
+use cairn_proto::ids::{InodeId, RequestId, SlotId};
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, Stamp};
+use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 
 use crate::planted::Planted;

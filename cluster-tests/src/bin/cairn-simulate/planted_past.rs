@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cairn_common::codec;
-use cairn_common::protocol::Service;
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::transport::{Answer, Call, Transport, TransportError};
 use cairn_meta::raft::records::{Members, MembersAt};
 use cairn_meta::raft::wire::{Acquaintance, Envelope, RaftReply, RaftRequest};
+use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_proto::codec;
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::admin::MetadataMember;
 
 /// Answers in the place of other metadata servers what they know of this one: nothing.
 pub(crate) struct Forgetful {

@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_common::codec;
-use cairn_common::ids::{CommitSequence, InodeId, LeaseGeneration, RequestId, SessionId};
-use cairn_common::protocol::metadata::{
-    ChangeEffects, LeaseGrant, MetadataReply, MetadataRequest, Mutation, Query, QueryResult, Stamp,
-};
-use cairn_common::protocol::write_reserve::ReserveReport;
-use cairn_common::protocol::{FsError, Role, Service, ServiceError};
-use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_meta::namespace::command::{Action, Outcome};
 use cairn_meta::namespace::{self, access, cluster, plan};
 use cairn_meta::raft::MetadataGroup;
+use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use cairn_proto::codec;
+use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, RequestId, SessionId};
+use cairn_proto::protocol::metadata::{
+    ChangeEffects, LeaseGrant, MetadataReply, MetadataRequest, Mutation, Query, QueryResult, Stamp,
+};
+use cairn_proto::protocol::write_reserve::ReserveReport;
+use cairn_proto::protocol::{FsError, Role, Service, ServiceError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

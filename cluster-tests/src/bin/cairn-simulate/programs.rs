@@ -6,15 +6,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_common::client::ClientError;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::name::Name;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{AttributeChanges, Attributes, NewNode, RenameMode};
-use cairn_mount::filesystem::directories::ListedEntry;
-use cairn_mount::filesystem::{Caller, Filesystem};
-use cairn_mount::open_files::OpenOptions;
-use cairn_mount::outlive::{keep, outlive};
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::directories::ListedEntry;
+use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::open_files::OpenOptions;
+use cairn_client::outlive::{keep, outlive};
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, RenameMode};
 use futures::TryFutureExt;
 
 use crate::inode_locks::InodeLocks;

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_common::client::ClientError;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::name::Name;
-use cairn_mount::open_files::OpenOptions;
+use cairn_client::cluster::ClientError;
+use cairn_client::open_files::OpenOptions;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_common::block::BlockId;
-use cairn_common::codec;
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, ChunkStatus, ClusterStatus};
-use cairn_common::protocol::{Role, Service};
-use cairn_common::transport::{Incoming, PeerIdentity};
+use cairn_net::transport::{Incoming, PeerIdentity};
+use cairn_proto::block::BlockId;
+use cairn_proto::codec;
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ChunkStatus, ClusterStatus};
+use cairn_proto::protocol::{Role, Service};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot::error::TryRecvError;

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_common::clock::Clock;
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
-use cairn_common::protocol::metadata::Attributes;
-use cairn_mount::kernel_caches::KernelCaches;
+use cairn_client::kernel_caches::KernelCaches;
+use cairn_proto::clock::Clock;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::Attributes;
 use parking_lot::Mutex;
 
 use crate::clock::MachineClock;

@@ -50,7 +50,7 @@ pub(crate) fn run(options: Options) -> Report {
     let memory = std::path::Path::new("/dev/shm");
     let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     let folder = tempfile::tempdir_in(parent).expect("a folder for snapshots can be made");
-    cairn_common::blocking::run_inline();
+    cairn_runtime::blocking::run_inline();
     process::seed_random(options.seed);
     process::set_time(0, 0);
     let (story, mut dice) = (options.story(), StdRng::seed_from_u64(options.seed ^ 0x5eed));

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_common::codec;
-use cairn_common::protocol::Service;
-use cairn_common::protocol::metadata::MetadataRequest;
-use cairn_common::transport::{Answer, Call, Transport, TransportError};
+use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_proto::codec;
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::metadata::MetadataRequest;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

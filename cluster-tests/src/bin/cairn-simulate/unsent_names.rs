@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use cairn_client::filesystem::Filesystem;
 use cairn_cluster_tests::checker::{Call, History, Life};
-use cairn_mount::filesystem::Filesystem;
 use parking_lot::Mutex;
 
 /// The calls of each life, as far as they may be lost.

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::cluster::ClientError;
+use cairn_client::open_files::OpenOptions;
 use cairn_cluster_tests::checker::{Call, Inode, Life, ROOT, Reply, cells};
-use cairn_common::client::ClientError;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::name::Name;
-use cairn_common::protocol::metadata::AttributeChanges;
-use cairn_mount::open_files::OpenOptions;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::AttributeChanges;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

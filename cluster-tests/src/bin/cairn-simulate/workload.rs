@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::cluster::ClientError;
 use cairn_cluster_tests::checker::{Call, History, Inode, Life, ROOT, Reply, Value};
-use cairn_common::client::ClientError;
-use cairn_common::ids::{RequestId, SessionId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::Attributes;
+use cairn_proto::ids::{RequestId, SessionId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::Attributes;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use cairn_chunk::block_store::DiskStore;
 use cairn_cluster_tests::checker::{History, Life};
-use cairn_common::protocol::Role;
-use cairn_common::transport::PeerIdentity;
-use cairn_common::tunables::tunables;
+use cairn_net::transport::PeerIdentity;
+use cairn_proto::protocol::Role;
+use cairn_proto::tunables::tunables;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

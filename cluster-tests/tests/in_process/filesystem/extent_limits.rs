@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, caller, create, impatient, mount, mount_as, read, read_only, read_write, sync, until, write,
 };
-use cairn_common::client::ClientError;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{AllocateMode, AttributeChanges};
-use cairn_common::tunables::Tunables;
-use cairn_mount::filesystem::Filesystem;
-use cairn_mount::settings::MountSettings;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AllocateMode, AttributeChanges};
+use cairn_proto::tunables::Tunables;
 use futures::future::join_all;
 use rand::Rng;
 use rand::rngs::StdRng;

@@ -1,11 +1,11 @@
 //! Locks that a mount gives by itself while it holds the file exclusively: programs of two mounts cannot tell.
 
+use cairn_client::cluster::ClientError;
 use cairn_cluster_tests::harness::Seed;
 use cairn_cluster_tests::memory_cluster::{MemoryCluster, Mount, caller, mount, name, read_write, write};
-use cairn_common::client::ClientError;
-use cairn_common::ids::{InodeId, RequestId, SessionId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::ids::{InodeId, RequestId, SessionId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
 use rand::Rng;
 
 const KINDS: [LockKind; 3] = [LockKind::Posix, LockKind::Ofd, LockKind::Flock];

@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::acls::CallerGroups;
+use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::kernel_caches::KernelCaches;
+use cairn_client::open_files::KernelPages;
+use cairn_client::open_files::OpenOptions;
+use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, append, caller, create, mount, name, read, read_only, read_write, sync, until, write,
 };
-use cairn_common::client::ClientError;
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::name::Name;
-use cairn_common::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{AttributeChanges, NewNode, RenameMode, TimeChange, XattrMode};
-use cairn_mount::filesystem::acls::CallerGroups;
-use cairn_mount::filesystem::{Caller, Filesystem};
-use cairn_mount::kernel_caches::KernelCaches;
-use cairn_mount::open_files::KernelPages;
-use cairn_mount::open_files::OpenOptions;
-use cairn_mount::settings::MountSettings;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
+use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode, TimeChange, XattrMode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -65,7 +65,7 @@ async fn what_one_mount_uses_alone_costs_no_query() {
     let listing = a.open_directory(directory);
     for _ in 0..2 {
         let mut names = Vec::new();
-        let take = |entry: &cairn_mount::filesystem::directories::ListedEntry| {
+        let take = |entry: &cairn_client::filesystem::directories::ListedEntry| {
             names.push(entry.name.to_vec());
             true
         };
@@ -79,7 +79,7 @@ async fn what_one_mount_uses_alone_costs_no_query() {
 /// Names that one call of a listing gives behind `after`, at most so many, with their cookies.
 async fn some_names(filesystem: &Arc<Filesystem>, listing: u64, after: u64, most: usize) -> Vec<(Vec<u8>, u64)> {
     let mut names = Vec::new();
-    let take = |entry: &cairn_mount::filesystem::directories::ListedEntry<'_>| {
+    let take = |entry: &cairn_client::filesystem::directories::ListedEntry<'_>| {
         let has_room = names.len() < most;
         if has_room {
             names.push((entry.name.to_vec(), entry.cookie));

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use cairn_client::cluster::ClientError;
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_cluster_tests::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, until, write};
-use cairn_common::client::ClientError;
-use cairn_common::ids::{InodeId, RequestId, SessionId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
-use cairn_common::tunables::Tunables;
+use cairn_proto::ids::{InodeId, RequestId, SessionId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::tunables::Tunables;
 use rand::Rng;
 
 const CLIENTS: usize = 3;

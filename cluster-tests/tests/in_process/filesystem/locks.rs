@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::locks::Locked;
 use cairn_cluster_tests::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, until};
-use cairn_common::client::ClientError;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_mount::filesystem::Filesystem;
-use cairn_mount::filesystem::locks::Locked;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 
 const PROCESS: u64 = 11;
 

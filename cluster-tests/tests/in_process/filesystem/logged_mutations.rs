@@ -4,17 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, Mount, caller, impatient, mount_as, mount_with, name, read_only, read_write, until, write,
 };
-use cairn_common::client::ClientError;
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{AttributeChanges, Attributes, NewNode, NodeKind, RenameMode, TimeChange};
-use cairn_mount::filesystem::{Caller, Filesystem};
-use cairn_mount::settings::MountSettings;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, NodeKind, RenameMode, TimeChange};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::time::Instant;

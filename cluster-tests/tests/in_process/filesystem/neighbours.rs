@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cairn_client::filesystem::Filesystem;
 use cairn_cluster_tests::memory_cluster::{MemoryCluster, caller, mount, name};
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::metadata::NewNode;
-use cairn_mount::filesystem::Filesystem;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::NewNode;
 
 /// More than fit on a page.
 const FILES: usize = 2500;
@@ -44,7 +44,7 @@ async fn names_are_looked_up_by_the_page() {
     let (mut last, mut before) = (0, u64::MAX);
     while before != last {
         before = last;
-        let take = |entry: &cairn_mount::filesystem::directories::ListedEntry<'_>| {
+        let take = |entry: &cairn_client::filesystem::directories::ListedEntry<'_>| {
             last = entry.cookie;
             true
         };

@@ -5,17 +5,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::cluster::ClientError;
+use cairn_client::open_files::OpenOptions;
+use cairn_client::outlive::outlive;
+use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, caller, create, impatient, mount, mount_as, mount_with, name, read, read_only, read_write, sync,
     until, write,
 };
-use cairn_common::client::ClientError;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{RenameMode, XattrMode};
-use cairn_mount::open_files::OpenOptions;
-use cairn_mount::outlive::outlive;
-use cairn_mount::settings::MountSettings;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{RenameMode, XattrMode};
 use futures::FutureExt;
 
 const ROOT: InodeId = InodeId::ROOT;

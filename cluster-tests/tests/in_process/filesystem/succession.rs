@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::directories::ListedEntry;
+use cairn_client::filesystem::page_cache::KernelWrite;
+use cairn_client::serving::Serving;
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, Mount, append, caller, create, mount, name, read, read_only, sync, until, write,
 };
-use cairn_common::client::ClientError;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_common::protocol::metadata::NewNode;
-use cairn_mount::filesystem::Filesystem;
-use cairn_mount::filesystem::directories::ListedEntry;
-use cairn_mount::filesystem::page_cache::KernelWrite;
-use cairn_mount::serving::Serving;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::NewNode;
 
 /// Ends a mount's session; returns when the mount knows.
 async fn end_session(cluster: &MemoryCluster, lost: &Mount) {

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
 use cairn_cluster_tests::harness::size;
 use cairn_cluster_tests::memory_cluster::{MemoryCluster, append, caller, mount, name, read_only, read_write, write};
-use cairn_common::client::ClientError;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{AttributeChanges, RenameMode};
-use cairn_common::tunables::Tunables;
-use cairn_mount::filesystem::Filesystem;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode};
+use cairn_proto::tunables::Tunables;
 use proptest::prelude::*;
 
 #[derive(Clone, Debug)]
@@ -189,7 +189,7 @@ async fn list(filesystem: &Arc<Filesystem>) -> Vec<String> {
     let (mut names, mut after) = (Vec::new(), 0);
     loop {
         let before = after;
-        let take = |entry: &cairn_mount::filesystem::directories::ListedEntry| {
+        let take = |entry: &cairn_client::filesystem::directories::ListedEntry| {
             after = entry.cookie;
             if entry.cookie > 2 {
                 names.push(String::from_utf8(entry.name.to_vec()).expect("ASCII"));

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cairn_cluster_tests::memory_cluster::{Kernel, MemoryCluster, caller, create, mount, read_write, write};
-use cairn_common::ids::InodeId;
+use cairn_proto::ids::InodeId;
 
 const GETATTR: u32 = 3;
 const READ: u32 = 15;

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, append, caller, create, mount, sync, sync_too_slow, until, write,
 };
-use cairn_common::client::ClientError;
-use cairn_common::ids::RequestId;
-use cairn_mount::filesystem::Filesystem;
+use cairn_proto::ids::RequestId;
 
 async fn try_write(filesystem: &Arc<Filesystem>, handle: u64, offset: u64, data: &[u8]) -> Result<u32, ClientError> {
     let handle = filesystem.handle(handle).unwrap();

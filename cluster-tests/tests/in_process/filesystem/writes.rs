@@ -6,17 +6,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::outlive::{keep, outlive};
+use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::size;
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, append, caller, create, impatient, mount, mount_as, read_write, sync, sync_too_slow, until, write,
 };
-use cairn_common::client::ClientError;
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::protocol::metadata::{AllocateMode, AttributeChanges, TimeChange};
-use cairn_mount::filesystem::Filesystem;
-use cairn_mount::outlive::{keep, outlive};
-use cairn_mount::settings::MountSettings;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::metadata::{AllocateMode, AttributeChanges, TimeChange};
 use proptest::prelude::*;
 
 #[derive(Clone, Debug)]

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use cairn_cluster_tests::memory_cluster::{MemoryCluster, name};
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{InodeId, SessionEpoch, SessionId, SlotId};
-use cairn_common::protocol::metadata::{
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+use cairn_proto::protocol::metadata::{
     AttributeChanges, Covered, LoggedOperation, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode,
     OpenMode, Query, QueryResult, RenameMode, Stamp,
 };
-use cairn_common::protocol::{FsError, ServiceError};
+use cairn_proto::protocol::{FsError, ServiceError};
 
 pub(super) const ALL_USERS: (u32, u32) = (0, u32::MAX);
 /// The users of `--squash-root`.
@@ -89,7 +89,7 @@ impl Client {
         }
     }
 
-    async fn return_leases(&self, generation: cairn_common::ids::LeaseGeneration, inodes: Vec<InodeId>) {
+    async fn return_leases(&self, generation: cairn_proto::ids::LeaseGeneration, inodes: Vec<InodeId>) {
         let (session, number) = (self.session(), self.stamp.sequence);
         self.ask(&MetadataRequest::ReturnLeases { session, generation, number, inodes }).await.expect("they return");
     }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::locks::{LockKind, LockRequest};
-use cairn_common::protocol::metadata::{MetadataRequest, Mutation, NewNode, OpenMode, Query, TimeChange};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::locks::{LockKind, LockRequest};
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, OpenMode, Query, TimeChange};
 
 /// The name of the one file in each directory of the model.
 pub(super) const ENTRY: &str = "entry";

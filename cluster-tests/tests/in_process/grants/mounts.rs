@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, Mount, caller, impatient, mount_as, mount_under, name, read, read_only, read_write, sync, until,
     write,
 };
-use cairn_common::client::ClientError;
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{AttributeChanges, NewNode, Query, RenameMode, TimeChange};
-use cairn_mount::filesystem::Filesystem;
-use cairn_mount::settings::MountSettings;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, Query, RenameMode, TimeChange};
 
 use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, chmod};
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_cluster_tests::memory_cluster::{MemoryCluster, name};
-use cairn_common::ids::{InodeId, SessionEpoch, SessionId};
-use cairn_common::protocol::metadata::{
+use cairn_proto::ids::{InodeId, SessionEpoch, SessionId};
+use cairn_proto::protocol::metadata::{
     Covered, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult,
 };
-use cairn_common::protocol::{FsError, ServiceError};
+use cairn_proto::protocol::{FsError, ServiceError};
 
 use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, chmod, create, open, rename};
 use super::requests::{commit, set_xattr, writes};

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_cluster_tests::memory_cluster::{MemoryCluster, name};
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::metadata::{
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::{
     AttributeChanges, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult,
     Stamp,
 };
-use cairn_common::protocol::{FsError, ServiceError};
+use cairn_proto::protocol::{FsError, ServiceError};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use cairn_cluster_tests::memory_cluster::name;
-use cairn_common::clock::Timestamp;
-use cairn_common::extent::{Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{Generation, InodeId, LeaseGeneration, SessionId, TableEpoch};
-use cairn_common::posix_acl::AclKind;
-use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_common::protocol::metadata::{
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionId, TableEpoch};
+use cairn_proto::posix_acl::AclKind;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, MetadataRequest, Mutation, NewNode, OpenMode, Query, Stamp, TakenFor, TimeChange,
     XattrMode,
 };
-use cairn_common::protocol::programs::Program;
-use cairn_common::protocol::write_reserve::ReserveReport;
+use cairn_proto::protocol::programs::Program;
+use cairn_proto::protocol::write_reserve::ReserveReport;
 use serde::de::DeserializeOwned;
 use serde_reflection::{ContainerFormat, Samples, Tracer, TracerConfig};
 

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, require_program, wait_for};
-use cairn_common::telemetry::metric_names;
+use cairn_runtime::telemetry::metric_names;
 use files::{dashboard, folder, panel_expressions, read};
 use serde_json::{Value, json};
 
@@ -199,7 +199,7 @@ fn rules_and_panels_name_metrics_that_exist() {
         let named = metrics_in(&read(file));
         assert!(named.len() > 15, "{file} names only {named:?}");
         let unknown: Vec<_> = named.difference(&known).collect();
-        assert!(unknown.is_empty(), "{file}: not in common/src/telemetry/metric_names.rs: {unknown:?}");
+        assert!(unknown.is_empty(), "{file}: not in common/runtime/src/telemetry/metric_names.rs: {unknown:?}");
     }
 }
 

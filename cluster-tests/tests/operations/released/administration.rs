@@ -8,13 +8,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, program, run, wait_for};
 use cairn_cluster_tests::oracle::listing;
-use cairn_common::config::{self, JoiningFiles};
-use cairn_common::identity::{ClusterAuthority, Identity, Validity};
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest};
-use cairn_common::protocol::{Role, Service};
-use cairn_common::transport::quic::QuicTransport;
-use cairn_common::transport::request;
+use cairn_net::identity::{ClusterAuthority, Identity, Validity};
+use cairn_net::transport::quic::QuicTransport;
+use cairn_net::transport::request;
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
+use cairn_proto::protocol::{Role, Service};
+use cairn_runtime::config::{self, JoiningFiles};
 use serde_json::{Value, json};
 
 use super::{BOUND, same};

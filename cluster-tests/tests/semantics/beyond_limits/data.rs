@@ -7,7 +7,7 @@ use std::sync::Barrier;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_for};
-use cairn_common::tunables::Tunables;
+use cairn_proto::tunables::Tunables;
 use rand::Rng;
 
 const LIMITS: Tunables = Tunables::PRODUCTION;

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{DevCluster, Locker, program, wait_for};
-use cairn_common::tunables::Tunables;
+use cairn_proto::tunables::Tunables;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Resource, getrlimit, setrlimit};
 

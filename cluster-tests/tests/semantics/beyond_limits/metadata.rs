@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, size, wait_for};
-use cairn_common::config;
-use cairn_common::identity::ClusterAuthority;
-use cairn_common::protocol::Role;
-use cairn_common::telemetry::metric_names::{NAMESPACE_APPLY_SECONDS, NAMESPACE_SLOWEST_COMMAND_SECONDS};
-use cairn_common::tunables::Tunables;
+use cairn_net::identity::ClusterAuthority;
+use cairn_proto::protocol::Role;
+use cairn_proto::tunables::Tunables;
+use cairn_runtime::config;
+use cairn_runtime::telemetry::metric_names::{NAMESPACE_APPLY_SECONDS, NAMESPACE_SLOWEST_COMMAND_SECONDS};
 use rustix::fs::{FallocateFlags, fallocate};
 
 const BOUND: Duration = Duration::from_secs(30);

@@ -10,10 +10,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, Stopped, program, wait_for};
-use cairn_common::config;
-use cairn_common::identity::ClusterAuthority;
-use cairn_common::protocol::Role;
-use cairn_common::tunables::Tunables;
+use cairn_net::identity::ClusterAuthority;
+use cairn_proto::protocol::Role;
+use cairn_proto::tunables::Tunables;
+use cairn_runtime::config;
 use rustix::fs::{CWD, FileType, Mode, RawDir};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -1,7 +1,7 @@
 //! Random operations on a file. Offsets and lengths cluster around a few boundaries, so that operations overlap each
 //! other and straddle the limits even in a file of many GiB.
 
-use cairn_common::limits::{INLINE_MAX_BYTES, MAX_BLOCK_BYTES};
+use cairn_proto::limits::{INLINE_MAX_BYTES, MAX_BLOCK_BYTES};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

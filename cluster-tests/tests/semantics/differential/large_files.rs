@@ -1,7 +1,7 @@
 //! Cases for single files beyond the limits: sparse, fragmented, or written in thousands of tiny pieces.
 
 use cairn_cluster_tests::harness::{DevCluster, size};
-use cairn_common::limits::{INLINE_MAX_BYTES, MAX_EXTENTS_PER_MESSAGE};
+use cairn_proto::limits::{INLINE_MAX_BYTES, MAX_EXTENTS_PER_MESSAGE};
 use rand::Rng;
 
 use crate::differential::disruptions::remount;

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, size};
-use cairn_common::limits::SHARED_LEASE;
+use cairn_proto::limits::SHARED_LEASE;
 use rand::Rng;
 
 use crate::differential::disruptions::{during_failover, remount};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use cairn_cluster_tests::harness::Seed;
-use cairn_common::tunables::Tunables;
+use cairn_proto::tunables::Tunables;
 use rand::rngs::StdRng;
 
 /// The limits that the programs run with, from which the cases take their sizes.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{DevCluster, Locker, Shape, size};
-use cairn_common::telemetry::metric_names::SESSIONS_EXPIRED;
+use cairn_runtime::telemetry::metric_names::SESSIONS_EXPIRED;
 
 use super::counters::count;
 use super::{TIMEOUT, file, two_lockers};

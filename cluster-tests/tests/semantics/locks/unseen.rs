@@ -6,7 +6,7 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{DevCluster, Locker, program, wait_for};
-use cairn_common::limits::CALL_TIMEOUT;
+use cairn_proto::limits::CALL_TIMEOUT;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::TIMEOUT;

@@ -4,10 +4,10 @@
 use std::future::pending;
 use std::time::Duration;
 
+use cairn_client::filesystem::locks::Locked;
 use cairn_cluster_tests::memory_cluster::{MemoryCluster, Mount, create, mount};
-use cairn_common::ids::{InodeId, RequestId};
-use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_mount::filesystem::locks::Locked;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 

@@ -9,8 +9,8 @@ mod size;
 
 use std::time::Duration;
 
-use cairn_common::ids::{InodeId, LeaseGeneration, SessionId};
-use cairn_common::protocol::metadata::SessionEvent;
+use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
+use cairn_proto::protocol::metadata::SessionEvent;
 
 use super::{LeaseRules, LeaseTable, MutationId, Need, Readiness, Renewal};
 

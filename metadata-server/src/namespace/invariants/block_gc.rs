@@ -1,6 +1,6 @@
 //! Checks the records of condemned blocks and their generations.
 
-use cairn_common::ids::Generation;
+use cairn_proto::ids::Generation;
 
 use super::{Findings, each};
 use crate::namespace::condemned;

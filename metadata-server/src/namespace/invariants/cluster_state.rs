@@ -1,7 +1,7 @@
 //! Checks the chunk servers, the disks, the partition table and the repair queue.
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{ChunkNodeId, DiskId, PoolId};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{ChunkNodeId, DiskId, PoolId};
 
 use super::{Findings, each};
 use crate::namespace::keys::{self, Counter, ROWS_PER_CHUNK, Table};

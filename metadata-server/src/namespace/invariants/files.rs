@@ -1,10 +1,10 @@
 //! Checks the records that belong to inodes: extents and their back-references, symlink targets, extended attributes
 //! and garbage records.
 
-use cairn_common::extent::{Extent, ExtentContent};
-use cairn_common::ids::InodeId;
-use cairn_common::posix_acl::{AclKind, PosixAcl};
-use cairn_common::protocol::metadata::NodeKind;
+use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::ids::InodeId;
+use cairn_proto::posix_acl::{AclKind, PosixAcl};
+use cairn_proto::protocol::metadata::NodeKind;
 
 use std::ops::ControlFlow;
 

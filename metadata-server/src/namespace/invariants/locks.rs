@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::locks::{HeldLock, LockRange, LockRequest};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::locks::{HeldLock, LockRange, LockRequest};
 
 use super::{Findings, each};
 use crate::namespace::keys::{self, Table};

@@ -16,7 +16,7 @@ use super::keys::{self, CLUSTER_WIDE, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
 use super::records::{self, Record, Versioned};
 use crate::storage::{ReadView, StorageError};
-use cairn_common::ids::CommitSequence;
+use cairn_proto::ids::CommitSequence;
 
 /// The maximum number of reported violations. More would only describe the same damage at greater length.
 const MAX_VIOLATIONS: usize = 1000;

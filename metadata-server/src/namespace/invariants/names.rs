@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_common::ids::{CommitSequence, InodeId};
-use cairn_common::name::Name;
-use cairn_common::protocol::metadata::NodeKind;
+use cairn_proto::ids::{CommitSequence, InodeId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::NodeKind;
 
 use super::{Findings, each, each_versioned};
 use crate::namespace::access::names_are_indexed;

@@ -1,6 +1,6 @@
 //! Checks that every block is in the pool of its file or is queued for conversion.
 
-use cairn_common::ids::{InodeId, PoolId};
+use cairn_proto::ids::{InodeId, PoolId};
 
 use super::{Findings, each, each_versioned};
 use crate::namespace::keys::{self, Table};

@@ -1,9 +1,9 @@
 //! Checks that open files are recorded both by inode and by session, and that every slot belongs to a session.
 
-use cairn_common::codec;
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::MutationResult;
+use cairn_proto::codec;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::MutationResult;
 
 use super::{Findings, each};
 use crate::namespace::keys::{self, Counter, Table};

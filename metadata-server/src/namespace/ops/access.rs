@@ -1,8 +1,8 @@
 //! Revokes certificates and sets their grants.
 
-use cairn_common::identity::Revocation;
-use cairn_common::protocol::Role;
-use cairn_common::protocol::access::Grant;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::revocation::Revocation;
 
 use super::key_records::{require_records, revoke_keys};
 use crate::namespace::feature_level::{ACCESS_LEVEL, KEY_RECORDS_LEVEL};

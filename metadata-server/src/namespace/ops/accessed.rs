@@ -1,10 +1,10 @@
 //! Updates access times. Clients serve reads themselves and report the accesses later, in batches.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::MutationResult;
-use cairn_common::tunables::tunables;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::MutationResult;
+use cairn_proto::tunables::tunables;
 
 use super::set_attributes::stamped;
 use crate::namespace::fault::Fault;

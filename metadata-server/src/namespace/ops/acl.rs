@@ -2,13 +2,13 @@
 //! kind, so its attributes show whether an ACL exists without another lookup. The permission bits and the access ACL
 //! always change together, and only in this module.
 
-use cairn_common::ids::InodeId;
-use cairn_common::limits::XATTR_LIST_MAX_BYTES;
-use cairn_common::mode::SETGID;
-use cairn_common::name_rules;
-use cairn_common::posix_acl::{AclKind, PosixAcl};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{MutationResult, NodeKind};
+use cairn_proto::ids::InodeId;
+use cairn_proto::limits::XATTR_LIST_MAX_BYTES;
+use cairn_proto::mode::SETGID;
+use cairn_proto::name_rules;
+use cairn_proto::posix_acl::{AclKind, PosixAcl};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{MutationResult, NodeKind};
 
 use super::xattr::listed_bytes;
 use crate::namespace::fault::{Fault, corrupt};

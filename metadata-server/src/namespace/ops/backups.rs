@@ -1,7 +1,7 @@
 //! Begins, ends and forgets metadata backups. [`crate::namespace::kept_blocks`] retains their blocks.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{BackupId, CommitSequence};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{BackupId, CommitSequence};
 
 use crate::namespace::backups::{NOT_YET, records};
 use crate::namespace::command::Outcome;

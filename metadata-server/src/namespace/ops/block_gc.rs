@@ -1,8 +1,8 @@
 //! Condemns (marks for deletion) blocks that no file references. The rules are in [`crate::block_gc`]. Below
 //! [`BLOCK_GC_LEVEL`] these operations do nothing.
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::Generation;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::Generation;
 
 use super::repair;
 use crate::namespace::command::Outcome;

@@ -1,7 +1,7 @@
 //! Registers chunk servers and their disks, and assigns them IDs that are never reused.
 
-use cairn_common::ids::{ChunkNodeId, DiskId};
-use cairn_common::protocol::chunk_control::{RegisteredDisk, Registration};
+use cairn_proto::ids::{ChunkNodeId, DiskId};
+use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
 
 use crate::namespace::command::Outcome;
 use crate::namespace::fault::corrupt;

@@ -1,13 +1,13 @@
 //! Commits data to a file by adding extents whose blocks are durable on a write quorum.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::extent::{Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{Generation, InodeId, PoolId};
-use cairn_common::limits::{FILE_MAX_BYTES, MAX_BLOCK_BYTES};
-use cairn_common::name_rules::TICK;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::MutationResult;
-use cairn_common::tunables::tunables;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{Generation, InodeId, PoolId};
+use cairn_proto::limits::{FILE_MAX_BYTES, MAX_BLOCK_BYTES};
+use cairn_proto::name_rules::TICK;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::MutationResult;
+use cairn_proto::tunables::tunables;
 
 use super::repair::Owners;
 use super::set_attributes::stamped;

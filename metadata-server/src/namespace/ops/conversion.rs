@@ -4,11 +4,11 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::block::BlockId;
-use cairn_common::extent::{BlockReference, Extent, ExtentContent};
-use cairn_common::ids::{InodeId, PoolId};
-use cairn_common::protocol::metadata::NodeKind;
-use cairn_common::tunables::tunables;
+use cairn_proto::block::BlockId;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
+use cairn_proto::ids::{InodeId, PoolId};
+use cairn_proto::protocol::metadata::NodeKind;
+use cairn_proto::tunables::tunables;
 
 use super::repair::Owners;
 use crate::block_gc::Verdict;

@@ -1,10 +1,10 @@
 //! Creates an inode with a directory entry, or an unnamed file.
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::name::Name;
-use cairn_common::name_rules;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{MutationResult, NewNode, NodeKind, OpenMode};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::name::Name;
+use cairn_proto::name_rules;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{MutationResult, NewNode, NodeKind, OpenMode};
 
 use super::acl;
 use super::directory::{self, NewEntry};

@@ -2,9 +2,9 @@
 //! timestamps and cookie counter.
 
 use bytes::Bytes;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::NodeKind;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::NodeKind;
 
 use super::names;
 use crate::namespace::fault::{Fault, corrupt};

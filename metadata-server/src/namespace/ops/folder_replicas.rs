@@ -1,6 +1,6 @@
 //! Sets the replication factors of directories, and creates and removes the corresponding pools.
 
-use cairn_common::ids::{InodeId, PoolId};
+use cairn_proto::ids::{InodeId, PoolId};
 
 use super::conversion;
 use crate::namespace::feature_level::FOLDER_POOLS_LEVEL;

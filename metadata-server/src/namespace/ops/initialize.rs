@@ -1,9 +1,9 @@
 //! Initializes a cluster, allocates metadata node IDs, and raises the feature level.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{ClusterId, DataVersion, InodeId, MetadataNodeId};
-use cairn_common::name_rules;
-use cairn_common::protocol::metadata::NodeKind;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{ClusterId, DataVersion, InodeId, MetadataNodeId};
+use cairn_proto::name_rules;
+use cairn_proto::protocol::metadata::NodeKind;
 
 use super::names;
 use crate::namespace::feature_level::{self, ACCESS_LEVEL, FIRST_FEATURE_LEVEL, KEY_RECORDS_LEVEL, TOKENS_LEVEL};

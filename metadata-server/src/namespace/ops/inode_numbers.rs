@@ -1,10 +1,10 @@
 //! Allocates inode numbers. A client that creates files locally first reserves a range of numbers. A number is never
 //! used twice, regardless of what the client sends.
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::MutationResult;
-use cairn_common::tunables::tunables;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::MutationResult;
+use cairn_proto::tunables::tunables;
 
 use crate::namespace::fault::Fault;
 use crate::namespace::feature_level::OPERATION_LOG_LEVEL;

@@ -1,8 +1,8 @@
 //! Records the keys that belong to the cluster, and revokes them.
 
-use cairn_common::ids::TokenId;
-use cairn_common::protocol::Role;
-use cairn_common::protocol::access_list::{KeyRecord, NamedKey};
+use cairn_proto::ids::TokenId;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access_list::{KeyRecord, NamedKey};
 
 use crate::namespace::command::Outcome;
 use crate::namespace::feature_level::KEY_RECORDS_LEVEL;

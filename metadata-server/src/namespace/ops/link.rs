@@ -1,10 +1,10 @@
 //! Adds a hard link to a file, or gives an unnamed file its first name.
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::limits::LINK_MAX;
-use cairn_common::name::Name;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::MutationResult;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::limits::LINK_MAX;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::MutationResult;
 
 use super::directory::{self, NewEntry};
 use super::{conversion, opens};

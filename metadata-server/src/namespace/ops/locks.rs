@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::lock_spans::{self, LockSpan};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
-use cairn_common::protocol::metadata::MutationResult;
-use cairn_common::tunables::tunables;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::lock_spans::{self, LockSpan};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::MutationResult;
+use cairn_proto::tunables::tunables;
 
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::feature_level::OPERATION_LOG_LEVEL;

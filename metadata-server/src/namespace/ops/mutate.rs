@@ -2,11 +2,11 @@
 //! is an error.
 
 use bytes::Bytes;
-use cairn_common::codec;
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{LoggedOperation, Mutation, MutationResult, NodeKind, Stamp, TakenFor};
-use cairn_common::tunables::tunables;
+use cairn_proto::codec;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, MutationResult, NodeKind, Stamp, TakenFor};
+use cairn_proto::tunables::tunables;
 
 use super::commit::{self, Commit};
 use super::create::{self, Create, CreateUnnamed};

@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::ids::InodeId;
+use cairn_proto::ids::InodeId;
 
 use crate::namespace::feature_level::ACCESS_LEVEL;
 use crate::namespace::keys::{self, Counter, KeyFields, Table, VOLUME};

@@ -3,11 +3,11 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::extent::{Extent, ExtentContent};
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{MutationResult, OpenMode};
-use cairn_common::tunables::tunables;
+use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{MutationResult, OpenMode};
+use cairn_proto::tunables::tunables;
 
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::feature_level::OPERATION_LOG_LEVEL;

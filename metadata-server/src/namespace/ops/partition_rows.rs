@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use cairn_common::ids::{DiskId, PartitionId, PoolId, TableEpoch};
-use cairn_common::partition_table::PartitionRow;
+use cairn_proto::ids::{DiskId, PartitionId, PoolId, TableEpoch};
+use cairn_proto::partition_table::PartitionRow;
 
 use crate::namespace::command::Outcome;
 use crate::namespace::fault::corrupt;

@@ -1,7 +1,7 @@
 //! Clears the setuid and setgid bits and the capabilities of a file when its contents or owner change.
 
-use cairn_common::ids::InodeId;
-use cairn_common::mode::{self, CAPABILITY_XATTR};
+use cairn_proto::ids::InodeId;
+use cairn_proto::mode::{self, CAPABILITY_XATTR};
 
 use super::xattr;
 use crate::namespace::records::Inode;

@@ -1,12 +1,12 @@
 //! Operations on a range of a file that carry no data: allocation, hole punching, and copies that share blocks. Each
 //! processes at most `extents_per_message` extents at once and returns how much of the range it completed.
 
-use cairn_common::extent::Extent;
-use cairn_common::ids::InodeId;
-use cairn_common::limits::FILE_MAX_BYTES;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{AllocateMode, MutationResult};
-use cairn_common::tunables::tunables;
+use cairn_proto::extent::Extent;
+use cairn_proto::ids::InodeId;
+use cairn_proto::limits::FILE_MAX_BYTES;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AllocateMode, MutationResult};
+use cairn_proto::tunables::tunables;
 
 use super::{conversion, privileges};
 use crate::namespace::fault::Fault;

@@ -1,9 +1,9 @@
 //! Renames directory entries. The errors of rename(2) are checked in the same order as in Linux.
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::name::Name;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{MutationResult, RenameMode};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{MutationResult, RenameMode};
 
 use super::directory::{self, NewEntry};
 use super::unlink::drop_name;
@@ -91,7 +91,7 @@ fn check_ancestry(
 }
 
 fn is_directory(entry: &Entry) -> bool {
-    entry.kind == cairn_common::protocol::metadata::NodeKind::Directory
+    entry.kind == cairn_proto::protocol::metadata::NodeKind::Directory
 }
 
 /// Returns whether `directory` is in the subtree whose root is the directory `above`.

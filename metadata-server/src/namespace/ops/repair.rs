@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use cairn_common::block::BlockId;
-use cairn_common::ids::{DiskId, Generation, PoolId, TableEpoch};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, PoolId, TableEpoch};
 
 use super::partition_rows;
 use crate::namespace::condemned;

@@ -1,7 +1,7 @@
 //! Opens and ends sessions.
 
 use bytes::Bytes;
-use cairn_common::ids::{InodeId, SessionEpoch, SessionId};
+use cairn_proto::ids::{InodeId, SessionEpoch, SessionId};
 
 use super::{locks, opens};
 use crate::namespace::command::Outcome;

@@ -1,11 +1,11 @@
 //! Changes the attributes of an inode, including the size of a file.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::InodeId;
-use cairn_common::limits::{FILE_MAX_BYTES, MAX_STAMP_AHEAD};
-use cairn_common::name_rules::TICK;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{AttributeChanges, MutationResult, TimeChange};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::limits::{FILE_MAX_BYTES, MAX_STAMP_AHEAD};
+use cairn_proto::name_rules::TICK;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, MutationResult, TimeChange};
 
 use super::{acl, privileges};
 use crate::namespace::fault::Fault;

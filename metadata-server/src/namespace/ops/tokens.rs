@@ -1,7 +1,7 @@
 //! Manages the tokens with which machines join the cluster.
 
-use cairn_common::ids::TokenId;
-use cairn_common::protocol::joining::TokenTerms;
+use cairn_proto::ids::TokenId;
+use cairn_proto::protocol::joining::TokenTerms;
 
 use crate::namespace::command::Outcome;
 use crate::namespace::feature_level::TOKENS_LEVEL;

@@ -1,9 +1,9 @@
 //! Removes the directory entry of a file or an empty directory.
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::name::Name;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::MutationResult;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::MutationResult;
 
 use super::{conversion, directory, folder_replicas, names, opens};
 use crate::namespace::fault::{Fault, corrupt};

@@ -1,7 +1,7 @@
 //! Sets the placement weights of chunk servers and disks, and removes chunk servers.
 
-use cairn_common::ids::{ChunkNodeId, TableEpoch};
-use cairn_common::protocol::weights::{FULL_WEIGHT, Weighed};
+use cairn_proto::ids::{ChunkNodeId, TableEpoch};
+use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed};
 
 use crate::namespace::command::Outcome;
 use crate::namespace::feature_level::WEIGHTS_LEVEL;

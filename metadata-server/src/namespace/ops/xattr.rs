@@ -1,10 +1,10 @@
 //! Extended attributes.
 
 use bytes::Bytes;
-use cairn_common::ids::InodeId;
-use cairn_common::limits::{XATTR_LIST_MAX_BYTES, XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{MutationResult, XattrMode};
+use cairn_proto::ids::InodeId;
+use cairn_proto::limits::{XATTR_LIST_MAX_BYTES, XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{MutationResult, XattrMode};
 
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;

@@ -2,10 +2,10 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::extent::ExtentContent;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::metadata::QueryResult;
-use cairn_common::tunables::tunables;
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::QueryResult;
+use cairn_proto::tunables::tunables;
 
 use crate::namespace::fault::Fault;
 use crate::namespace::file_map;

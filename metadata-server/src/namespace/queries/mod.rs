@@ -6,9 +6,9 @@ mod opens;
 mod read_directory;
 mod xattrs;
 
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{Query, QueryResult, Statfs};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Query, QueryResult, Statfs};
 
 use super::fault::Fault;
 use super::keys::Counter;

@@ -1,9 +1,9 @@
 //! Looks up a name, the target of a symlink, or the parent of a directory.
 
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{NodeKind, QueryResult};
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{NodeKind, QueryResult};
 
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;

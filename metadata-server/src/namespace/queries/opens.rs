@@ -2,9 +2,9 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::metadata::QueryResult;
-use cairn_common::tunables::tunables;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::metadata::QueryResult;
+use cairn_proto::tunables::tunables;
 
 use crate::namespace::fault::Fault;
 use crate::namespace::keys::{self, KeyFields};

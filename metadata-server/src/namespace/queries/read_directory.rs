@@ -3,11 +3,11 @@
 
 use std::ops::ControlFlow;
 
-use cairn_common::ids::InodeId;
-use cairn_common::name::Name;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{DirectoryEntry, QueryResult};
-use cairn_common::tunables::tunables;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{DirectoryEntry, QueryResult};
+use cairn_proto::tunables::tunables;
 
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys::{self, KeyFields};

@@ -4,9 +4,9 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::QueryResult;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::QueryResult;
 
 use crate::namespace::fault::Fault;
 use crate::namespace::keys::{self, KeyFields};

@@ -1,8 +1,8 @@
 //! The records for revocations, grants and keys, and for the progress of indexing directory entries by inode.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::access::Grant;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::access::Grant;
 
 use super::Record;
 use super::wire::{Reader, Writer};

@@ -1,8 +1,8 @@
 //! The records for metadata backups and the blocks that are retained for them. The sequence numbers are those of the
 //! commands that wrote and removed the references to a block.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::CommitSequence;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::CommitSequence;
 
 use super::Record;
 use super::wire::{Reader, Writer};

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use cairn_common::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation};
+use cairn_proto::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation};
 
 use super::Record;
 use super::wire::{Reader, Writer};

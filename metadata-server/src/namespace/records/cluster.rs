@@ -1,6 +1,6 @@
 //! The records for the cluster and for counters.
 
-use cairn_common::ids::ClusterId;
+use cairn_proto::ids::ClusterId;
 
 use super::Record;
 use super::wire::{Reader, Writer};

@@ -1,8 +1,8 @@
 //! A directory entry, by name and by position.
 
 use bytes::Bytes;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::metadata::NodeKind;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::NodeKind;
 
 use super::inode::{kind_byte, kind_of};
 use super::wire::{Reader, Writer};

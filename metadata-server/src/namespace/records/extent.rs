@@ -1,7 +1,7 @@
 //! An extent; its inode and offset are in the key.
 
 use bytes::Bytes;
-use cairn_common::extent::{BlockReference, Extent, ExtentContent};
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
 
 use super::wire::{Reader, Writer};
 use super::{Record, Versioned};

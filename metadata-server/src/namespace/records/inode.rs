@@ -1,11 +1,11 @@
 //! The inode record. All inodes share the same fixed part. Files additionally store their extent bookkeeping,
 //! directories their parent and cookie counter, and devices their device number.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{CommitSequence, DataVersion, InodeId};
-use cairn_common::name_rules::DirectoryFields;
-use cairn_common::posix_acl::AclKind;
-use cairn_common::protocol::metadata::{Attributes, NodeKind, XattrPresence};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{CommitSequence, DataVersion, InodeId};
+use cairn_proto::name_rules::DirectoryFields;
+use cairn_proto::posix_acl::AclKind;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind, XattrPresence};
 
 use super::wire::{Reader, Writer};
 use super::{Record, Versioned};

@@ -1,7 +1,7 @@
 //! The smallest records: markers whose presence is the only information, raw bytes, and the state of a removal.
 
 use bytes::Bytes;
-use cairn_common::ids::Generation;
+use cairn_proto::ids::Generation;
 
 use super::wire::{Reader, Writer};
 use super::{Record, Versioned};

@@ -34,7 +34,7 @@ pub(crate) use session::{Open, ReservedInodes, Session, Slot};
 pub(crate) use token::Token;
 pub(crate) use weight::Weight;
 
-use cairn_common::ids::CommitSequence;
+use cairn_proto::ids::CommitSequence;
 
 use crate::storage::StorageError;
 use wire::{Reader, Writer};

@@ -1,7 +1,7 @@
 //! A chunk of consecutive rows of the partition table: 256 rows, or all rows of a smaller table.
 
-use cairn_common::ids::{DiskId, TableEpoch};
-use cairn_common::partition_table::PartitionRow;
+use cairn_proto::ids::{DiskId, TableEpoch};
+use cairn_proto::partition_table::PartitionRow;
 
 use super::Record;
 use super::wire::{Reader, Writer};

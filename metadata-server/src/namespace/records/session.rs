@@ -1,8 +1,8 @@
 //! Sessions, their slots, and their open files.
 
 use bytes::Bytes;
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{InodeId, SessionEpoch};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{InodeId, SessionEpoch};
 
 use super::Record;
 use super::wire::{Reader, Writer};

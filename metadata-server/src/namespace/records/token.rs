@@ -1,6 +1,6 @@
 //! The record for a token with which machines join the cluster.
 
-use cairn_common::protocol::joining::TokenTerms;
+use cairn_proto::protocol::joining::TokenTerms;
 
 use super::Record;
 use super::access::{read_grant, write_grant};

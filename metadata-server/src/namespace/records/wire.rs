@@ -3,9 +3,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::PoolId;
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::PoolId;
 
 /// Builds a value.
 pub(crate) struct Writer(Vec<u8>);

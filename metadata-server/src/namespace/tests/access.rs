@@ -1,13 +1,13 @@
 //! What certificates may do, and where inodes lie.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::grant_rules::Need;
-use cairn_common::identity::Revocation;
-use cairn_common::ids::{InodeId, TokenId};
-use cairn_common::protocol::Role;
-use cairn_common::protocol::access::Grant;
-use cairn_common::protocol::joining::TokenTerms;
-use cairn_common::protocol::metadata::{AttributeChanges, Mutation, NewNode, RenameMode};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::grant_rules::Need;
+use cairn_proto::ids::{InodeId, TokenId};
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::joining::TokenTerms;
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode, RenameMode};
+use cairn_proto::protocol::revocation::Revocation;
 
 use super::machine::{Machine, named};
 use crate::namespace::access;

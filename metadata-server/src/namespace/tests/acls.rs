@@ -2,10 +2,10 @@
 //! compared with the model in `random_commands`.
 
 use bytes::Bytes;
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
     AttributeChanges, Attributes, Mutation, MutationResult, NewNode, Query, QueryResult, XattrMode,
 };
 

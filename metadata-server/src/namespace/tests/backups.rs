@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::clock::Timestamp;
-use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{BackupId, InodeId, PoolId, SessionId, TableEpoch};
-use cairn_common::protocol::metadata::{AttributeChanges, Mutation, NewNode};
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{BackupId, InodeId, PoolId, SessionId, TableEpoch};
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -2,17 +2,17 @@
 
 use std::net::SocketAddr;
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::clock::Timestamp;
-use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{
     ChunkNodeId, ClusterId, DiskId, DiskUuid, Incarnation, InodeId, MetadataNodeId, PartitionId, PoolId, RequestId,
     TableEpoch,
 };
-use cairn_common::partition_table::PartitionRow;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::chunk_control::{RegisteredDisk, Registration};
-use cairn_common::protocol::metadata::{Mutation, NewNode, Query, QueryResult};
+use cairn_proto::partition_table::PartitionRow;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
+use cairn_proto::protocol::metadata::{Mutation, NewNode, Query, QueryResult};
 
 use super::machine::Machine;
 use crate::namespace::command::{Action, Command, Outcome};

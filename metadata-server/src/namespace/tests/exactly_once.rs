@@ -1,9 +1,9 @@
 //! Slots and sessions: a change happens once however often it is sent, and a session that was ended
 //! changes nothing.
 
-use cairn_common::ids::{InodeId, SessionEpoch, SlotId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{Mutation, MutationResult, NewNode, OpenMode, Query, Stamp};
+use cairn_proto::ids::{InodeId, SessionEpoch, SlotId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, OpenMode, Query, Stamp};
 
 use super::machine::{Machine, named, writers_of};
 use crate::namespace::cluster;

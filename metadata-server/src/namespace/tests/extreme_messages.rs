@@ -2,15 +2,15 @@
 //! those that are there, so that a change gets past the first check.
 
 use bytes::Bytes;
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::clock::Timestamp;
-use cairn_common::codec;
-use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{DiskId, InodeId, PoolId, SessionId, TableEpoch};
-use cairn_common::name::Name;
-use cairn_common::posix_acl::AclKind;
-use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_common::protocol::metadata::{
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::codec;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{DiskId, InodeId, PoolId, SessionId, TableEpoch};
+use cairn_proto::name::Name;
+use cairn_proto::posix_acl::AclKind;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, Mutation, NewNode, OpenMode, Query, RenameMode, TimeChange, XattrMode,
 };
 use proptest::option::of;

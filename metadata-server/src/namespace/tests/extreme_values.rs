@@ -2,10 +2,10 @@
 //! state holds together. An entry that it cannot apply would end every server, and again after each restart.
 //! `CAIRN_CASES` sets the number of runs.
 
-use cairn_common::ids::{InodeId, SessionEpoch, SessionId, SlotId};
-use cairn_common::limits::FILE_MAX_BYTES;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{
+use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+use cairn_proto::limits::FILE_MAX_BYTES;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, Mutation, MutationResult, NewNode, OpenMode, Query, Stamp,
 };
 use proptest::prelude::*;

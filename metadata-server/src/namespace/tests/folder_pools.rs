@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{
     DiskId, DiskUuid, Generation, Incarnation, InodeId, PartitionId, PoolId, SessionId, TableEpoch,
 };
-use cairn_common::partition_table::PartitionRow;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::chunk_control::{RegisteredDisk, Registration};
-use cairn_common::protocol::metadata::{Mutation, NewNode, OpenMode, Query, QueryResult, RenameMode};
-use cairn_common::tunables::tunables;
+use cairn_proto::partition_table::PartitionRow;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
+use cairn_proto::protocol::metadata::{Mutation, NewNode, OpenMode, Query, QueryResult, RenameMode};
+use cairn_proto::tunables::tunables;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

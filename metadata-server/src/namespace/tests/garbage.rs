@@ -1,12 +1,12 @@
 //! Files with very many extents: removing them takes bounded commands, and nobody sees the rest.
 
 use bytes::Bytes;
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{InodeId, PoolId, SessionId, TableEpoch};
-use cairn_common::limits::MAX_EXTENTS_PER_MESSAGE;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{InodeId, PoolId, SessionId, TableEpoch};
+use cairn_proto::limits::MAX_EXTENTS_PER_MESSAGE;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
     AttributeChanges, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult,
 };
 

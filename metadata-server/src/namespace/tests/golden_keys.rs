@@ -1,15 +1,15 @@
 //! The bytes of every kind of key. A change here is a change of what is on disks: make a new table
 //! instead.
 
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::ids::{
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::ids::{
     BackupId, ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, KeyId, PoolId, SessionId, SlotId,
     TokenId,
 };
-use cairn_common::protocol::Role;
-use cairn_common::protocol::access_list::NamedKey;
-use cairn_common::protocol::locks::{LockKind, LockOwner};
-use cairn_common::protocol::weights::Weighed;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access_list::NamedKey;
+use cairn_proto::protocol::locks::{LockKind, LockOwner};
+use cairn_proto::protocol::weights::Weighed;
 
 use super::golden_records::{FROZEN, assert_golden};
 use crate::namespace::feature_level::NEWEST_FEATURE_LEVEL;

@@ -4,18 +4,18 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::clock::Timestamp;
-use cairn_common::extent::{BlockReference, ExtentContent};
-use cairn_common::ids::{
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{BlockReference, ExtentContent};
+use cairn_proto::ids::{
     ChunkNodeId, ClusterId, CommitSequence, DataVersion, DiskId, DiskUuid, Generation, Incarnation, InodeId, PoolId,
     SessionEpoch, TableEpoch,
 };
-use cairn_common::partition_table::PartitionRow;
-use cairn_common::protocol::Role;
-use cairn_common::protocol::access::Grant;
-use cairn_common::protocol::joining::TokenTerms;
-use cairn_common::protocol::metadata::NodeKind;
+use cairn_proto::partition_table::PartitionRow;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::joining::TokenTerms;
+use cairn_proto::protocol::metadata::NodeKind;
 use proptest::prelude::*;
 
 use crate::namespace::records::{
@@ -199,9 +199,9 @@ fn access_records_are_what_they_were() {
 
 #[test]
 fn what_slots_remember_is_what_it_was() {
-    use cairn_common::codec::encode;
-    use cairn_common::protocol::FsError;
-    use cairn_common::protocol::metadata::MutationResult;
+    use cairn_proto::codec::encode;
+    use cairn_proto::protocol::FsError;
+    use cairn_proto::protocol::metadata::MutationResult;
 
     type Outcome = Result<MutationResult, FsError>;
     let attributes = Inode { allocated: 0x1000, ..inode(NodeKind::File) }.attributes(InodeId(5));

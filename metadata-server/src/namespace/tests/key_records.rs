@@ -1,12 +1,13 @@
 //! The records of keys: how they are made, revoked and restored.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::identity::{AccessList, NotAdmitted, Revocation, ShownCertificate};
-use cairn_common::ids::{ClusterId, KeyId, TokenId};
-use cairn_common::protocol::Role;
-use cairn_common::protocol::access::Grant;
-use cairn_common::protocol::access_list::{NamedKey, RecordPolicy};
-use cairn_common::protocol::joining::TokenTerms;
+use cairn_net::identity::{AccessList, NotAdmitted, ShownCertificate};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{ClusterId, KeyId, TokenId};
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::access_list::{NamedKey, RecordPolicy};
+use cairn_proto::protocol::joining::TokenTerms;
+use cairn_proto::protocol::revocation::Revocation;
 
 use super::machine::Machine;
 use crate::namespace::command::{Action, Outcome};

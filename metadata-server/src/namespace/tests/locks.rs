@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::{InodeId, SessionEpoch, SessionId, SlotId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_common::protocol::metadata::{Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult, Stamp};
+use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult, Stamp};
 use proptest::prelude::*;
 
 use super::machine::Machine;
@@ -185,7 +185,7 @@ fn locks_need_a_file_a_range_and_room() {
     let directory = LockRequest { inode: InodeId::ROOT, ..good };
     assert_eq!(machine.mutate(one, set(directory)), Err(FsError::IsDirectory));
     assert_eq!(machine.mutate(one, set(good)), DONE);
-    let full = Number(cairn_common::limits::MAX_LOCKS_PER_SESSION);
+    let full = Number(cairn_proto::limits::MAX_LOCKS_PER_SESSION);
     let count = (keys::lock_count(one).into(), Some(records::encode(&full).into()));
     machine.base.take_in(BTreeMap::from([count]));
     let more = lock(inode, LockKind::Posix, 1, (20, 29), true);

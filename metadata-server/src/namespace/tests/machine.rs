@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, btree_map};
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{ClusterId, InodeId, RequestId, SessionEpoch, SessionId, SlotId};
-use cairn_common::name::Name;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{ClusterId, InodeId, RequestId, SessionEpoch, SessionId, SlotId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
     Attributes, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult, Stamp,
 };
-use cairn_common::tunables::tunables;
+use cairn_proto::tunables::tunables;
 
 use crate::namespace::command::{Action, Command, Outcome};
 use crate::namespace::keys::{self, KeyFields};

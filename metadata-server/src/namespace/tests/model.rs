@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cairn_common::block::BlockId;
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{DataVersion, InodeId, SessionId};
-use cairn_common::name::Name;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{Attributes, Mutation, MutationResult, NodeKind, OpenMode};
+use cairn_proto::block::BlockId;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{DataVersion, InodeId, SessionId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, NodeKind, OpenMode};
 
 pub(super) type Answer = Result<MutationResult, FsError>;
 

@@ -1,11 +1,11 @@
 //! The reference model's access control lists: values of extended attributes, as programs see them.
 
 use bytes::Bytes;
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::InodeId;
-use cairn_common::posix_acl::{AclKind, PosixAcl};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{MutationResult, NodeKind, XattrPresence};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::posix_acl::{AclKind, PosixAcl};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{MutationResult, NodeKind, XattrPresence};
 
 use super::model::{Answer, CTIME, Model, Node};
 

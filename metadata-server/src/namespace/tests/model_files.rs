@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_common::clock::Timestamp;
-use cairn_common::extent::{ExtentContent, NewExtent};
-use cairn_common::ids::InodeId;
-use cairn_common::limits::{INLINE_MAX_BYTES, MAX_STAMP_AHEAD};
-use cairn_common::posix_acl::AclKind;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{ExtentContent, NewExtent};
+use cairn_proto::ids::InodeId;
+use cairn_proto::limits::{INLINE_MAX_BYTES, MAX_STAMP_AHEAD};
+use cairn_proto::posix_acl::AclKind;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, MutationResult, NodeKind, TimeChange, XattrMode,
 };
 

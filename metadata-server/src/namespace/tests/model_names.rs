@@ -1,10 +1,10 @@
 //! The reference model's operations on names.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::name::Name;
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{Mutation, MutationResult, NewNode, NodeKind, RenameMode};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, NodeKind, RenameMode};
 
 use super::model::{Answer, CTIME, MTIME, Model, Node};
 

@@ -1,9 +1,9 @@
 //! What `apply` refuses because the leader has not recalled it: the last line of the lease rules.
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{InodeId, SessionEpoch, SessionId, SlotId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
     AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, Stamp, TakenFor,
 };
 

@@ -1,12 +1,12 @@
 //! Rules of Linux that are easily forgotten, each said in so many words.
 
 use bytes::Bytes;
-use cairn_common::clock::Timestamp;
-use cairn_common::extent::{Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{InodeId, SessionId, TableEpoch};
-use cairn_common::limits::{LINK_MAX, MAX_STAMP_AHEAD};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{InodeId, SessionId, TableEpoch};
+use cairn_proto::limits::{LINK_MAX, MAX_STAMP_AHEAD};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
     AttributeChanges, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult, RenameMode, XattrMode,
 };
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::metadata::{Mutation, NewNode};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::{Mutation, NewNode};
 
 use super::machine::{Machine, named};
 use crate::namespace::paths::paths_of;

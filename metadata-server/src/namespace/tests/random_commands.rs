@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_common::block::BlockId;
-use cairn_common::clock::Timestamp;
-use cairn_common::extent::{Extent, ExtentContent};
-use cairn_common::ids::{ClusterId, DataVersion, Generation, InodeId, RequestId, SessionEpoch, SessionId, SlotId};
-use cairn_common::protocol::FsError;
-use cairn_common::protocol::metadata::{
+use cairn_proto::block::BlockId;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::ids::{ClusterId, DataVersion, Generation, InodeId, RequestId, SessionEpoch, SessionId, SlotId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
     Attributes, DirectoryEntry, Mutation, MutationResult, NodeKind, Query, QueryResult, Stamp,
 };
 use proptest::prelude::*;

@@ -2,14 +2,14 @@
 //! a fitting kind, so that long runs keep hitting the same few names and inodes.
 
 use bytes::Bytes;
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::clock::Timestamp;
-use cairn_common::codec;
-use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{InodeId, PoolId, TableEpoch};
-use cairn_common::name::Name;
-use cairn_common::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
-use cairn_common::protocol::metadata::{
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::codec;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{InodeId, PoolId, TableEpoch};
+use cairn_proto::name::Name;
+use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
+use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, Mutation, NewNode, NodeKind, OpenMode, RenameMode, TimeChange, XattrMode,
 };
 use proptest::prelude::*;

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::metadata::{Mutation, NewNode, Query, QueryResult, RenameMode};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::metadata::{Mutation, NewNode, Query, QueryResult, RenameMode};
 use proptest::prelude::*;
 
 use super::machine::{Machine, named};

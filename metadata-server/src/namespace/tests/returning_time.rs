@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::metadata::{AttributeChanges, Mutation, NewNode, RenameMode};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode, RenameMode};
 use proptest::prelude::*;
 
 use super::machine::{Machine, named};

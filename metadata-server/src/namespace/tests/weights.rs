@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, PartitionId, TableEpoch};
-use cairn_common::partition_table::PartitionRow;
-use cairn_common::protocol::chunk_control::{RegisteredDisk, Registration};
-use cairn_common::protocol::weights::Weighed;
+use cairn_proto::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, PartitionId, TableEpoch};
+use cairn_proto::partition_table::PartitionRow;
+use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
+use cairn_proto::protocol::weights::Weighed;
 
 use super::machine::Machine;
 use crate::namespace::command::{Action, Outcome};

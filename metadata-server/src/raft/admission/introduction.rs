@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_common::ids::RequestId;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
-use cairn_common::protocol::{Service, ServiceError};
-use cairn_common::transport::{TransportError, request};
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
+use cairn_proto::protocol::{Service, ServiceError};
 use futures::future::join_all;
 use tokio::sync::watch;
 
@@ -201,7 +201,7 @@ impl Introduction {
         let reason = lineage::superseded_message(&self.data, &format!("{name} at {address}"));
         tracing::error!("{reason}");
         let (data, text) = (self.data.clone(), reason.clone());
-        if let Ok(Err(error)) = cairn_common::blocking::run(move || lineage::mark_superseded(&data, &text)).await {
+        if let Ok(Err(error)) = cairn_runtime::blocking::run(move || lineage::mark_superseded(&data, &text)).await {
             tracing::error!(%error, "cannot record that this server was superseded");
         }
         self.failure.send_replace(Some(reason));

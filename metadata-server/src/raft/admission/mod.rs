@@ -10,7 +10,7 @@ mod rules;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_common::protocol::ServiceError;
+use cairn_proto::protocol::ServiceError;
 use parking_lot::Mutex;
 
 pub(super) use self::agreement::Agreement;
@@ -123,7 +123,7 @@ impl Gate {
 
 #[cfg(test)]
 mod tests {
-    use cairn_common::ids::{Incarnation, MetadataNodeId};
+    use cairn_proto::ids::{Incarnation, MetadataNodeId};
 
     use super::*;
 

@@ -19,8 +19,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_common::service_notify::DiskWait;
-use cairn_common::{durable_file, page_cache};
+use cairn_runtime::service_notify::DiskWait;
+use cairn_runtime::{durable_file, page_cache};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};

@@ -35,7 +35,7 @@ impl LogReader {
             return self.read(start, end, limit_bytes);
         }
         let reader = Self::new(self.shared.clone());
-        cairn_common::blocking::run(move || reader.read(start, end, limit_bytes)).await.map_err(io::Error::other)?
+        cairn_runtime::blocking::run(move || reader.read(start, end, limit_bytes)).await.map_err(io::Error::other)?
     }
 
     fn read(&self, start: u64, end: u64, limit_bytes: usize) -> io::Result<Vec<Entry>> {

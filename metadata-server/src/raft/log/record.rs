@@ -7,7 +7,7 @@
 
 use std::io;
 
-use cairn_common::codec;
+use cairn_proto::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use cairn_common::service_notify::DiskWait;
+use cairn_runtime::service_notify::DiskWait;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::DB;
 

@@ -22,7 +22,7 @@ fn log_id(term: u64, index: u64) -> LogId {
 
 /// An entry whose content follows from its index.
 fn entry(term: u64, index: u64) -> Entry {
-    let request = cairn_common::ids::RequestId(index);
+    let request = cairn_proto::ids::RequestId(index);
     let client = "x".repeat((index * 37 % 900) as usize);
     let action = crate::namespace::command::Action::OpenSession { client, slots: 1 };
     let command = crate::namespace::command::Command { time: Default::default(), request, action };
@@ -89,7 +89,7 @@ async fn holes_and_early_purges_are_refused() {
 async fn entries_are_readable_at_once_and_memory_is_bounded() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = RaftLog::open(folder.path()).unwrap();
-    let request = cairn_common::ids::RequestId(1);
+    let request = cairn_proto::ids::RequestId(1);
     let big = |index| {
         let action = crate::namespace::command::Action::OpenSession { client: "y".repeat(1 << 20), slots: 1 };
         let command = crate::namespace::command::Command { time: Default::default(), request, action };

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cairn_common::clock::Timestamp;
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::protocol::admin::MetadataMember;
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};
 use serde::{Deserialize, Serialize};

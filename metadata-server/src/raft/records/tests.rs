@@ -6,10 +6,10 @@ use std::fmt::Debug;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use cairn_common::clock::Timestamp;
-use cairn_common::codec;
-use cairn_common::ids::{Incarnation, MetadataNodeId};
-use cairn_common::protocol::admin::MetadataMember;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::codec;
+use cairn_proto::ids::{Incarnation, MetadataNodeId};
+use cairn_proto::protocol::admin::MetadataMember;
 use openraft::raft::{
     AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,

@@ -1,7 +1,7 @@
 //! Authorizes a batch as if its operations were sent one by one. Each operation is checked against the state after the
 //! earlier operations. A forbidden operation fails without affecting the others.
 
-use cairn_common::protocol::metadata::{LoggedOperation, Mutation, OpenMode};
+use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, OpenMode};
 
 use super::check::{Check, NO_INODE, Refusal};
 use crate::leader::access::Locations;

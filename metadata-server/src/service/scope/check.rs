@@ -1,10 +1,10 @@
 //! Checks the access that a request needs to an inode against the grant and the state.
 
-use cairn_common::grant_rules::{InodeFacts, Need, protects_entries};
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::name::Name;
-use cairn_common::protocol::access::Grant;
-use cairn_common::protocol::metadata::Attributes;
+use cairn_proto::grant_rules::{InodeFacts, Need, protects_entries};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::metadata::Attributes;
 
 use crate::leader::access::Locations;
 use crate::namespace::{self, access};

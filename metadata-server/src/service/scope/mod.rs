@@ -1,7 +1,7 @@
 //! Decides what a client's request may do under the grant of its certificate. Every request passes [`admit`] before it
 //! has any effect. `rules` has one rule for each kind of request, `check` applies the rules to the state, and `batch`
 //! does so for each operation of a batch. The permissions on a single inode are defined in
-//! [`cairn_common::grant_rules`].
+//! [`cairn_proto::grant_rules`].
 
 // A new kind of request must not compile until it has a rule.
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
@@ -12,11 +12,11 @@ mod rules;
 
 use std::sync::Arc;
 
-use cairn_common::grant_rules::{Need, need_to_read_xattr};
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::protocol::access::Grant;
-use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, QueryResult};
-use cairn_common::protocol::{FsError, ServiceError};
+use cairn_proto::grant_rules::{Need, need_to_read_xattr};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, QueryResult};
+use cairn_proto::protocol::{FsError, ServiceError};
 use tokio::time::Instant;
 
 use super::unsent_inodes;

@@ -1,14 +1,14 @@
 //! The authorization rule for each kind of request, query and mutation. No pattern has a wildcard, so a new kind does
 //! not compile until it has a rule here.
 
-use cairn_common::grant_rules::{
+use cairn_proto::grant_rules::{
     Need, limit_changes, may_set_setgid, need_to_change, need_to_read_xattr, need_to_remove_xattr, need_to_set_xattr,
 };
-use cairn_common::ids::{InodeId, SessionId};
-use cairn_common::mode::SETGID;
-use cairn_common::protocol::access::{Grant, NOBODY};
-use cairn_common::protocol::locks::{LockKind, LockRequest};
-use cairn_common::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query};
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::mode::SETGID;
+use cairn_proto::protocol::access::{Grant, NOBODY};
+use cairn_proto::protocol::locks::{LockKind, LockRequest};
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query};
 
 use super::check::{Check, NO_INODE, Refusal};
 

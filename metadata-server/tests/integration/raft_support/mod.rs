@@ -10,16 +10,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cairn_common::clock::{Clock, SystemClock, Timestamp};
-use cairn_common::identity::{ClusterAuthority, Identity};
-use cairn_common::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId, SessionEpoch, SessionId};
-use cairn_common::protocol::admin::MetadataMember;
-use cairn_common::protocol::{Role, ServiceError};
-use cairn_common::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
-use cairn_common::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
 use cairn_meta::namespace::command::{Action, Command, Outcome};
 use cairn_meta::raft::{GroupError, GroupOptions, GroupTimings, MetadataGroup, RaftService};
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
+use cairn_net::identity::{ClusterAuthority, Identity};
+use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
+use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
+use cairn_proto::clock::{Clock, SystemClock, Timestamp};
+use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId, SessionEpoch, SessionId};
+use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::{Role, ServiceError};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
@@ -137,7 +137,7 @@ impl Cluster {
 
     /// A group of `count` members; none runs.
     pub(crate) fn prepare(count: u64, timings: GroupTimings) -> Self {
-        let _ = std::env::var("CAIRN_LOG").map(|_| cairn_common::telemetry::init("test", "raft"));
+        let _ = std::env::var("CAIRN_LOG").map(|_| cairn_runtime::telemetry::init("test", "raft"));
         let cluster = ClusterId::random();
         let mut this = Self {
             folder: tempfile::tempdir().unwrap(),

@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::Service;
-use cairn_common::protocol::metadata::{
+use cairn_meta::namespace::feature_level::{ACCESS_LEVEL, OPERATION_LOG_LEVEL};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::metadata::{
     AttributeChanges, LoggedOperation, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, RenameMode,
     XattrMode,
 };
-use cairn_common::telemetry::AuditLog;
-use cairn_meta::namespace::feature_level::{ACCESS_LEVEL, OPERATION_LOG_LEVEL};
+use cairn_runtime::telemetry::AuditLog;
 
 use super::support::{Cluster, Mount, create, name, quick, until};
 

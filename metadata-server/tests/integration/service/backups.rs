@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use cairn_common::protocol::access_list::AccessVersion;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
-use cairn_common::protocol::joining::{JoiningReply, JoiningRequest};
-use cairn_common::protocol::{Role, Service};
 use cairn_meta::namespace::feature_level::BACKUPS_LEVEL;
+use cairn_proto::protocol::access_list::AccessVersion;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
+use cairn_proto::protocol::{Role, Service};
 
 use super::support::{Cluster, quick};
 

@@ -13,23 +13,23 @@ use std::time::Duration;
 use super::support::{Background, Client, Cluster, Mount, quick, until};
 use crate::slow_machine::tuning;
 use async_trait::async_trait;
-use cairn_common::block::{BlockHash, BlockId};
-use cairn_common::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_common::ids::{
+use cairn_meta::service::ServiceTimings;
+use cairn_net::transport::quic::{QuicServer, QuicServerHandle};
+use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{
     ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, PoolId, RequestId, TableEpoch,
 };
-use cairn_common::partition_table::PartitionTable;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, NodeState};
-use cairn_common::protocol::block_gc::{DeleteReplicas, HeldBlock};
-use cairn_common::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_common::protocol::chunk_control::{
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, NodeState};
+use cairn_proto::protocol::block_gc::{DeleteReplicas, HeldBlock};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::chunk_control::{
     ChunkControlReply, ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration, RepairTask,
 };
-use cairn_common::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
-use cairn_common::protocol::{Role, Service, ServiceError};
-use cairn_common::transport::quic::{QuicServer, QuicServerHandle};
-use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
-use cairn_meta::service::ServiceTimings;
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
+use cairn_proto::protocol::{Role, Service, ServiceError};
 use parking_lot::Mutex;
 
 const CAPACITY: u64 = 1 << 30;

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::chunk_control::{ChunkServer, block, commit, patient, stored, table};
 use super::support::{Cluster, Mount, until};
-use cairn_common::block::BlockId;
-use cairn_common::ids::{Generation, InodeId};
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
-use cairn_common::protocol::metadata::{AttributeChanges, MetadataReply, MetadataRequest, Mutation};
-use cairn_common::protocol::{FsError, Role, ServiceError};
 use cairn_meta::namespace::feature_level::BLOCK_GC_LEVEL;
 use cairn_meta::service::ServiceTimings;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{Generation, InodeId};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::metadata::{AttributeChanges, MetadataReply, MetadataRequest, Mutation};
+use cairn_proto::protocol::{FsError, Role, ServiceError};
 
 /// A cluster that deletes blocks, with a mount and three chunk servers.
 async fn start(timings: ServiceTimings) -> (Cluster, Mount, Vec<ChunkServer>) {

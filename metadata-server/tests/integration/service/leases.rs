@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::support::{Cluster, Mount, covered, create, lookup, name, quick, until, write};
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, HeldLease, LeasesOf, SessionLeaseStatus};
-use cairn_common::protocol::metadata::{
+use cairn_meta::lease::LeaseRules;
+use cairn_meta::service::ServiceTimings;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, HeldLease, LeasesOf, SessionLeaseStatus};
+use cairn_proto::protocol::metadata::{
     AttributeChanges, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult,
     RenameMode,
 };
-use cairn_common::protocol::{FsError, Role, ServiceError};
-use cairn_meta::lease::LeaseRules;
-use cairn_meta::service::ServiceTimings;
+use cairn_proto::protocol::{FsError, Role, ServiceError};
 use tokio::time::Instant;
 
 const ROOT: InodeId = InodeId::ROOT;

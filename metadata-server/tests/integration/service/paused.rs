@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_common::clock::{Clock, SystemClock, Timestamp};
-use cairn_common::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
 use cairn_meta::raft::memory_log::{LogDisk, MemoryLog};
 use cairn_meta::raft::state_store::StateStore;
 use cairn_meta::raft::{GroupOptions, MetadataGroup};
 use cairn_meta::storage::{MemoryEngine, StorageEngine, StorageError};
+use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
+use cairn_proto::clock::{Clock, SystemClock, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use super::support::{Cluster, create, lookup, name, quick, until, write};
 use bytes::Bytes;
-use cairn_common::extent::ExtentContent;
-use cairn_common::ids::InodeId;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, NodeState};
-use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
-use cairn_common::protocol::metadata::{
+use cairn_meta::service::ServiceTimings;
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, NodeState};
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::protocol::metadata::{
     MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, QueryResult,
 };
-use cairn_common::protocol::{FsError, Role, Service, ServiceError};
-use cairn_meta::service::ServiceTimings;
+use cairn_proto::protocol::{FsError, Role, Service, ServiceError};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_server_creates_commits_and_answers() {
@@ -54,7 +54,7 @@ async fn a_change_is_made_once_however_often_it_is_sent_and_to_whom() {
     let ServiceError::BadSequence = mount
         .client
         .metadata(MetadataRequest::Mutate {
-            stamp: cairn_common::protocol::metadata::Stamp { sequence: 7, ..mount.stamp() },
+            stamp: cairn_proto::protocol::metadata::Stamp { sequence: 7, ..mount.stamp() },
             mutation: create("skipped", None),
             covered: Vec::new(),
             taken_for: Vec::new(),
@@ -132,7 +132,7 @@ async fn roles_are_refused_what_is_not_theirs() {
     let mount = cluster.client(Role::Mount, "m1");
     let status: Result<AdminReply, _> = mount.ask(address, Service::Admin, &AdminRequest::Status).await;
     assert!(is_refused(status.map(|_| ())));
-    let known = cairn_common::ids::TableEpoch(0);
+    let known = cairn_proto::ids::TableEpoch(0);
     let table = ChunkControlRequest::PartitionTable { known };
     let control: Result<ChunkControlReply, _> = mount.ask(address, Service::ChunkControl, &table).await;
     assert!(is_refused(control.map(|_| ())));
@@ -143,7 +143,7 @@ async fn roles_are_refused_what_is_not_theirs() {
     let other = cluster.client(Role::Metadata, "meta9");
     let tokens: Result<AdminReply, _> = other.ask(address, Service::Admin, &AdminRequest::Tokens).await;
     assert!(is_refused(tokens.map(|_| ())), "another server may ask for what its status page shows");
-    let evict = AdminRequest::EvictSession { session: cairn_common::ids::SessionId(1) };
+    let evict = AdminRequest::EvictSession { session: cairn_proto::ids::SessionId(1) };
     let evicted: Result<AdminReply, _> = other.ask(address, Service::Admin, &evict).await;
     assert!(is_refused(evicted.map(|_| ())), "and change nothing");
     let local: Result<AdminReply, _> = other.ask(address, Service::Admin, &AdminRequest::Local).await;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::support::{Cluster, quick, until};
 use crate::slow_machine::LIMIT;
-use cairn_common::protocol::Role;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
-use cairn_common::telemetry::{self, MetricsServer};
 use cairn_meta::service::ServiceTimings;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_runtime::telemetry::{self, MetricsServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// What Prometheus gets from this process.

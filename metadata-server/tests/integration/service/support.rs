@@ -10,30 +10,30 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_common::clock::{Clock, SystemClock};
-use cairn_common::extent::{Extent, ExtentContent, NewExtent};
-use cairn_common::identity::{ClusterAuthority, Identity};
-use cairn_common::ids::{
-    ClusterId, Incarnation, InodeId, LeaseGeneration, MetadataNodeId, RequestId, SessionEpoch, SessionId, SlotId,
-    TableEpoch,
-};
-use cairn_common::name::Name;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
-use cairn_common::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
-use cairn_common::protocol::metadata::{
-    ChangeEffects, Covered, LeaseGrant, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode,
-    Query, QueryResult, SessionEvent, Stamp,
-};
-use cairn_common::protocol::write_reserve::ReserveReport;
-use cairn_common::protocol::{FsError, Role, Service, ServiceError, Versioned};
-use cairn_common::telemetry::AuditLog;
-use cairn_common::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
-use cairn_common::transport::{self, PeerIdentity, Transport, TransportError};
 use cairn_meta::namespace;
 use cairn_meta::namespace::command::Action;
 use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup};
 use cairn_meta::raft::{NodeIdentity, node_identity};
 use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
+use cairn_net::identity::{ClusterAuthority, Identity};
+use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
+use cairn_net::transport::{self, PeerIdentity, Transport, TransportError};
+use cairn_proto::clock::{Clock, SystemClock};
+use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{
+    ClusterId, Incarnation, InodeId, LeaseGeneration, MetadataNodeId, RequestId, SessionEpoch, SessionId, SlotId,
+    TableEpoch,
+};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::protocol::metadata::{
+    ChangeEffects, Covered, LeaseGrant, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode,
+    Query, QueryResult, SessionEvent, Stamp,
+};
+use cairn_proto::protocol::write_reserve::ReserveReport;
+use cairn_proto::protocol::{FsError, Role, Service, ServiceError, Versioned};
+use cairn_runtime::telemetry::AuditLog;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_chunk::block_store::DiskStore;
-use cairn_common::block::BlockId;
-use cairn_common::ids::{PartitionId, PoolId};
 use cairn_meta::namespace::{cluster, folder_pools, partition_blocks};
 use cairn_meta::storage::ReadView;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{PartitionId, PoolId};
 
 use crate::disk::SimDisk;
 

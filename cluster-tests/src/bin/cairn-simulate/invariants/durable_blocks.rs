@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use cairn_common::block::BlockId;
-use cairn_common::extent::ExtentContent;
-use cairn_common::ids::{SessionId, SlotId};
-use cairn_common::protocol::metadata::{Mutation, MutationResult};
 use cairn_meta::namespace::command::{Action, Command, Outcome};
+use cairn_proto::block::BlockId;
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::{SessionId, SlotId};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult};
 use parking_lot::Mutex;
 
 use crate::commits::singles;

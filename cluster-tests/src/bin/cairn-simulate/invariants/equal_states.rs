@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 
-use cairn_common::clock::Timestamp;
-use cairn_common::codec;
 use cairn_meta::namespace::command::{Command, Outcome};
 use cairn_meta::storage::ReadView;
 use cairn_meta::storage::engine::Changes;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::codec;
 
 /// What became of each command, by its stamp, which no other command has.
 #[derive(Default)]

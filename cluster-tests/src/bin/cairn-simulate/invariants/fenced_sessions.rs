@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cairn_common::ids::SessionId;
 use cairn_meta::namespace::command::{Action, Command, Outcome};
 use cairn_meta::storage::engine::Changes;
+use cairn_proto::ids::SessionId;
 
 /// Where in the log each session was ended.
 #[derive(Default)]

@@ -7,12 +7,12 @@ use std::sync::{Arc, Weak};
 use async_trait::async_trait;
 use cairn_chunk::block_store::DiskStore;
 use cairn_chunk::collector::Generations;
-use cairn_common::block::BlockId;
-use cairn_common::codec;
-use cairn_common::ids::Generation;
-use cairn_common::protocol::ServiceError;
-use cairn_common::protocol::chunk::ChunkRequest;
-use cairn_common::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use cairn_proto::block::BlockId;
+use cairn_proto::codec;
+use cairn_proto::ids::Generation;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::ChunkRequest;
 use parking_lot::Mutex;
 
 /// What a writer stores may be of any generation.

@@ -1,7 +1,7 @@
 //! An administrator changes the number of replicas of all files several times, without waiting for the data; often programs
 //! write few contents meanwhile, so that converted blocks meet condemned ones. When the data has followed, a disk is replaced.
 
-use cairn_common::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use rand::Rng;
 
 use super::replaced_disks;

@@ -2,8 +2,8 @@
 //! formats it with the command of the first day. What the group has acknowledged is on the third alone: the
 //! empty one and the one that lags must not make a group of their own. Then it is replaced under a new number.
 
-use cairn_common::ids::Incarnation;
-use cairn_common::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
+use cairn_proto::ids::Incarnation;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
 use rand::Rng;
 
 use crate::run::{Over, Run, SECOND};

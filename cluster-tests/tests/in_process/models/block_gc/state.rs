@@ -2,8 +2,8 @@
 //! the numbers of disks and writers is one state.
 
 use cairn_chunk::block_gc::Replica;
-use cairn_common::ids::Generation;
 use cairn_meta::block_gc::Watermark;
+use cairn_proto::ids::Generation;
 
 /// Disks: three owners, and one that a move makes an owner.
 pub(super) const DISKS: usize = 4;

@@ -1,8 +1,8 @@
 //! What can happen next, and what it does. The judgements are the real rules'.
 
 use cairn_chunk::block_gc::{Replica, Step as Change};
-use cairn_common::ids::Generation;
 use cairn_meta::block_gc::{Verdict, may_refer};
+use cairn_proto::ids::Generation;
 
 use super::state::{Block, Disk, Move, Put, Role, Writer};
 use super::{Collection, Without};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cairn_common::ids::{CommitSequence, InodeId};
-use cairn_common::protocol::metadata::SessionEvent;
 use cairn_meta::lease::{LeaseExpiry, LeaseTable, MutationId, Need, Output, Readiness, Renewal};
+use cairn_proto::ids::{CommitSequence, InodeId};
+use cairn_proto::protocol::metadata::SessionEvent;
 
 use super::state::{Cluster, Command, Eviction, KeepAlive, Lane, QueryStage, Stage, Work, inode, rules, session};
 use super::{Leases, Without};

@@ -1,5 +1,5 @@
 //! Leases on a file or two: the real rules of the leader (`metadata-server/src/lease`) and of the mount
-//! (`fuse-client/src/lease`), with what lies between them: messages that are late, lost (never taken
+//! (`common/client/src/lease`), with what lies between them: messages that are late, lost (never taken
 //! in) and asked for again, mounts that stop (take no step while time goes on), another leader. The
 //! state machine and the service around the rules are the model's own, after `namespace/affected_inodes.rs`,
 //! `namespace/ops/{mutate,opens}.rs`, `service/{mutations,queries}.rs`, `filesystem/recalls.rs`.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use cairn_common::clock::Timestamp;
-use cairn_common::ids::{CommitSequence, DataVersion, InodeId};
-use cairn_common::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, NodeKind, XattrPresence};
+use cairn_client::lease::{Fact, Grant, MutationScope};
 use cairn_meta::lease::Renewal;
-use cairn_mount::lease::{Fact, Grant, MutationScope};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{CommitSequence, DataVersion, InodeId};
+use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, NodeKind, XattrPresence};
 
 use super::state::{Cluster, Command, KeepAlive, Lane, Mount, Query, QueryStage, Stage, Work, inode, rules};
 use super::{Leases, Without, leader};
@@ -177,11 +177,11 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
 
 fn made(
     mount: &mut Mount,
-    own: cairn_mount::lease::LocalMutation,
+    own: cairn_client::lease::LocalMutation,
     sequence: CommitSequence,
     changed: Vec<InodeId>,
     held: &[(InodeId, u8)],
-    generation: cairn_common::ids::LeaseGeneration,
+    generation: cairn_proto::ids::LeaseGeneration,
 ) {
     let held = held.iter().map(|(inode, value)| attributes(*inode, *value)).collect();
     mount.cache.mutation_made(own, &ChangeEffects { sequence, changed, held, generation }, Vec::new());

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use cairn_common::client::LeaseTime;
-use cairn_common::ids::{CommitSequence, InodeId, LeaseGeneration, SessionId};
+use cairn_client::cluster::LeaseTime;
+use cairn_client::lease::{CacheLimits, ExclusiveLease, InFlightRequest, LeaseCache, LocalMutation};
 use cairn_meta::lease::{LeaseExpiry, LeaseRules, LeaseTable, MutationId, Output, Readiness, Renewal};
-use cairn_mount::lease::{CacheLimits, ExclusiveLease, InFlightRequest, LeaseCache, LocalMutation};
+use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, SessionId};
 
 use super::Leases;
 

@@ -1,6 +1,6 @@
 //! The move of one partition between two sets of owners, with one block in it: what is built in
 //! `metadata-server/src/leader/{rebalance,backfill,repair}.rs`, `namespace/ops/{commit,repair}.rs` and
-//! `common/src/client/block_write.rs`, without any assumption about time, and with the deletion of
+//! `common/client/src/cluster/block_write.rs`, without any assumption about time, and with the deletion of
 //! replicas by ex-owners, which is not built.
 //!
 //! Writers place the block by the table that they know, count confirmations, and commit; puts and

@@ -1,8 +1,8 @@
 //! One partition and one block in it: what the metadata state, the leader, the disks and the writers
 //! know and have.
 
-use cairn_common::ids::DiskId;
-use cairn_common::partition_table::PartitionRow;
+use cairn_proto::ids::DiskId;
+use cairn_proto::partition_table::PartitionRow;
 
 use super::Movement;
 

@@ -1,6 +1,6 @@
 //! What can happen next, and what it does.
 
-use cairn_common::ids::DiskId;
+use cairn_proto::ids::DiskId;
 
 use super::state::{Disks, Drop, Filling, Partition, Row, Writer, row};
 use super::{Movement, Without};

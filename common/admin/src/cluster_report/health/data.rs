@@ -1,0 +1,232 @@
+//! Health checks of the data: replicas, write availability and free space.
+
+use super::advice;
+use super::finding::{Finding, Severity};
+use crate::cluster_report::report::Report;
+use crate::cluster_report::text::{bytes, counted, some_of};
+use cairn_proto::protocol::weights::FULL_WEIGHT;
+
+/// The maximum number of files that the report of lost blocks lists.
+const NAMED_FILES: usize = 3;
+/// A disk is nearly full if less than this percentage of it is free.
+const LEAST_FREE_PERCENT: u64 = 10;
+
+/// Reports blocks that have no replica, or only one of several.
+pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
+    let Some(copies) = &report.copies else { return };
+    let with = |number: usize| copies.blocks_by_copies.get(number).copied().unwrap_or(0);
+    if with(0) > 0 {
+        let files = copies.damaged_files.iter().take(NAMED_FILES).map(|inode| format!("`find MOUNT -inum {inode}`"));
+        let files = files.collect::<Vec<_>>().join(", ");
+        let named = if files.is_empty() { String::new() } else { format!(" (some of them: {files})") };
+        let text = format!("{} blocks have no replica on a working disk: their files cannot be read{named}.", with(0));
+        let action = "start the servers and mount the disks that held them; the cluster then finds the blocks \
+                      automatically. If they are permanently lost, restore the files from a backup, or delete them";
+        findings.push(Finding::new("lost-blocks", Severity::Affected, Vec::new(), text, action));
+    }
+    if with(1) > 0 {
+        let text = format!(
+            "{} blocks have only 1 replica of {}: one more failure may destroy them.",
+            with(1),
+            copies.wanted()
+        );
+        findings.push(Finding::new("one-copy", Severity::Affected, Vec::new(), text, advice::repair(report)));
+    }
+}
+
+/// Reports under-replicated blocks that still have at least two replicas.
+pub(super) fn add_few(report: &Report, findings: &mut Vec<Finding>) {
+    let few = match &report.copies {
+        Some(copies) => copies.blocks_by_copies.iter().skip(2).sum(),
+        // A leader of the first release reports only the total number of under-replicated blocks.
+        None => report.under_replicated.unwrap_or(0),
+    };
+    if few > 0 {
+        let text = format!("{few} blocks have too few replicas.");
+        findings.push(Finding::new("few-copies", Severity::Degraded, Vec::new(), text, advice::repair(report)));
+    }
+    if report.copies.as_ref().is_some_and(|copies| !copies.counted) {
+        let text = "it is not known yet whether all blocks are fully replicated: the replicas are being counted.";
+        let action = "check again in a few seconds; counting takes longer in a large cluster with a server down";
+        findings.push(Finding::new("copies-unknown", Severity::Degraded, Vec::new(), text, action));
+    }
+}
+
+/// Reports that writes are blocked because too few chunk servers are available.
+pub(super) fn add_writes(report: &Report, findings: &mut Vec<Finding>) {
+    let Some(availability) = &report.availability else { return };
+    if availability.partitions == 0 {
+        let text = "the cluster has no storage for blocks yet: files of more than 4 KiB cannot be written.";
+        let action = first_table_advice(report);
+        findings.push(Finding::new("no-chunk-servers", Severity::Affected, Vec::new(), text, action));
+    } else if availability.unwritable_partitions > 0 {
+        let share = (availability.unwritable_partitions * 100).div_ceil(availability.partitions);
+        let text = format!("writes wait: for {share}% of the data, too few of the servers that store it are up.");
+        let is_any_down = report.nodes.iter().any(|node| node.role == "chunk" && node.is_down());
+        let action = match is_any_down {
+            true => format!("start the chunk servers that are down; {}", advice::takeover(report)),
+            false => "all chunk servers are up, but some of their disks do not work: see below".to_owned(),
+        };
+        findings.push(Finding::new("writes-wait", Severity::Affected, Vec::new(), text, action));
+    }
+}
+
+/// Describes what a cluster without a partition table needs. The first table needs as many disks as a write quorum.
+fn first_table_advice(report: &Report) -> String {
+    let (down, up): (Vec<_>, Vec<_>) =
+        report.nodes.iter().filter(|node| node.role == "chunk").partition(|node| node.is_down());
+    let disks = up.iter().flat_map(|node| &node.disks).filter(|disk| disk.failure.is_none()).count();
+    let replicas = report.replicas.unwrap_or(1);
+    let quorum = usize::from(replicas) / 2 + 1;
+    if disks >= quorum {
+        return "no action is needed: enough chunk servers have joined, and \
+                data can be written in a few seconds"
+            .to_owned();
+    }
+    let (join, down): (_, Vec<String>) = (advice::join(report), down.iter().map(|node| node.name.clone()).collect());
+    match (up.len() as u64, down.is_empty()) {
+        (0, true) => format!("start the chunk servers and check their logs, or {join}"),
+        (_, false) => format!("start {}, or {join}", some_of(&down)),
+        (servers, true) => format!(
+            "{join}. The cluster has {}; it needs {quorum} to accept data, and {replicas} for full replication",
+            counted(servers, "chunk server")
+        ),
+    }
+}
+
+/// Reports full disks.
+pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
+    let full = advice::full_disks(report);
+    let is_reserve_full = report.write_reserve.is_some_and(|reserve| reserve.full || reserve.full_mounts > 0);
+    let servers = report.nodes.iter().filter(|node| node.full_disks().next().is_some());
+    let subjects: Vec<String> = servers.map(|node| node.name.clone()).collect();
+    // A write succeeds only if fewer than half of the owners of its block are full.
+    let lacks_quorum = report.replicas.is_some_and(|replicas| subjects.len() * 2 >= usize::from(replicas));
+    if !full.is_empty() && (is_reserve_full || lacks_quorum) {
+        let text = format!("{}: writes are slow and may fail with ENOSPC.", are_full(&full));
+        findings.push(Finding::new("disks-full", Severity::Affected, subjects, text, make_room(report)));
+        return;
+    }
+    let Some(reserve) = report.write_reserve.filter(|reserve| reserve.full || reserve.full_mounts > 0) else { return };
+    if reserve.full_mounts == 0 && report.availability.as_ref().is_some_and(|known| known.unwritable_partitions > 0) {
+        // Disks that send no reports count as full, but their outage has already been reported.
+        return;
+    }
+    let text = format!(
+        "the disks are full, or too few of them report to the leader ({} clients are affected): writes are slow and \
+         may fail with ENOSPC.",
+        reserve.full_mounts
+    );
+    findings.push(Finding::new("disks-full", Severity::Affected, Vec::new(), text, make_room(report)));
+}
+
+fn are_full(disks: &[String]) -> String {
+    format!("{} {} full", some_of(disks), if disks.len() == 1 { "is" } else { "are" })
+}
+
+/// Describes how to free up space. Lowering a server's weight helps only if enough other servers have free space for
+/// all replicas.
+fn make_room(report: &Report) -> String {
+    let up = report.nodes.iter().filter(|node| node.role == "chunk" && !node.is_down());
+    let (full, others): (Vec<_>, Vec<_>) = up.partition(|node| node.full_disks().next().is_some());
+    let weight = match full.first() {
+        Some(node) if report.replicas.is_some_and(|replicas| others.len() >= usize::from(replicas)) => {
+            let percent = (node.weight_percent.unwrap_or(FULL_WEIGHT) / 2).max(1);
+            format!("; {} moves data to other servers", report.command(&format!("node weight {} {percent}", node.name)))
+        }
+        _ => String::new(),
+    };
+    format!(
+        "delete files, or add disks or chunk servers{weight}; the space of deleted files is reclaimed after a few \
+         seconds (docs/operations.md, \"Full disks\")"
+    )
+}
+
+/// Reports disks that are nearly full.
+pub(super) fn add_room(report: &Report, findings: &mut Vec<Finding>) {
+    if report.write_reserve.is_some_and(|reserve| reserve.full) && findings.iter().any(|found| found.id == "disks-full")
+    {
+        return;
+    }
+    let mut low = Vec::new();
+    for node in &report.nodes {
+        let is_low = |free: u64, capacity: u64| free < capacity / 100 * LEAST_FREE_PERCENT;
+        let disks = node.disks.iter().filter(|disk| disk.failure.is_none());
+        let disks = disks.filter(|disk| disk.full || is_low(disk.free_bytes, disk.capacity_bytes));
+        low.extend(disks.map(|disk| (node.name.clone(), disk.disk, disk.free_bytes)));
+    }
+    if low.is_empty() {
+        return;
+    }
+    let named: Vec<String> =
+        low.iter().map(|(server, disk, free)| format!("disk {disk} of {server} ({} free)", bytes(*free))).collect();
+    let mut subjects: Vec<String> = low.into_iter().map(|(server, ..)| server).collect();
+    subjects.dedup();
+    let mut text = format!("less than {LEAST_FREE_PERCENT}% is free on {}.", some_of(&named));
+    let full = advice::full_disks(report);
+    if !full.is_empty() {
+        text = format!("{}, so new blocks may lack a replica; {text}", are_full(&full));
+    }
+    let action = make_room(report);
+    findings.push(Finding::new("disks-nearly-full", Severity::Degraded, subjects, text, action));
+}
+
+/// Adds informational notices.
+pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
+    if let Some(moving) = report.moving_partitions.filter(|moving| *moving > 0) {
+        let text = format!("{moving} partitions are moving to other disks.");
+        let awaited = report.repair.as_ref().map(|repair| repair.awaited()).unwrap_or_default();
+        let action = match awaited.is_empty() {
+            true => "no action is needed; run `cairnctl node may-stop` before you stop a server".to_owned(),
+            false => format!("some of them may wait for {}; {}", some_of(&awaited), advice::takeover(report)),
+        };
+        findings.push(Finding::new("moving", Severity::Notice, Vec::new(), text, action));
+    }
+    if report.copies.as_ref().is_some_and(|copies| copies.converting) {
+        let text = "some files do not have their directory's replication factor yet.";
+        let action = "no action is needed; `cairnctl replicas list` shows the progress and what the conversion is \
+                      waiting for";
+        findings.push(Finding::new("converting", Severity::Notice, Vec::new(), text, action));
+    }
+    for node in &report.nodes {
+        let Some(drain) = &node.drain else { continue };
+        let name = &node.name;
+        let (id, text, action) = match (drain.state, &drain.waits_for) {
+            ("drained", _) => {
+                let action = format!(
+                    "`cairnctl node remove {name}` removes it from the cluster, and `undrain` lets it store data again"
+                );
+                ("drained", format!("{name} is drained: all of its data is on other servers."), action)
+            }
+            (_, None) => {
+                let text = format!("{name} is being drained: {}% of its data has moved.", drain.moved_percent);
+                (
+                    "draining",
+                    text,
+                    format!("no action is needed; `cairnctl node drain --wait {name}` shows how long it takes"),
+                )
+            }
+            (_, Some(reason)) => (
+                "drain-waits",
+                format!("{name} is being drained, but no data is moving at the moment."),
+                reason.clone(),
+            ),
+        };
+        findings.push(Finding::new(id, Severity::Notice, vec![name.clone()], text, action));
+    }
+    let newest = report.nodes.iter().filter(|node| node.role == "metadata");
+    let newest = newest.map(|node| node.program.as_ref().and_then(|program| program.feature_level)).min().flatten();
+    if let (Some(level), Some(newest)) = (report.feature_level, newest)
+        && level < newest
+    {
+        let text = format!("the cluster's feature level is {level}, but all metadata servers support level {newest}.");
+        let action = "run `cairnctl feature-level --raise` once you are sure that you will not downgrade";
+        findings.push(Finding::new("feature-level", Severity::Notice, Vec::new(), text, action));
+    }
+    let different = report.programs.different();
+    if !different.is_empty() {
+        let text = format!("the servers and clients run different versions: {}.", different.join("; "));
+        let action = "finish the upgrade (docs/operations.md, \"Upgrade\")";
+        findings.push(Finding::new("versions-differ", Severity::Notice, Vec::new(), text, action));
+    }
+}

@@ -1,0 +1,538 @@
+//! The state of a cluster as `cairnctl` shows it, as text or as JSON. The data comes from the leader and, for a local
+//! cluster, from its processes. The JSON field names are a stable interface (`docs/configuration.md`): fields may be
+//! added but never renamed.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use cairn_proto::limits::MAX_BLOCK_BYTES;
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::admin::{ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus};
+use cairn_proto::protocol::availability::Availability;
+use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
+use cairn_proto::protocol::write_reserve::ReserveStatus;
+use serde::Serialize;
+
+use crate::cluster_report::certificates::{AccessView, CertificateView};
+use crate::cluster_report::copies::CopiesView;
+use crate::cluster_report::details::Details;
+use crate::cluster_report::drains::DrainView;
+use crate::cluster_report::programs::{ProgramView, Programs};
+use crate::cluster_report::repair::RepairView;
+use crate::cluster_report::slow_disks::SlowDiskView;
+use crate::cluster_report::space::SpaceView;
+use crate::cluster_report::text::bytes;
+
+/// The state of a cluster. An unknown value is shown as null in JSON and as "?" in text.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Report {
+    /// The cluster's UUID.
+    pub cluster: Option<String>,
+    /// Name of the leading metadata server.
+    pub leader: Option<String>,
+    /// Raft term.
+    pub term: Option<u64>,
+    /// Last Raft entry applied by the leader.
+    pub applied_index: Option<u64>,
+    /// Feature level in force.
+    pub feature_level: Option<u32>,
+    /// Epoch of the partition table.
+    pub table_epoch: Option<u64>,
+    /// The number of partitions that are moving to other owners.
+    pub moving_partitions: Option<u64>,
+    /// The replication factor of the default pool.
+    pub replicas: Option<u8>,
+    /// The number of blocks with a missing or damaged replica.
+    pub under_replicated: Option<u64>,
+    /// The replica counts of blocks, or null if the leader is too old to report them.
+    pub copies: Option<CopiesView>,
+    /// The state of repair, or null if the leader is too old to report it.
+    pub repair: Option<RepairView>,
+    /// Whether files can be written, or null if the leader is too old to report it.
+    pub availability: Option<AvailabilityView>,
+    /// The expiry dates of certificates, or null if the leader is too old to report them.
+    pub certificates: Option<Vec<CertificateView>>,
+    /// The revoked servers and whether keys need a record, or null if the leader is too old to report this.
+    pub access: Option<AccessView>,
+    /// The space that is reserved for writes which clients acknowledge before committing them.
+    pub write_reserve: Option<ReserveView>,
+    /// The disk space that blocks use, or null if the leader is too old to report it.
+    pub space: Option<SpaceView>,
+    /// The disks that are much slower than the others, or null if the leader is too old to report them.
+    pub slow_disks: Option<Vec<SlowDiskView>>,
+    /// All servers.
+    pub nodes: Vec<NodeReport>,
+    /// Mounts of a local cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mounts: Option<Vec<MountReport>>,
+    /// Sessions that the leader knows.
+    pub sessions: Vec<SessionReport>,
+    /// The software versions of servers and clients.
+    #[serde(skip)]
+    pub programs: Programs,
+    /// The option that selects this cluster in a suggested command, such as `--data DIR`. It may be empty.
+    #[serde(skip)]
+    pub target: String,
+    /// The reason why the leader's information is missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+/// Whether files can be written.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct AvailabilityView {
+    /// The number of partitions. Zero means that the cluster has no partition table yet.
+    pub partitions: u64,
+    /// The number of partitions whose writes are blocked because too few of their disks are available.
+    pub unwritable_partitions: u64,
+    /// The IDs of the chunk servers that own partitions.
+    pub owners: Vec<u32>,
+}
+
+/// The write reserve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct ReserveView {
+    /// The total that all clients together may reserve, or null until all disks have reported to the leader.
+    pub budget_bytes: Option<u64>,
+    /// The total that clients have reserved, including space that a client may still believe it has.
+    pub granted_bytes: u64,
+    /// Whether so much of the storage is full that clients no longer buffer writes, and writes may fail with ENOSPC.
+    pub full: bool,
+    /// The number of clients that have encountered full disks.
+    pub full_mounts: u32,
+}
+
+/// A server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct NodeReport {
+    /// Its name.
+    pub name: String,
+    /// "metadata" or "chunk".
+    pub role: &'static str,
+    /// "up", "down", "degraded", "learner" or "starting".
+    pub state: &'static str,
+    /// The server's ID in the cluster.
+    pub node: Option<u64>,
+    /// The address that the server listens on.
+    pub address: SocketAddr,
+    /// The process ID, if the server is part of a local cluster.
+    pub pid: Option<u32>,
+    /// The number of Raft log entries by which a metadata server lags.
+    pub lag_entries: Option<u64>,
+    /// How far its clock is ahead of the leader's.
+    pub clock_skew_ms: Option<i64>,
+    /// The server's software version, or null if it has not reported one.
+    pub program: Option<ProgramView>,
+    /// The free space in a metadata server's data directory, in bytes.
+    pub data_free_bytes: Option<u64>,
+    /// The size of the file system that contains the data directory, in bytes.
+    pub data_capacity_bytes: Option<u64>,
+    /// A chunk server's failure domain.
+    pub failure_domain: Option<String>,
+    /// Time since a chunk server's last report.
+    pub silent_ms: Option<u64>,
+    /// The percentage of a chunk server's capacity that is used to calculate its share of the data.
+    pub weight_percent: Option<u32>,
+    /// The progress of the drain, if the chunk server is draining or drained.
+    pub drain: Option<DrainView>,
+    /// A chunk server's disks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<DiskView>,
+}
+
+/// A disk of a chunk server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct DiskView {
+    /// The disk's ID in the cluster.
+    pub disk: u32,
+    /// Its capacity.
+    pub capacity_bytes: u64,
+    /// The free space, in bytes.
+    pub free_bytes: u64,
+    /// Whether the disk works but has too little free space for a block of the maximum size.
+    pub full: bool,
+    /// The number of blocks on the disk.
+    pub blocks: u64,
+    /// The number of damaged blocks that are not repaired yet.
+    pub damaged_blocks: u64,
+    /// A description of the failure, if the disk has failed.
+    pub failure: Option<String>,
+    /// The progress of the drain, if the disk is draining or drained.
+    pub drain: Option<DrainView>,
+}
+
+/// A mount of a local cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct MountReport {
+    /// Its name.
+    pub name: String,
+    /// Its mount point.
+    pub path: PathBuf,
+    /// One of "up", "starting", "dead" (the process was killed and left its mount behind) or "down".
+    pub state: &'static str,
+    /// The process ID of the client.
+    pub pid: Option<u32>,
+}
+
+/// A session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct SessionReport {
+    /// The session ID.
+    pub session: u64,
+    /// Host and mount point.
+    pub client: String,
+    /// The time since the leader last heard from the client.
+    pub silent_ms: Option<u64>,
+    /// The number of files that the session has open.
+    pub open_files: u64,
+    /// The client's software version, or null if it has not reported one.
+    pub program: Option<ProgramView>,
+}
+
+impl Report {
+    /// Builds a report from the leader's responses.
+    pub fn of(status: &ClusterStatus, details: &Details) -> Self {
+        let mut nodes: Vec<_> = status.metadata.iter().map(NodeReport::metadata).collect();
+        nodes.extend(status.chunk.iter().map(NodeReport::chunk));
+        nodes.sort_by(|a, b| (b.role, &a.name, a.node).cmp(&(a.role, &b.name, b.node)));
+        let mut sessions: Vec<_> = status.sessions.iter().map(SessionReport::of).collect();
+        for member in details.members.iter().flatten() {
+            let program = member.program.as_ref().map(ProgramView::of);
+            if let Some(session) = member.session {
+                sessions
+                    .iter_mut()
+                    .filter(|known| known.session == session.0)
+                    .for_each(|known| known.program = program.clone());
+            }
+            let is_it = |node: &&mut NodeReport| node.role == member.role.as_str() && node.name == member.name;
+            for node in nodes.iter_mut().filter(is_it) {
+                node.program = program.clone();
+                (node.data_free_bytes, node.data_capacity_bytes) =
+                    member.room.map(|room| (room.free_bytes, room.capacity_bytes)).unzip();
+            }
+        }
+        for weight in details.weights.iter().flatten() {
+            let is_it = |node: &&mut NodeReport| node.role == "chunk" && Some(&node.name) == weight.server.as_ref();
+            nodes.iter_mut().filter(is_it).for_each(|node| node.weigh(weight));
+        }
+        let leader = status.metadata.iter().find(|server| server.member.node == status.leader);
+        let repairable = match &details.redundancy {
+            Some(redundancy) => redundancy.blocks_by_copies.iter().skip(1).sum(),
+            None => status.under_replicated_blocks,
+        };
+        Self {
+            cluster: Some(status.cluster.to_string()),
+            leader: leader.map(|server| server.member.name.clone()),
+            term: Some(status.term),
+            applied_index: Some(status.applied_index),
+            feature_level: Some(status.feature_level),
+            table_epoch: Some(status.table.0),
+            moving_partitions: Some(status.moving_partitions),
+            replicas: Some(status.replicas),
+            under_replicated: Some(status.under_replicated_blocks),
+            copies: details.redundancy.as_ref().map(CopiesView::of),
+            repair: details.repair.as_ref().map(|outlook| RepairView::of(outlook, repairable)),
+            availability: details.availability.as_ref().map(AvailabilityView::of),
+            certificates: details.certificates.as_ref().map(|known| known.iter().map(CertificateView::of).collect()),
+            access: details.access.as_ref().map(AccessView::of),
+            write_reserve: Some(ReserveView::of(status.write_reserve)),
+            space: details.space.map(SpaceView::of),
+            slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),
+            nodes,
+            mounts: None,
+            sessions,
+            programs: Programs::of(details.members.as_deref().unwrap_or_default()),
+            target: String::new(),
+            problem: None,
+        }
+    }
+
+    /// Builds a report for a cluster without a leader, from the local status of each metadata server.
+    pub fn without_leader(
+        servers: impl IntoIterator<Item = (SocketAddr, Option<LocalStatus>)>,
+        problem: String,
+    ) -> Self {
+        let nodes = servers.into_iter().map(|(address, local)| match local {
+            Some(LocalStatus { member, .. }) => NodeReport {
+                state: NodeState::Up.as_str(),
+                ..NodeReport::unknown(member.name, "metadata", Some(member.node.0), address)
+            },
+            None => NodeReport::unknown(address.to_string(), "metadata", None, address),
+        });
+        Self { nodes: nodes.collect(), problem: Some(problem), ..Self::default() }
+    }
+
+    /// Returns a `cairnctl` command for this cluster, in backticks.
+    pub(super) fn command(&self, arguments: &str) -> String {
+        let space = if self.target.is_empty() { "" } else { " " };
+        format!("`cairnctl {arguments}{space}{}`", self.target)
+    }
+
+    /// Formats only the servers, for `cairnctl node list`.
+    pub fn node_list(&self) -> String {
+        let mut out = String::new();
+        // Writing into a String does not fail.
+        let _ = self.write_nodes(&mut out);
+        out
+    }
+
+    fn write_nodes(&self, f: &mut dyn fmt::Write) -> fmt::Result {
+        let width = self.nodes.iter().map(|node| node.name.len()).max().unwrap_or(0);
+        for node in &self.nodes {
+            write!(f, "  {:width$}  {:8}  {:8}  {}", node.name, node.role, node.state, node.address)?;
+            if let Some(pid) = node.pid {
+                write!(f, "  pid {pid}")?;
+            }
+            if let Some(lag) = node.lag_entries {
+                write!(f, "  {lag} entries behind")?;
+            }
+            if let Some(skew) = node.clock_skew_ms {
+                write!(f, "  clock {skew:+} ms")?;
+            }
+            if !node.disks.is_empty() {
+                let sum = |of: fn(&DiskView) -> u64| node.disks.iter().map(of).sum::<u64>();
+                let (free, capacity) = (sum(|d| d.free_bytes), sum(|d| d.capacity_bytes));
+                write!(f, "  {} of {} free, {} blocks", bytes(free), bytes(capacity), sum(|d| d.blocks))?;
+                match sum(|d| d.damaged_blocks) {
+                    0 => {}
+                    damaged => write!(f, ", {damaged} damaged")?,
+                }
+                if node.is_down() {
+                    write!(f, " at its last report")?;
+                }
+            }
+            if let Some(drain) = &node.drain {
+                write!(f, "  {drain}")?;
+            } else if let Some(percent) = node.weight_percent.filter(|percent| *percent < FULL_WEIGHT) {
+                write!(f, "  weight {percent}%")?;
+            }
+            writeln!(f)?;
+            for (disk, failure) in node.disks.iter().filter_map(|d| Some((d.disk, d.failure.as_ref()?))) {
+                writeln!(f, "  {:width$}  disk {disk} failed: {}", "", Printable(failure))?;
+            }
+            for disk in node.full_disks() {
+                writeln!(f, "  {:width$}  disk {} is full", "", disk.disk)?;
+            }
+            for (disk, drain) in node.disks.iter().filter_map(|d| Some((d.disk, d.drain.as_ref()?))) {
+                writeln!(f, "  {:width$}  disk {disk}: {drain}", "")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "?".to_owned());
+        let number = |value: Option<u64>| value.map_or_else(|| "?".to_owned(), |value| value.to_string());
+        writeln!(f, "cluster   {}", text(&self.cluster))?;
+        let leader = self.leader.clone().unwrap_or_else(|| "none".to_owned());
+        writeln!(
+            f,
+            "leader    {leader}, term {}, entry {}, feature level {}",
+            number(self.term),
+            number(self.applied_index),
+            number(self.feature_level.map(u64::from))
+        )?;
+        writeln!(
+            f,
+            "data      {} replicas, {} blocks under-replicated, table {}, {} partitions moving",
+            number(self.replicas.map(u64::from)),
+            number(self.under_replicated),
+            number(self.table_epoch),
+            number(self.moving_partitions)
+        )?;
+        if let Some(copies) = &self.copies {
+            write!(f, "{copies}")?;
+        }
+        if let Some(space) = &self.space {
+            write!(f, "{space}")?;
+        }
+        if let Some(reserve) = &self.write_reserve {
+            reserve.write(f)?;
+        }
+        write!(f, "{}", self.programs)?;
+        writeln!(f, "servers")?;
+        self.write_nodes(f)?;
+        if let Some(mounts) = &self.mounts {
+            writeln!(f, "mounts{}", if mounts.is_empty() { "    none" } else { "" })?;
+            for mount in mounts {
+                let pid = mount.pid.map_or_else(String::new, |pid| format!("  pid {pid}"));
+                writeln!(f, "  {}  {:8}  {}{pid}", mount.name, mount.state, Printable(&mount.path.to_string_lossy()))?;
+            }
+        }
+        writeln!(f, "sessions{}", if self.sessions.is_empty() { "  none" } else { "" })?;
+        for session in &self.sessions {
+            write!(f, "  {}  {}, {} files open", session.session, Printable(&session.client), session.open_files)?;
+            match session.silent_ms {
+                Some(silent) => writeln!(f, ", last contact {:.1}s ago", silent as f64 / 1000.0)?,
+                None => writeln!(f, ", no contact since the leader changed")?,
+            }
+        }
+        match &self.problem {
+            Some(problem) => writeln!(f, "problem   {}", Printable(problem)),
+            None => Ok(()),
+        }
+    }
+}
+
+impl ReserveView {
+    fn of(status: ReserveStatus) -> Self {
+        let ReserveStatus { budget_bytes, granted_bytes, full, full_mounts } = status;
+        Self { budget_bytes, granted_bytes, full, full_mounts }
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let budget = self.budget_bytes.map_or_else(|| "?".to_owned(), bytes);
+        writeln!(f, "reserve   {} of {budget} reserved by clients", bytes(self.granted_bytes))
+    }
+}
+
+impl AvailabilityView {
+    fn of(availability: &Availability) -> Self {
+        let Availability { partitions, unwritable_partitions, ref owners, .. } = *availability;
+        Self { partitions, unwritable_partitions, owners: owners.iter().map(|owner| owner.0).collect() }
+    }
+}
+
+impl NodeReport {
+    /// Creates the entry for a server whose state is unknown. The server is shown as down.
+    pub fn unknown(name: String, role: &'static str, node: Option<u64>, address: SocketAddr) -> Self {
+        Self {
+            name,
+            role,
+            state: NodeState::Down.as_str(),
+            node,
+            address,
+            pid: None,
+            lag_entries: None,
+            clock_skew_ms: None,
+            program: None,
+            data_free_bytes: None,
+            data_capacity_bytes: None,
+            failure_domain: None,
+            silent_ms: None,
+            weight_percent: None,
+            drain: None,
+            disks: Vec::new(),
+        }
+    }
+
+    /// Returns whether the leader has no contact with the server.
+    pub(super) fn is_down(&self) -> bool {
+        matches!(self.state, "down" | "lost" | "starting")
+    }
+
+    /// Returns the server's full disks. If the server is down, its last report is ignored.
+    pub(super) fn full_disks(&self) -> impl Iterator<Item = &DiskView> {
+        self.disks.iter().filter(|disk| disk.full && !self.is_down())
+    }
+
+    /// Applies the reported weight of the server or of one of its disks.
+    fn weigh(&mut self, weight: &WeightStatus) {
+        match &weight.of {
+            Weighed::Server(_) => (self.weight_percent, self.drain) = (Some(weight.percent), DrainView::of(weight)),
+            Weighed::Disk(number) => {
+                let disks = self.disks.iter_mut().filter(|disk| disk.disk == number.0);
+                disks.for_each(|disk| disk.drain = DrainView::of(weight));
+            }
+        }
+    }
+
+    fn metadata(status: &MetadataStatus) -> Self {
+        let member = &status.member;
+        Self {
+            state: status.state.as_str(),
+            lag_entries: status.lag_entries,
+            clock_skew_ms: status.clock_skew_ms,
+            ..Self::unknown(member.name.clone(), "metadata", Some(member.node.0), member.address)
+        }
+    }
+
+    fn chunk(status: &ChunkStatus) -> Self {
+        let disks = status.disks.iter().map(|disk| DiskView {
+            disk: disk.disk.0,
+            capacity_bytes: disk.capacity_bytes,
+            free_bytes: disk.free_bytes,
+            full: disk.failure.is_none() && disk.free_bytes < MAX_BLOCK_BYTES as u64,
+            blocks: disk.blocks,
+            damaged_blocks: disk.damaged_blocks,
+            failure: disk.failure.clone(),
+            drain: None,
+        });
+        Self {
+            state: status.state.as_str(),
+            failure_domain: Some(status.failure_domain.clone()),
+            weight_percent: Some(FULL_WEIGHT),
+            silent_ms: status.silent_ms,
+            disks: disks.collect(),
+            ..Self::unknown(status.name.clone(), "chunk", Some(u64::from(status.node.0)), status.address)
+        }
+    }
+}
+
+impl SessionReport {
+    fn of(status: &SessionStatus) -> Self {
+        Self {
+            session: status.session.0,
+            client: status.client.clone(),
+            silent_ms: status.silent_ms,
+            open_files: status.open_files,
+            program: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster_report::text::json_text;
+    use cairn_proto::ids::{ChunkNodeId, DiskId};
+    use cairn_proto::protocol::chunk_control::DiskReport;
+
+    #[test]
+    fn a_disk_is_full_when_the_largest_block_does_not_fit() {
+        let is_full = |free_bytes, failure: Option<&str>| {
+            let disk = DiskReport {
+                disk: DiskId(1),
+                capacity_bytes: 1 << 30,
+                free_bytes,
+                reserve_bytes: 0,
+                room_bytes: free_bytes,
+                file_system: 0,
+                blocks: 0,
+                damaged_blocks: 0,
+                failure: failure.map(str::to_owned),
+            };
+            let status = ChunkStatus {
+                node: ChunkNodeId(1),
+                name: "chunk1".to_owned(),
+                address: SocketAddr::from(([127, 0, 0, 1], 7101)),
+                failure_domain: String::new(),
+                state: NodeState::Up,
+                silent_ms: None,
+                disks: vec![disk],
+            };
+            NodeReport::chunk(&status).disks[0].full
+        };
+        let largest = MAX_BLOCK_BYTES as u64;
+        assert_eq!([is_full(largest - 1, None), is_full(largest, None), is_full(0, Some("EIO"))], [true, false, false]);
+    }
+
+    #[test]
+    fn a_dead_cluster_has_a_null_leader_in_json() {
+        let address = SocketAddr::from(([127, 0, 0, 1], 7001));
+        let report = Report {
+            nodes: vec![NodeReport::unknown("meta1".to_owned(), "metadata", Some(1), address)],
+            mounts: Some(Vec::new()),
+            ..Report::default()
+        };
+        let json: serde_json::Value = serde_json::from_str(&json_text(&report)).unwrap();
+        assert!(json["leader"].is_null() && json["under_replicated"].is_null());
+        assert_eq!(json["nodes"][0]["state"], "down");
+        assert_eq!(json["nodes"][0]["address"], "127.0.0.1:7001");
+        assert!(json["mounts"].as_array().unwrap().is_empty());
+        assert!(report.to_string().contains("leader    none"));
+    }
+}

@@ -1,0 +1,62 @@
+//! Formatting functions for the report.
+
+use serde::Serialize;
+
+use cairn_proto::printable::PrintableJson;
+
+/// The maximum number of servers, disks or clients that one sentence lists by name.
+const NAMED: usize = 5;
+
+/// Formats a size with a binary unit, such as "1.5 KiB".
+pub fn bytes(count: u64) -> String {
+    let mut value = count as f64;
+    for unit in ["B", "KiB", "MiB", "GiB", "TiB"] {
+        if value < 1024.0 {
+            return format!("{value:.*} {unit}", usize::from(unit != "B"));
+        }
+        value /= 1024.0;
+    }
+    format!("{value:.1} PiB")
+}
+
+/// Formats a count with its noun, such as "1 block" or "2 blocks".
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Formats a waiting time. Times of two minutes or more are rounded to minutes.
+pub(super) fn duration(seconds: u64) -> String {
+    if seconds < 120 { counted(seconds, "second") } else { counted(seconds.saturating_add(30) / 60, "minute") }
+}
+
+/// Lists the first few names, followed by the number of names that were omitted.
+pub fn some_of(names: &[String]) -> String {
+    let shown = names.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
+    match names.len().saturating_sub(NAMED) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
+
+/// Formats a value as indented JSON. Encoding does not fail, because all keys are strings and all values are plain
+/// data.
+pub fn json_text(value: &impl Serialize) -> String {
+    let json = serde_json::to_string_pretty(value).unwrap_or_else(|error| format!("{{\"problem\": \"{error}\"}}"));
+    PrintableJson(&json).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_times_are_readable() {
+        let expected = ["1 second", "119 seconds", "2 minutes", "8 minutes", "9 minutes"];
+        assert_eq!([1, 119, 120, 509, 510].map(duration), expected);
+    }
+
+    #[test]
+    fn sizes_are_readable() {
+        assert_eq!([bytes(0), bytes(1023), bytes(1536), bytes(5 << 40)], ["0 B", "1023 B", "1.5 KiB", "5.0 TiB"]);
+    }
+}

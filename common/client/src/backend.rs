@@ -1,0 +1,279 @@
+//! The interface between the file system and the cluster. One trait hides the metadata group and the chunk servers, so
+//! that tests can drop responses and reject blocks. This module contains no POSIX semantics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cluster::{
+    Answer, Changed, ChunkClient, ClientError, LeaseClock, MetadataClient, Placed, PutRoom, PutTerms, Reclaimed,
+    SenderMemory, TableSource, VerifiedRange, WriteGrant,
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use cairn_net::transport::Transport;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, PoolId, RequestId, SessionId};
+use cairn_proto::protocol::locks::{LockRequest, LockWait};
+use cairn_proto::protocol::metadata::{Mutation, Query};
+use futures::future::BoxFuture;
+
+/// The client's view of a cluster. Every call has a timeout, except for the future that [`Backend::submit`] returns.
+#[async_trait]
+pub trait Backend: Send + Sync + 'static {
+    /// Performs a linearizable read. If `lease` is set, it also requests shared leases on the inodes in the response.
+    async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError>;
+    /// Submits a mutation and waits for a definite outcome, however long that takes. The mutation continues if the
+    /// future is dropped. `memory` describes what this client has cached about the affected inodes.
+    fn submit(
+        &self,
+        request: RequestId,
+        mutation: Mutation,
+        memory: Arc<dyn SenderMemory>,
+    ) -> BoxFuture<'static, Result<Changed, ClientError>>;
+    /// Requests shared leases on open files.
+    async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError>;
+    /// Returns shared leases of an epoch to the leader. After an error, the leader may still take them back.
+    async fn return_leases(
+        &self,
+        request: RequestId,
+        generation: LeaseGeneration,
+        inodes: Vec<InodeId>,
+    ) -> Result<(), ClientError>;
+    /// Returns the clock that tracks how long the leases remain valid.
+    fn leases(&self) -> Arc<LeaseClock>;
+    /// Returns the space reservation, which limits how much data may be acknowledged to applications before it is
+    /// committed.
+    fn write_grant(&self) -> Arc<WriteGrant>;
+    /// Notifies the leader that the client has dropped everything from earlier lease epochs and has reclaimed the
+    /// leases on its open files.
+    fn check_in(&self, generation: LeaseGeneration);
+    /// Makes a block durable on a write quorum; see [`ChunkClient::put`].
+    async fn put(
+        &self,
+        request: RequestId,
+        block: BlockId,
+        bytes: Bytes,
+        terms: PutTerms,
+        room: PutRoom,
+    ) -> Result<Placed, ClientError>;
+    /// Returns whether the cluster has pools other than the default pool.
+    fn has_folder_pools(&self) -> bool {
+        false
+    }
+
+    /// Returns the pool for new blocks of a file; see [`MetadataClient::pool_of`].
+    async fn pool_of(&self, _request: RequestId, _inodes: Vec<InodeId>) -> PoolId {
+        PoolId::DEFAULT
+    }
+
+    /// Makes a block durable in a directory's pool if that is possible without a long wait; see
+    /// [`ChunkClient::try_put`].
+    async fn try_put(
+        &self,
+        _request: RequestId,
+        _block: BlockId,
+        _bytes: Bytes,
+        _at_least: Generation,
+    ) -> Option<Placed> {
+        None
+    }
+
+    /// Reports blocks that were uploaded but will never be committed.
+    async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError>;
+    /// Returns verified bytes that cover a range of a block.
+    async fn get(
+        &self,
+        request: RequestId,
+        block: BlockId,
+        block_bytes: u32,
+        offset: u32,
+        length: u32,
+    ) -> Result<VerifiedRange, ClientError>;
+    /// Fills `target` from an offset in a block if the block is on this machine and can be read without waiting.
+    fn read_local_now(&self, _block: &BlockId, _offset: u32, _target: &mut [u8]) -> bool {
+        false
+    }
+    /// Like [`Self::read_local_now`], but waits for the disk. Returns false if the block must be fetched from a chunk
+    /// server.
+    async fn read_local(&self, _block: BlockId, _block_bytes: u32, _offset: u32, _target: &mut [u8]) -> bool {
+        false
+    }
+    /// Starts loading a whole block into memory if the block is on this machine. Returns false if it is not.
+    fn expect_local(&self, _block: BlockId, _block_bytes: u32) -> bool {
+        false
+    }
+    /// Acknowledges a recall. `open` means that an application has the file open without a registration.
+    async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError>;
+    /// Ends the session.
+    async fn close(&self, bound: Duration) -> Result<(), ClientError>;
+    /// Waits at most `wait` until no other lock conflicts with `lock`. To continue waiting, the caller repeats the call
+    /// with the same ticket.
+    async fn await_lock(
+        &self,
+        request: RequestId,
+        ticket: u64,
+        lock: LockRequest,
+        wait: Duration,
+    ) -> Result<LockWait, ClientError>;
+    /// Cancels a wait that [`Self::await_lock`] started.
+    async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError>;
+    /// Returns the transport that carries file data, if it can report whether a transfer is making progress.
+    fn transport(&self) -> Option<Arc<dyn Transport>> {
+        None
+    }
+    /// Notifies the leader that this client is still uploading file data that another client is waiting for.
+    async fn still_sending(&self) -> Result<(), ClientError> {
+        Ok(())
+    }
+    /// Returns the ID of the session.
+    fn session(&self) -> SessionId;
+    /// Returns whether the cluster has ended the session, after which nothing can be written.
+    fn is_fenced(&self) -> bool;
+}
+
+/// The backend for a real cluster.
+pub struct Cluster {
+    metadata: MetadataClient,
+    chunks: ChunkClient,
+}
+
+impl Cluster {
+    /// Creates a backend that reaches the cluster through these clients.
+    pub fn new(metadata: MetadataClient, chunks: ChunkClient) -> Self {
+        Self { metadata, chunks }
+    }
+}
+
+#[async_trait]
+impl Backend for Cluster {
+    async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
+        self.metadata.query(request, query, lease).await
+    }
+
+    fn submit(
+        &self,
+        request: RequestId,
+        mutation: Mutation,
+        memory: Arc<dyn SenderMemory>,
+    ) -> BoxFuture<'static, Result<Changed, ClientError>> {
+        self.metadata.submit(request, mutation, memory)
+    }
+
+    async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError> {
+        self.metadata.reclaim(request, inodes).await
+    }
+
+    async fn return_leases(
+        &self,
+        request: RequestId,
+        generation: LeaseGeneration,
+        inodes: Vec<InodeId>,
+    ) -> Result<(), ClientError> {
+        self.metadata.return_leases(request, generation, inodes).await
+    }
+
+    fn leases(&self) -> Arc<LeaseClock> {
+        self.metadata.leases().clone()
+    }
+
+    fn write_grant(&self) -> Arc<WriteGrant> {
+        self.metadata.write_grant().clone()
+    }
+
+    fn check_in(&self, generation: LeaseGeneration) {
+        self.metadata.check_in(generation);
+    }
+
+    async fn put(
+        &self,
+        request: RequestId,
+        block: BlockId,
+        bytes: Bytes,
+        terms: PutTerms,
+        room: PutRoom,
+    ) -> Result<Placed, ClientError> {
+        self.chunks.put(request, block, bytes, terms, room).await
+    }
+
+    fn has_folder_pools(&self) -> bool {
+        !self.metadata.table().folder_pools.is_empty()
+    }
+
+    async fn pool_of(&self, request: RequestId, inodes: Vec<InodeId>) -> PoolId {
+        self.metadata.pool_of(request, inodes).await
+    }
+
+    async fn try_put(&self, request: RequestId, block: BlockId, bytes: Bytes, at_least: Generation) -> Option<Placed> {
+        self.chunks.try_put(request, block, bytes, at_least).await
+    }
+
+    async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError> {
+        self.metadata.discard(blocks).await
+    }
+
+    async fn get(
+        &self,
+        request: RequestId,
+        block: BlockId,
+        block_bytes: u32,
+        offset: u32,
+        length: u32,
+    ) -> Result<VerifiedRange, ClientError> {
+        self.chunks.read(request, block, block_bytes, offset, length).await
+    }
+
+    fn read_local_now(&self, block: &BlockId, offset: u32, target: &mut [u8]) -> bool {
+        self.chunks.read_local_now(block, offset, target)
+    }
+
+    async fn read_local(&self, block: BlockId, block_bytes: u32, offset: u32, target: &mut [u8]) -> bool {
+        self.chunks.read_local(block, block_bytes, offset, target).await
+    }
+
+    fn expect_local(&self, block: BlockId, block_bytes: u32) -> bool {
+        self.chunks.expect_local(block, block_bytes)
+    }
+
+    fn transport(&self) -> Option<Arc<dyn Transport>> {
+        Some(self.chunks.transport())
+    }
+
+    async fn still_sending(&self) -> Result<(), ClientError> {
+        self.metadata.still_sending().await
+    }
+
+    async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError> {
+        self.metadata.recall_done(ticket, open).await
+    }
+
+    async fn close(&self, bound: Duration) -> Result<(), ClientError> {
+        self.metadata.close(bound).await
+    }
+
+    async fn await_lock(
+        &self,
+        request: RequestId,
+        ticket: u64,
+        lock: LockRequest,
+        wait: Duration,
+    ) -> Result<LockWait, ClientError> {
+        self.metadata.await_lock(request, ticket, lock, wait).await
+    }
+
+    async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError> {
+        self.metadata.leave_lock_queue(request, ticket).await
+    }
+
+    fn session(&self) -> SessionId {
+        self.metadata.session()
+    }
+
+    fn is_fenced(&self) -> bool {
+        *self.metadata.fenced().borrow()
+    }
+}
+
+/// Returns the error for a response whose type does not match its request.
+pub(crate) fn unexpected(what: &str) -> ClientError {
+    ClientError::Protocol { reason: format!("the metadata server sent an unexpected response to {what}") }
+}

@@ -1,0 +1,278 @@
+//! Uploads a run of bytes as a block. A block is uploaded once. The upload is repeated only after a failure, if the
+//! block's owners have changed, or if its replicas may have been deleted before the commit. Data that was already
+//! acknowledged to an application is charged to the space reservation, so it can be stored even when the disks are
+//! full.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::cluster::{Charge, ClientError, Placed, PutRoom, PutTerms};
+use bytes::Bytes;
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{Generation, PoolId, RequestId, TableEpoch};
+use cairn_proto::limits::CALL_TIMEOUT;
+use cairn_proto::protocol::FsError;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+use super::discards::Discards;
+use super::upload_slots::UploadSlots;
+use crate::backend::Backend;
+
+/// Blocks above this length, in bytes, are hashed on the blocking pool: about 0.1 ms.
+const HASH_INLINE_BYTES: usize = 256 << 10;
+
+/// The interval at which a disconnected client checks whether its session has been renewed.
+const CUT_OFF_TICK: Duration = Duration::from_millis(50);
+
+/// Immutable bytes that are being stored in the cluster.
+#[derive(Debug)]
+pub struct Upload {
+    bytes: Bytes,
+    /// Whether the bytes are sent in the commit itself instead of to chunk servers.
+    inline: bool,
+    /// The reserved space. It is released only when no task can upload these bytes any longer, even if they have been
+    /// overwritten.
+    charge: Charge,
+    state: Mutex<State>,
+    /// Whether a file references the block, or has referenced it.
+    is_committed: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    stored: Arc<OnceCell<Stored>>,
+    /// The conditions for the next upload, which the last rejected commit requires.
+    terms: PutTerms,
+    /// Whether a commit was rejected for a reason that a directory's pool may have caused.
+    needs_default_pool: bool,
+    /// The list to which the block is added if it is never committed.
+    discards: Option<Arc<Discards>>,
+}
+
+#[derive(Debug)]
+struct Stored {
+    block: BlockId,
+    placed: Placed,
+}
+
+impl Upload {
+    /// Creates an upload. If `inline` is set, the bytes are sent in the commit instead of as a block. A non-empty
+    /// `charge` means that they have already been acknowledged to an application.
+    pub fn new(bytes: Bytes, inline: bool, charge: Charge) -> Arc<Self> {
+        Arc::new(Self { bytes, inline, charge, state: Mutex::default(), is_committed: AtomicBool::new(false) })
+    }
+
+    /// Returns the number of bytes charged, which is 0 if the data was not acknowledged to an application.
+    pub fn charged(&self) -> u64 {
+        self.charge.bytes()
+    }
+
+    /// Returns the length in bytes.
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Returns whether the upload is empty. In practice it never is, because a run has at least one byte.
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    /// Returns whether a commit may reference this upload.
+    pub fn is_stored(&self) -> bool {
+        self.inline || self.state.lock().stored.initialized()
+    }
+
+    /// Makes the block durable on a write quorum. Concurrent callers share one upload. If a directory's pool does not
+    /// accept the block promptly, it goes to the default pool, which tolerates the loss of a server and has the write
+    /// reserve. The leader later converts the block to the directory's pool.
+    ///
+    /// # Errors
+    /// For bytes without a charge, `NoSpace` means that nothing was changed. For charged bytes it means that the write
+    /// reserve is exhausted, which only something other than a client can cause.
+    pub async fn store(
+        &self,
+        backend: &dyn Backend,
+        slots: &UploadSlots,
+        discards: &Arc<Discards>,
+        request: RequestId,
+        pool: PoolId,
+    ) -> Result<(), ClientError> {
+        if self.inline {
+            return Ok(());
+        }
+        let (stored, terms, needs_default_pool) = {
+            let mut state = self.state.lock();
+            state.discards.get_or_insert_with(|| discards.clone());
+            (state.stored.clone(), state.terms, state.needs_default_pool)
+        };
+        let put = || async {
+            let _slot = slots.take(self.bytes.len()).await;
+            let hash = hash(self.bytes.clone()).await?;
+            let (mut block, begun, mut placed) = (BlockId { pool, hash }, Instant::now(), None);
+            if pool != PoolId::DEFAULT && !needs_default_pool {
+                placed = backend.try_put(request, block, self.bytes.clone(), terms.at_least).await;
+                if placed.is_none() {
+                    discards.add(block);
+                }
+            }
+            let placed = match placed {
+                Some(placed) => placed,
+                None => {
+                    block.pool = PoolId::DEFAULT;
+                    self.put(backend, request, block, terms).await?
+                }
+            };
+            slots.stored(self.bytes.len(), begun.elapsed());
+            backend.write_grant().set_limit(slots.buffered_bytes_max());
+            Ok(Stored { block, placed })
+        };
+        stored.get_or_try_init(put).await.map(|_| ())
+    }
+
+    async fn put(
+        &self,
+        backend: &dyn Backend,
+        request: RequestId,
+        block: BlockId,
+        terms: PutTerms,
+    ) -> Result<Placed, ClientError> {
+        let put = |room| backend.put(request, block, self.bytes.clone(), terms, room);
+        if self.charged() == 0 {
+            return put(PutRoom::Free).await;
+        }
+        let grant = backend.write_grant();
+        if !grant.is_full() {
+            match put(PutRoom::Free).await {
+                Err(ClientError::NoSpace { reason }) => {
+                    // Stop buffering before any of the reserve is used, so that no further data comes to depend on it.
+                    if grant.mark_full(backend.leases().now()) {
+                        tracing::warn!(%request, reason, "the disks are full; writes are no longer buffered");
+                    }
+                }
+                other => return other,
+            }
+        }
+        until_renewed(backend).await?;
+        put(PutRoom::Reserve).await
+    }
+
+    /// Returns the block's ID and contents, once it is durable.
+    pub fn block(&self) -> Option<(BlockId, Bytes)> {
+        let stored = self.state.lock().stored.clone();
+        stored.get().map(|stored| (stored.block, self.bytes.clone()))
+    }
+
+    /// Records that a commit that references the block has succeeded.
+    pub fn committed(&self) {
+        self.is_committed.store(true, Ordering::Relaxed);
+    }
+
+    /// Records why a commit was rejected, so that [`Self::store`] uploads the block again if necessary.
+    pub fn put_again(&self, refusal: Refusal) {
+        let mut state = self.state.lock();
+        let Some((block, table, generation)) =
+            state.stored.get().map(|stored| (stored.block, stored.placed.table, stored.placed.generation))
+        else {
+            return;
+        };
+        match refusal {
+            Refusal::OtherOwners => (state.terms.newer_than, state.needs_default_pool) = (Some(table), true),
+            Refusal::TooFewReplicas if block.pool != PoolId::DEFAULT => state.needs_default_pool = true,
+            Refusal::TooOld(newest) if generation < newest => state.terms.at_least = newest,
+            // The rejection concerns another block of the commit.
+            Refusal::TooOld(_) | Refusal::TooFewReplicas => return,
+        }
+        if let Some(discards) = &state.discards
+            && state.needs_default_pool
+            && block.pool != PoolId::DEFAULT
+        {
+            discards.add(block);
+        }
+        state.stored = Arc::default();
+    }
+
+    /// Returns the extent that maps `length` bytes, starting at `block_offset` in this upload, to `offset` in the file.
+    /// Also returns the generation of the replicas. Returns `None` while the block is not durable.
+    pub fn extent(&self, offset: u64, block_offset: u32, length: u64) -> Option<(NewExtent, Generation)> {
+        if self.inline {
+            let from = block_offset as usize;
+            return Some(inline_extent(offset, self.bytes.slice(from..from + length as usize)));
+        }
+        let stored = self.state.lock().stored.clone();
+        let stored = stored.get()?;
+        let reference = BlockReference { block: stored.block, block_offset, block_length: self.bytes.len() as u32 };
+        let extent = Extent { offset, length, content: ExtentContent::Block(reference) };
+        let new = NewExtent { extent, missed: stored.placed.missed.clone(), table: stored.placed.table };
+        Some((new, stored.placed.generation))
+    }
+}
+
+/// Returns an extent that contains its bytes inline, in the form that a commit needs.
+pub(crate) fn inline_extent(offset: u64, bytes: Bytes) -> (NewExtent, Generation) {
+    let extent = Extent { offset, length: bytes.len() as u64, content: ExtentContent::Inline(bytes) };
+    (NewExtent { extent, missed: Vec::new(), table: TableEpoch::default() }, Generation::default())
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        let State { stored, discards, .. } = self.state.get_mut();
+        if let (Some(stored), Some(discards), false) = (stored.get(), discards, *self.is_committed.get_mut()) {
+            discards.add(stored.block);
+        }
+    }
+}
+
+/// The reason why a commit of uploaded blocks was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The owners of the blocks have changed.
+    OtherOwners,
+    /// Replicas older than this generation may be deleted.
+    TooOld(Generation),
+    /// The file requires a higher replication factor than the pool of the blocks has.
+    TooFewReplicas,
+}
+
+impl Refusal {
+    /// Returns the rejection that an error represents, if any.
+    pub fn of(error: &ClientError) -> Option<Self> {
+        match error {
+            ClientError::Fs(FsError::PutAgain) => Some(Self::OtherOwners),
+            ClientError::Fs(FsError::PutNewer(newest)) => Some(Self::TooOld(*newest)),
+            ClientError::Fs(FsError::TooFewReplicas) => Some(Self::TooFewReplicas),
+            _ => None,
+        }
+    }
+}
+
+/// Waits until the session is known to be alive. Once a session has ended, its share of the write reserve belongs to
+/// other clients.
+async fn until_renewed(backend: &dyn Backend) -> Result<(), ClientError> {
+    let leases = backend.leases();
+    let begun = leases.now();
+    while !leases.read().exclusive_valid() {
+        if backend.is_fenced() {
+            return Err(ClientError::SessionFenced { session: backend.session() });
+        }
+        let waited = leases.now().saturating_sub(begun);
+        if waited >= CALL_TIMEOUT {
+            let tried = "the disks are full, and no leader has renewed the session".into();
+            return Err(ClientError::TimedOut { what: "put a block", waited, tried });
+        }
+        tokio::time::sleep(CUT_OFF_TICK).await;
+    }
+    Ok(())
+}
+
+async fn hash(bytes: Bytes) -> Result<BlockHash, ClientError> {
+    if bytes.len() <= HASH_INLINE_BYTES {
+        return Ok(BlockHash::of(&bytes));
+    }
+    cairn_runtime::blocking::run(move || BlockHash::of(&bytes))
+        .await
+        .map_err(|error| ClientError::Protocol { reason: format!("the task that hashes a block failed: {error}") })
+}

@@ -1,0 +1,67 @@
+//! Resolves the directory of the cluster that was chosen as the root of a mount. The client looks it up only once. If
+//! the directory is moved, the mount follows it, and ignores any new directory at the old path.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+
+use crate::cluster::{ClientError, MetadataClient};
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{NodeKind, Query, QueryResult};
+
+/// The reason why a directory cannot be the root of a mount.
+#[derive(Debug, thiserror::Error)]
+pub enum FolderError {
+    /// The directory does not exist.
+    #[error(
+        "the cluster has no directory {}: create it through a mount of the whole file system, or mount another \
+         directory", path.display())]
+    Absent {
+        /// The path up to the component that is missing.
+        path: PathBuf,
+    },
+    /// A component of the path is not a directory.
+    #[error(
+        "{} is {is} in the cluster: only a directory can be the root of a mount, and symlinks are not \
+         followed", path.display())]
+    NoFolder {
+        /// The path up to that component.
+        path: PathBuf,
+        /// A description of the component's file type.
+        is: &'static str,
+    },
+    /// The lookup in the cluster failed.
+    #[error(transparent)]
+    Cluster(#[from] ClientError),
+}
+
+/// Returns the inode of a directory. The path starts at the root that the cluster exposes to this client.
+pub(crate) async fn find(metadata: &MetadataClient, folder: &Path) -> Result<InodeId, FolderError> {
+    let (mut found, mut path) = (InodeId::ROOT, PathBuf::from("/"));
+    for component in folder.components() {
+        let Component::Normal(part) = component else {
+            if component == Component::ParentDir {
+                return Err(FolderError::Absent { path: folder.to_owned() });
+            }
+            continue;
+        };
+        path.push(part);
+        let name = Name::new(part.as_bytes().to_vec()).map_err(ClientError::Fs)?;
+        let query = Query::Lookup { parent: found, name };
+        found = match metadata.query(RequestId::random(), query, false).await?.result {
+            Ok(QueryResult::Attributes(there)) if there.kind == NodeKind::Directory => there.inode,
+            Ok(QueryResult::Attributes(there)) => {
+                let is = if there.kind == NodeKind::Symlink { "a symlink" } else { "not a directory" };
+                return Err(FolderError::NoFolder { path, is });
+            }
+            Err(FsError::NotFound) => return Err(FolderError::Absent { path }),
+            Err(error) => return Err(ClientError::Fs(error).into()),
+            Ok(other) => {
+                let reason = format!("unexpected response to a lookup: {other:?}");
+                return Err(ClientError::Protocol { reason }.into());
+            }
+        };
+    }
+    Ok(found)
+}

@@ -1,0 +1,296 @@
+//! Reads a range of a block from the best replica and verifies it against the block hash. If a replica is corrupt,
+//! missing or slow, the client tries the next one. A read never returns bytes that differ from the block's content.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::Instant;
+
+use super::chunk_client::{ChunkClient, Shared, VerifiedRange};
+use super::error::ClientError;
+use bytes::Bytes;
+use cairn_net::transport::patience::Patience;
+use cairn_net::transport::{TransportError, request as send_request};
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::block_tree;
+use cairn_proto::ids::{DiskId, RequestId};
+use cairn_proto::partition_table::{DiskLocation, PartitionTable};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange};
+use cairn_proto::protocol::{Service, ServiceError};
+use cairn_runtime::telemetry::metric_names::{MOUNT_FAILOVERS, MOUNT_GET_BYTES, MOUNT_VERIFICATION_FAILURES};
+
+/// The initial and the maximum delay between two rounds over the replicas.
+const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+/// A server that has sent nothing for this long is suspected of hanging.
+const SILENCE: Duration = Duration::from_secs(1);
+/// Ranges of more than this many bytes are hashed on the blocking pool. Hashing this much takes about 0.1 ms.
+const HASH_INLINE_BYTES: usize = 256 << 10;
+
+/// A server counts as distant if its round-trip time exceeds that of the nearest owner multiplied by the factor, plus
+/// the duration.
+const FAR: (u32, Duration) = (3, Duration::from_millis(3));
+
+/// The parameters of a read.
+#[derive(Clone, Copy, Debug)]
+struct Wanted {
+    request: RequestId,
+    block: BlockId,
+    block_bytes: u32,
+    offset: u32,
+    length: u32,
+}
+
+/// The reason why a replica could not serve a read.
+#[derive(Debug)]
+enum Miss {
+    /// The replica is missing or corrupt. It is reported for repair, and another replica must serve the read.
+    Bad(String),
+    /// The attempt failed, but the replica may be intact.
+    Unsure(String),
+    /// The server does not authorize this certificate to read.
+    Forbidden(String),
+}
+
+impl ChunkClient {
+    /// Reads the verification groups that cover `[offset, offset + length)` of a block that is `block_bytes` long. The
+    /// read times out after `call_timeout` without progress. It fails with `NoReplica` if every owner responded but
+    /// none returned the correct bytes, and with `Refused` if no owner returned the bytes and most owners forbade the
+    /// read.
+    pub async fn read(
+        &self,
+        request: RequestId,
+        block: BlockId,
+        block_bytes: u32,
+        offset: u32,
+        length: u32,
+    ) -> Result<VerifiedRange, ClientError> {
+        let wanted = Wanted { request, block, block_bytes, offset, length };
+        let waited = self.shared.settings.call_timeout;
+        let patience = Patience::new(&*self.shared.transport, None, waited);
+        let mut back_off = BACK_OFF.0;
+        let mut rounds_with_all_bad = 0;
+        loop {
+            let table = self.shared.tables.table();
+            let (tried, all_bad) = match read_round(&self.shared, wanted, &table, &patience).await {
+                Ok(range) => return Ok(range),
+                Err(misses) => {
+                    let all_bad = !misses.is_empty() && misses.iter().all(|miss| matches!(miss, Miss::Bad(_)));
+                    // A single server may have an outdated access list.
+                    let forbidden = misses.iter().filter(|miss| matches!(miss, Miss::Forbidden(_))).count();
+                    let is_forbidden = table.row_of(&block).is_some_and(|row| forbidden > row.write_set().len() / 2);
+                    let said: Vec<String> = misses
+                        .into_iter()
+                        .map(|miss| match miss {
+                            Miss::Bad(said) | Miss::Unsure(said) | Miss::Forbidden(said) => said,
+                        })
+                        .collect();
+                    if is_forbidden {
+                        return Err(ClientError::Refused { reason: said.join("; ") });
+                    }
+                    (said.join("; "), all_bad)
+                }
+            };
+            if all_bad {
+                rounds_with_all_bad += 1;
+                if rounds_with_all_bad > 1 {
+                    return Err(ClientError::NoReplica { block, tried });
+                }
+            }
+            let left = patience.left();
+            if left.is_zero() {
+                return Err(ClientError::TimedOut { what: "read a block", waited, tried });
+            }
+            // If every owner reported a bad replica, waiting is pointless. Only a newer partition table can help.
+            if !all_bad {
+                tracing::warn!(%request, %block, tried, "no replica has answered yet");
+                tokio::time::sleep(back_off.min(left)).await;
+            }
+            back_off = (back_off * 2).min(BACK_OFF.1);
+            let left = patience.left();
+            if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.tables.refresh(table.epoch)).await {
+                match error {
+                    ClientError::SessionFenced { .. } | ClientError::Refused { .. } => return Err(error),
+                    other => tracing::debug!(%request, error = %other, "cannot fetch a newer partition table"),
+                }
+            }
+        }
+    }
+}
+
+/// Tries the owners in order until one returns the correct bytes. If an owner is slow, the next one is asked in
+/// parallel.
+async fn read_round(
+    shared: &Arc<Shared>,
+    wanted: Wanted,
+    table: &PartitionTable,
+    patience: &Patience<'_>,
+) -> Result<VerifiedRange, Vec<Miss>> {
+    let mut candidates = candidates(shared, table, &wanted.block).into_iter();
+    let mut in_flight = FuturesUnordered::new();
+    let mut misses = Vec::new();
+    let mut try_next = true;
+    let mut last = None;
+    loop {
+        if std::mem::take(&mut try_next)
+            && let Some((disk, location)) = candidates.next()
+        {
+            last = Some(location.address);
+            in_flight.push(async move { (disk, read_replica(shared, wanted, disk, &location).await) });
+        }
+        if in_flight.is_empty() {
+            return Err(misses);
+        }
+        let has_more = candidates.len() > 0;
+        let next = match last {
+            Some(address) if has_more => until_slow(shared, wanted, address, in_flight.next()).await,
+            _ => patience.wait(in_flight.next()).await,
+        };
+        match next {
+            Some(Some((_, Ok(range)))) => return Ok(range),
+            Some(Some((disk, Err(miss)))) => {
+                metrics::counter!(MOUNT_FAILOVERS, "kind" => "chunk").increment(1);
+                tracing::debug!(request = %wanted.request, block = %wanted.block, %disk, ?miss, "cannot read from \
+                     this replica");
+                misses.push(miss);
+                try_next = true;
+            }
+            Some(None) => try_next = true,
+            None if patience.left().is_zero() => {
+                misses.push(Miss::Unsure("no answer from the other servers".into()));
+                return Err(misses);
+            }
+            None => {
+                if let Some(address) = last.take() {
+                    shared.health.lags(address);
+                }
+                try_next = true;
+            }
+        }
+    }
+}
+
+/// Waits for a response. Returns `None` when the caller should also ask another server. That is the case when this
+/// server is slower than usual or, if the budget for hedged reads is used up, when it sends nothing at all.
+async fn until_slow<T>(
+    shared: &Shared,
+    wanted: Wanted,
+    server: SocketAddr,
+    answer: impl Future<Output = T>,
+) -> Option<T> {
+    let mut answer = pin!(answer);
+    let patience = shared.hedges.patience(shared.settings.hedge_after, wanted.length);
+    if let Ok(answer) = tokio::time::timeout(patience, &mut answer).await {
+        return Some(answer);
+    }
+    if shared.hedges.take(wanted.length) {
+        return None;
+    }
+    Patience::new(&*shared.transport, Some(server), SILENCE).wait(answer).await
+}
+
+/// Returns the owners of a block in the order in which they should be asked.
+fn candidates(shared: &Shared, table: &PartitionTable, block: &BlockId) -> Vec<(DiskId, DiskLocation)> {
+    let Some(row) = table.row_of(block) else { return Vec::new() };
+    let round_trip = |location: &DiskLocation| shared.transport.round_trip(location.address);
+    let near = row.write_set().iter().filter_map(|disk| round_trip(table.disks.get(disk)?)).min();
+    let is_far = |location: &DiskLocation| {
+        near.zip(round_trip(location)).is_some_and(|(near, this)| this > near * FAR.0 + FAR.1)
+    };
+    let mut ranked: Vec<_> = row
+        .write_set()
+        .into_iter()
+        .filter_map(|disk| table.disks.get(&disk).map(|location| (disk, location.clone())))
+        .map(|(disk, location)| {
+            let (trouble, reads) = shared.health.rank(location.address);
+            let is_backfilling = !row.current.contains(&disk);
+            let is_far = is_far(&location);
+            ((trouble, is_backfilling, is_far, reads, rand::random::<u16>()), disk, location)
+        })
+        .collect();
+    ranked.sort_by_key(|(rank, ..)| *rank);
+    ranked.into_iter().map(|(_, disk, location)| (disk, location)).collect()
+}
+
+/// Makes one attempt to read from one replica, and verifies the result.
+async fn read_replica(
+    shared: &Arc<Shared>,
+    wanted: Wanted,
+    disk: DiskId,
+    location: &DiskLocation,
+) -> Result<VerifiedRange, Miss> {
+    let Wanted { request, block, block_bytes, offset, length } = wanted;
+    let address = location.address;
+    let say = |what: &str| format!("{} (disk {disk}): {what}", location.name);
+    let (_reading, begun) = (shared.health.reading(address), Instant::now());
+    let message = ChunkRequest::Get { ranges: vec![GetRange { block, disk, offset, length }] };
+    let timeout = shared.settings.get_timeout;
+    let sent = send_request(&*shared.transport, address, Service::Chunk, request, timeout, &message, Vec::new());
+    let (reply, payload) = match Patience::new(&*shared.transport, Some(address), timeout).wait(sent).await {
+        Some(Ok(answer)) => answer,
+        Some(Err(TransportError::Refused { error: ServiceError::Forbidden { reason }, .. })) => {
+            return Err(Miss::Forbidden(say(&reason)));
+        }
+        Some(Err(error)) => {
+            shared.health.failed(address);
+            return Err(Miss::Unsure(say(&error.to_string())));
+        }
+        None => {
+            shared.health.failed(address);
+            return Err(Miss::Unsure(say("no answer")));
+        }
+    };
+    shared.health.answered(address);
+    metrics::counter!(MOUNT_GET_BYTES).increment(payload.len() as u64);
+    shared.hedges.answered(payload.len() as u64, begun.elapsed());
+    let bad = |what: &str| {
+        tracing::warn!(%request, %block, %disk, server = location.name, what, "bad replica; reading from another one");
+        shared.report_damage(block, disk);
+        Err(Miss::Bad(say(what)))
+    };
+    let got = match &reply {
+        ChunkReply::Got(got) if got.len() == 1 => got[0],
+        _ => return Err(Miss::Unsure(say("the response does not match the request"))),
+    };
+    match got {
+        GotRange::Missing => {
+            // This is normal for a block that was just written or deleted. The leader knows whether that is the case,
+            // and logs a warning otherwise.
+            shared.report_damage(block, disk);
+            Err(Miss::Bad(say("block is missing")))
+        }
+        GotRange::Damaged => bad("block is damaged"),
+        GotRange::NoDisk => Err(Miss::Unsure(say("disk is not available"))),
+        GotRange::Found { data_offset, data_bytes, proof_bytes, .. } => {
+            let (data_end, end) = (data_bytes as usize, data_bytes as usize + proof_bytes as usize);
+            let covers = data_offset <= offset
+                && u64::from(data_offset) + u64::from(data_bytes)
+                    >= u64::from(block_bytes).min(u64::from(offset) + u64::from(length));
+            if end != payload.len() || !covers {
+                metrics::counter!(MOUNT_VERIFICATION_FAILURES).increment(1);
+                return bad("the response is not the requested range");
+            }
+            let (data, proof) = (payload.slice(..data_end), payload.slice(data_end..));
+            // The block length comes from the client's own extent, never from the server.
+            match verify(block.hash, block_bytes, data_offset, data.clone(), proof).await {
+                Ok(()) => Ok(VerifiedRange { offset: data_offset, bytes: data }),
+                Err(error) => {
+                    metrics::counter!(MOUNT_VERIFICATION_FAILURES).increment(1);
+                    bad(&error)
+                }
+            }
+        }
+    }
+}
+
+async fn verify(hash: BlockHash, block_bytes: u32, data_offset: u32, data: Bytes, proof: Bytes) -> Result<(), String> {
+    let small = data.len() <= HASH_INLINE_BYTES;
+    let check = move || block_tree::verify(&hash, block_bytes, data_offset, &data, &proof).map_err(|e| e.to_string());
+    if small {
+        return check();
+    }
+    cairn_runtime::blocking::run(check).await.unwrap_or_else(|error| Err(error.to_string()))
+}

@@ -1,0 +1,409 @@
+//! Writes a block to its owners. A successful result guarantees that the block is on stable storage on a write quorum
+//! of the partition's owners (of both the old and the new owners while the partition moves). The result lists the
+//! owners that did not confirm the write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::chunk_client::{ChunkClient, Shared};
+use super::error::ClientError;
+use super::held;
+use super::put_queue::PutJob;
+use cairn_net::transport::TransportError;
+use cairn_net::transport::patience::Patience;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
+use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::PutOutcome;
+
+/// The initial and the maximum delay between two rounds.
+const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+
+/// A put fails with `NoSpace` if it has no quorum after this long and at least one disk is full. The other owners are
+/// then slow or down, and the application should not wait for them when a full disk also prevents the quorum.
+const FULL_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The timeout of a put that can fall back to another pool.
+const BRIEF_PATIENCE: Duration = Duration::from_secs(1);
+/// Blocks smaller than this are always sent directly to every owner, because forwarding them between owners would cost
+/// more in the extra round trip than it saves.
+const PASSED_ON_BYTES: usize = 64 << 10;
+
+/// The pending response of an owner.
+type Answer = oneshot::Receiver<Result<(PutOutcome, Generation), TransportError>>;
+
+async fn answered(
+    disk: DiskId,
+    location: &DiskLocation,
+    answer: Answer,
+) -> (DiskId, &DiskLocation, <Answer as Future>::Output) {
+    (disk, location, answer.await)
+}
+
+/// The disk space that a put may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PutRoom {
+    /// Everything except the write reserve. The application can still be given ENOSPC.
+    Free,
+    /// The write reserve as well, because the write was already acknowledged under a space reservation.
+    Reserve,
+}
+
+/// Extra conditions that a put must meet after a commit of the block was rejected. The default has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PutTerms {
+    /// The put must use a partition table that is newer than this epoch.
+    pub newer_than: Option<TableEpoch>,
+    /// The minimum generation of the replicas. Older replicas may be deleted.
+    pub at_least: Generation,
+}
+
+/// Where a block is durable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Placed {
+    /// The epoch of the partition table under which the write quorum was reached.
+    pub table: TableEpoch,
+    /// The owners in that table that did not confirm the block.
+    pub missed: Vec<DiskId>,
+    /// The oldest generation among the confirmed replicas.
+    pub generation: Generation,
+}
+
+/// The state of one put, which is kept across rounds until the block reaches a quorum.
+struct Put<'a> {
+    shared: &'a Arc<Shared>,
+    request: RequestId,
+    block: BlockId,
+    bytes: Bytes,
+    room: PutRoom,
+    at_least: Generation,
+    /// The owners that the block is sent to.
+    row: PartitionRow,
+    /// The owners that have the block on stable storage, with the generation of each replica.
+    confirmed: BTreeMap<DiskId, Generation>,
+    /// Whether to ask the owners if they already have the block before sending it.
+    ask_first: bool,
+    tried: Vec<String>,
+    full_disks: usize,
+    /// The owners that refused this certificate in the last round.
+    forbidden: BTreeSet<DiskId>,
+}
+
+/// How a round ended.
+enum Round {
+    /// The block is durable. The listed owners did not confirm it.
+    Quorum(Vec<DiskId>),
+    /// The block is not durable. If `refresh` is set, a table newer than that epoch must be fetched first.
+    Failed { refresh: Option<TableEpoch> },
+}
+
+impl ChunkClient {
+    /// Makes a block durable on a write quorum. The put times out after `call_timeout` without progress.
+    ///
+    /// # Errors
+    /// Returns `NoSpace` if full disks, alone or together with unresponsive servers, prevent a quorum. Some disks may
+    /// still have stored the block, although no commit references it. Returns `Refused` if the owners that forbid the
+    /// put leave too few others for a quorum.
+    pub async fn put(
+        &self,
+        request: RequestId,
+        block: BlockId,
+        bytes: Bytes,
+        terms: PutTerms,
+        room: PutRoom,
+    ) -> Result<Placed, ClientError> {
+        let refused = terms.newer_than;
+        let waited = self.shared.settings.call_timeout;
+        let begun = Instant::now();
+        let patience = Patience::new(&*self.shared.transport, None, waited);
+        let mut put = Put::new(&self.shared, request, block, bytes, terms.at_least, room);
+        let mut back_off = BACK_OFF.0;
+        let mut pause = refused.is_none();
+        loop {
+            let table = self.shared.tables.table();
+            let refresh = match table.row_of(&block) {
+                _ if refused.is_some_and(|refused| table.epoch <= refused) => {
+                    put.tried = vec![format!(
+                        "a commit based on partition table {} was refused, and the client has no newer \
+                             table yet",
+                        table.epoch
+                    )];
+                    Some(table.epoch)
+                }
+                None => {
+                    put.tried = vec!["no chunk servers have registered with the cluster yet".into()];
+                    Some(table.epoch)
+                }
+                Some(row) => match put.round(&table, row, &patience).await {
+                    Round::Quorum(missed) => return Ok(put.placed(&table, missed)),
+                    Round::Failed { .. }
+                        if !put.forbidden.is_empty() && !row.is_quorum(|disk| !put.forbidden.contains(&disk)) =>
+                    {
+                        return Err(ClientError::Refused { reason: put.tried.join("; ") });
+                    }
+                    Round::Failed { refresh } => {
+                        let possible = row.write_set().len() - put.full_disks;
+                        let impossible = possible <= row.current.len() / 2;
+                        if put.full_disks > 0 && (impossible || begun.elapsed() >= FULL_PATIENCE) {
+                            return Err(ClientError::NoSpace { reason: put.tried.join("; ") });
+                        }
+                        refresh
+                    }
+                },
+            };
+            let left = patience.left();
+            if left.is_zero() {
+                return Err(ClientError::TimedOut {
+                    what: "store a block",
+                    waited,
+                    tried: std::mem::take(&mut put.tried).join("; "),
+                });
+            }
+            if pause {
+                tracing::warn!(%request, %block, tried = ?put.tried, "no write quorum yet");
+                tokio::time::sleep(back_off.min(left)).await;
+                back_off = (back_off * 2).min(BACK_OFF.1);
+            }
+            // Only the first table refresh after a rejected commit happens without a delay.
+            pause = true;
+            if let Some(known) = refresh {
+                let left = patience.left();
+                if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.tables.refresh(known)).await {
+                    match error {
+                        ClientError::SessionFenced { .. } | ClientError::Refused { .. } => return Err(error),
+                        other => tracing::debug!(%request, error = %other, "cannot fetch a newer partition table"),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Makes one short attempt to put a block that can fall back to another pool. The attempt requires a quorum of
+    /// healthy owners and does not use the write reserve.
+    pub async fn try_put(
+        &self,
+        request: RequestId,
+        block: BlockId,
+        bytes: Bytes,
+        at_least: Generation,
+    ) -> Option<Placed> {
+        let (table, health) = (self.shared.tables.table(), &self.shared.health);
+        let address = |disk| table.disks.get(&disk).map(|at| at.address);
+        let is_well = |disk| address(disk).is_some_and(|address| !health.is_suspect(address));
+        let row = table.row_of(&block).filter(|row| row.is_quorum(is_well))?;
+        let mut put = Put::new(&self.shared, request, block, bytes, at_least, PutRoom::Free);
+        let patience = Patience::new(&*self.shared.transport, None, BRIEF_PATIENCE);
+        if let Round::Quorum(missed) = put.round(&table, row, &patience).await {
+            return Some(put.placed(&table, missed));
+        }
+        tracing::debug!(%request, %block, tried = ?put.tried, "no write quorum in the directory's pool");
+        let unsure = row.write_set().into_iter().filter(|disk| !put.confirmed.contains_key(disk));
+        unsure.filter_map(address).for_each(|address| health.lags(address));
+        None
+    }
+}
+
+impl<'a> Put<'a> {
+    fn new(
+        shared: &'a Arc<Shared>,
+        request: RequestId,
+        block: BlockId,
+        bytes: Bytes,
+        at_least: Generation,
+        room: PutRoom,
+    ) -> Self {
+        let ask_first = at_least > Generation(0) || shared.duplicates.are_likely(bytes.len());
+        let (row, confirmed, tried, forbidden) = Default::default();
+        Self {
+            shared,
+            request,
+            block,
+            bytes,
+            room,
+            at_least,
+            row,
+            confirmed,
+            ask_first,
+            tried,
+            full_disks: 0,
+            forbidden,
+        }
+    }
+
+    fn placed(&self, table: &PartitionTable, missed: Vec<DiskId>) -> Placed {
+        let generation = self.confirmed.values().min().copied().unwrap_or_default();
+        Placed { table: table.epoch, missed, generation }
+    }
+
+    /// Switches to the owners in `row`. If they have changed, earlier confirmations are discarded, because a disk that
+    /// has lost the partition may delete a block that it confirmed, even if it later owns the partition again.
+    fn follow(&mut self, row: &PartitionRow) {
+        if self.row != *row {
+            self.ask_first |= !self.confirmed.is_empty();
+            self.confirmed.clear();
+            self.row = row.clone();
+        }
+    }
+
+    /// Sends the block to an owner. If `from` is set, the owner fetches the block from that disk instead.
+    fn send(&self, table: TableEpoch, disk: DiskId, location: &DiskLocation, from: Option<DiskId>) -> Answer {
+        let (outcome, answer) = oneshot::channel();
+        let job = PutJob {
+            request: self.request,
+            table,
+            block: self.block,
+            disk,
+            bytes: self.bytes.clone(),
+            reserve: self.room == PutRoom::Reserve,
+            at_least: self.at_least,
+            outcome,
+        };
+        match from {
+            Some(from) => self.shared.puts.pass_on(location.address, from, job),
+            None => self.shared.puts.push(location.address, job),
+        }
+        answer
+    }
+
+    /// Ensures that a block crosses a low-bandwidth link only once. Leaves one owner in `unsent` to receive the bytes
+    /// (or none, if an owner already has the block), and returns the owners that should fetch the block from another
+    /// owner.
+    fn split_behind<'t>(&self, unsent: &mut Vec<(DiskId, &'t DiskLocation)>) -> Vec<(DiskId, &'t DiskLocation)> {
+        let is_thin = unsent.iter().all(|(_, location)| self.shared.puts.is_thin(location.address));
+        if self.bytes.len() < PASSED_ON_BYTES || !is_thin {
+            return Vec::new();
+        }
+        unsent.sort_by_key(|(_, location)| self.shared.health.rank(location.address));
+        unsent.split_off(unsent.len().min(usize::from(self.confirmed.is_empty())))
+    }
+
+    /// Sends the block to every owner that has not confirmed it yet. Waits for a quorum, and then for a short grace
+    /// period in which the remaining owners can respond.
+    async fn round(&mut self, table: &PartitionTable, row: &PartitionRow, patience: &Patience<'_>) -> Round {
+        self.follow(row);
+        if std::mem::take(&mut self.ask_first) {
+            let asked = held::holders(self.shared, self.request, table, row, self.block, self.at_least);
+            self.confirmed.extend(asked.await);
+            if self.at_least == Generation(0) {
+                self.shared.duplicates.answered(!self.confirmed.is_empty());
+            }
+        }
+        self.tried.clear();
+        self.full_disks = 0;
+        self.forbidden.clear();
+        let owners = row.write_set();
+        let mut refresh = None;
+        let mut unsent = Vec::new();
+        for disk in owners.iter().copied().filter(|disk| !self.confirmed.contains_key(disk)) {
+            match table.disks.get(&disk) {
+                Some(location) => unsent.push((disk, location)),
+                None => {
+                    self.tried.push(format!("disk {disk} is not in the partition table"));
+                    refresh = Some(table.epoch);
+                }
+            }
+        }
+        // These owners fetch the block from an owner that has it. If that fails, the client sends it to them directly.
+        let mut behind = self.split_behind(&mut unsent);
+        let (mut waiting, mut fetching) = (FuturesUnordered::new(), BTreeSet::new());
+        for (disk, location) in unsent {
+            waiting.push(answered(disk, location, self.send(table.epoch, disk, location, None)));
+        }
+        let mut source = self.confirmed.keys().next().copied();
+        let mut grace_ends = None;
+        loop {
+            if let Some(from) = source.take() {
+                for (disk, location) in behind.drain(..) {
+                    fetching.insert(disk);
+                    waiting.push(answered(disk, location, self.send(table.epoch, disk, location, Some(from))));
+                }
+            }
+            let quorum = row.is_quorum(|disk| self.confirmed.contains_key(&disk));
+            let unsure: Vec<DiskId> =
+                owners.iter().copied().filter(|disk| !self.confirmed.contains_key(disk)).collect();
+            if quorum {
+                let hopeful = unsure
+                    .iter()
+                    .any(|disk| table.disks.get(disk).is_some_and(|at| !self.shared.health.is_suspect(at.address)));
+                if waiting.is_empty() || !hopeful {
+                    return Round::Quorum(unsure);
+                }
+                grace_ends.get_or_insert_with(|| Instant::now() + self.shared.settings.straggler_grace);
+            }
+            let next = match grace_ends {
+                Some(end) => tokio::time::timeout_at(end, waiting.next()).await.ok(),
+                None => patience.wait(waiting.next()).await,
+            };
+            match next {
+                Some(Some((disk, location, outcome))) => {
+                    let said = match outcome {
+                        Ok(Ok((PutOutcome::Durable, generation))) => {
+                            self.confirmed.insert(disk, generation);
+                            source = Some(disk);
+                            continue;
+                        }
+                        Ok(Ok((PutOutcome::NoSpace, _))) => {
+                            self.full_disks += 1;
+                            "its disk is full".into()
+                        }
+                        Ok(Ok((PutOutcome::NotOwner, _))) => {
+                            refresh = Some(table.epoch);
+                            "it does not own the partition".into()
+                        }
+                        Ok(Ok((PutOutcome::NoDisk, _))) => {
+                            refresh = Some(table.epoch);
+                            "it has no such disk".into()
+                        }
+                        Ok(Ok((PutOutcome::HashMismatch, _))) => "the data was corrupted in transit".into(),
+                        Ok(Err(_)) if fetching.remove(&disk) => {
+                            waiting.push(answered(disk, location, self.send(table.epoch, disk, location, None)));
+                            continue;
+                        }
+                        Ok(Err(error)) => {
+                            match &error {
+                                TransportError::Refused { error: ServiceError::StaleTable { .. }, .. } => {
+                                    refresh = Some(table.epoch);
+                                }
+                                TransportError::Refused { error: ServiceError::Forbidden { .. }, .. } => {
+                                    self.forbidden.insert(disk);
+                                }
+                                // If this certificate was revoked, the request for a table fails and ends the put.
+                                TransportError::Unreachable { .. } | TransportError::Identity { .. } => {
+                                    refresh = Some(table.epoch);
+                                }
+                                _ => {}
+                            }
+                            error.to_string()
+                        }
+                        Err(_) => "the request was abandoned".to_string(),
+                    };
+                    self.tried.push(format!("{} (disk {disk}): {said}", location.name));
+                    if let Some((next, location)) = behind.pop() {
+                        waiting.push(answered(next, location, self.send(table.epoch, next, location, None)));
+                    }
+                }
+                Some(None) => return Round::Failed { refresh },
+                None if quorum => {
+                    for disk in &unsure {
+                        if let Some(at) = table.disks.get(disk) {
+                            self.shared.health.lags(at.address);
+                        }
+                    }
+                    return Round::Quorum(unsure);
+                }
+                None => {
+                    self.tried.push("no answer from the other servers".into());
+                    return Round::Failed { refresh };
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Reports this client's round-trip time to each metadata server to the leader, so that leadership can move close to
+//! the active clients.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::session::Session;
+use cairn_proto::ids::{RequestId, TableEpoch};
+use cairn_proto::protocol::metadata::MetadataRequest;
+
+/// The interval between two reports.
+const INTERVAL: Duration = Duration::from_secs(20);
+/// If the round-trip time to the leader is below this value, the other servers are not measured.
+const NEAR: Duration = Duration::from_millis(3);
+/// The timeout of a request to a server that is not the leader.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Sends reports periodically for as long as the session lasts.
+pub(super) async fn tell(session: Arc<Session>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let asked = session.asked.swap(0, Ordering::Relaxed);
+        let Some(leader) = session.channel.distance(session.channel.route.current()) else { continue };
+        if asked == 0 {
+            continue;
+        }
+        let others = if leader < NEAR { Vec::new() } else { measure_others(&session).await };
+        let micros = |distance: Duration| u32::try_from(distance.as_micros()).unwrap_or(u32::MAX);
+        let message = MetadataRequest::Distances {
+            session: session.id,
+            asked: u32::try_from(asked).unwrap_or(u32::MAX),
+            leader_us: micros(leader),
+            others_us: others.into_iter().map(|(server, distance)| (server, micros(distance))).collect(),
+        };
+        // A leader of an older release rejects this request.
+        if let Err(error) =
+            session.done("report round-trip times", RequestId::random(), &message, session.channel.deadline()).await
+        {
+            tracing::debug!(%error, "cannot report this client's round-trip times to the leader");
+        }
+    }
+}
+
+/// Returns the round-trip time to each of the other servers that responds.
+async fn measure_others(session: &Session) -> Vec<(std::net::SocketAddr, Duration)> {
+    // Any request that only the leader serves will do, because the connection itself measures the round-trip time.
+    let message = MetadataRequest::PartitionTable { known: TableEpoch(u64::MAX) };
+    let mut found = Vec::new();
+    for server in session.channel.route.others() {
+        session.channel.ask_who_leads(server, &message, PATIENCE).await;
+        found.extend(session.channel.distance(server).map(|distance| (server, distance)));
+    }
+    found
+}

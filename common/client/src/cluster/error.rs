@@ -1,0 +1,70 @@
+//! The errors of client calls. Each variant maps to one errno (`common/client/src/errno.rs`).
+
+use std::time::Duration;
+
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::SessionId;
+use cairn_proto::protocol::FsError;
+
+/// The error of a failed call. Only `Fs` and `NoSpace` guarantee that nothing was changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClientError {
+    /// The cluster executed the operation, and its result is this file system error.
+    #[error("{0}")]
+    Fs(#[from] FsError),
+    /// No quorum responded before the timeout. A mutation may still take effect later, but at most once.
+    #[error("{what}: no answer within {waited:?}; last tried: {tried}")]
+    TimedOut {
+        /// A description of the operation.
+        what: &'static str,
+        /// How long the client waited.
+        waited: Duration,
+        /// The last server that was tried, and the outcome of that attempt.
+        tried: String,
+    },
+    /// The cluster ended the session, so everything that depended on the session is invalid.
+    #[error("session {session} was ended by the cluster (the client was unresponsive for too long, or was evicted)")]
+    SessionFenced {
+        /// The session.
+        session: SessionId,
+    },
+    /// No server accepts the certificate of this process, or its role is not authorized for the operation.
+    #[error("refused by the cluster: {reason}")]
+    Refused {
+        /// The server that refused, and its reason.
+        reason: String,
+    },
+    /// Every owner of a block was asked, and none has an intact replica.
+    #[error("no replica of block {block} is readable: {tried}")]
+    NoReplica {
+        /// The block.
+        block: BlockId,
+        /// Each disk that was tried, with its response.
+        tried: String,
+    },
+    /// The disks of too many owners are full.
+    #[error("no space: {reason}")]
+    NoSpace {
+        /// A description of the disks that are full.
+        reason: String,
+    },
+    /// The cluster and the client disagree about the last mutation of a slot, which indicates a bug. The slot is not
+    /// used again.
+    #[error("slot out of sequence: {reason}")]
+    OutOfSequence {
+        /// The server's error message.
+        reason: String,
+    },
+    /// The metadata servers run an older release than this process and do not support the request.
+    #[error("{reason}")]
+    TooOld {
+        /// The server and the protocol version that it supports.
+        reason: String,
+    },
+    /// A server's response does not match the request, which indicates a bug.
+    #[error("unexpected response: {reason}")]
+    Protocol {
+        /// A description of the unexpected response.
+        reason: String,
+    },
+}

@@ -1,0 +1,62 @@
+//! Asks the owners of a block whether they already have it before the client sends it. This avoids sending duplicate
+//! data, or a block whose replicas only need a newer generation. An owner that does not respond quickly is sent the
+//! block.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use super::chunk_client::Shared;
+use cairn_net::transport::request as send_request;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::partition_table::{PartitionRow, PartitionTable};
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+
+/// The timeout of a probe. It is short because a probe must not take longer than sending the block would.
+const PATIENCE: Duration = Duration::from_millis(50);
+/// The timeout of a probe that raises the generation of a replica, which requires a disk sync.
+const RAISE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Returns the owners that have an intact, durable replica of generation `at_least` or newer, with the generation of
+/// each replica.
+pub(super) async fn holders(
+    shared: &Arc<Shared>,
+    request: RequestId,
+    table: &PartitionTable,
+    row: &PartitionRow,
+    block: BlockId,
+    at_least: Generation,
+) -> BTreeMap<DiskId, Generation> {
+    let patience = if at_least == Generation(0) { PATIENCE } else { RAISE_PATIENCE };
+    let mut questions = FuturesUnordered::new();
+    for disk in row.write_set() {
+        let Some(location) = table.disks.get(&disk).filter(|at| !shared.health.is_suspect(at.address)) else {
+            continue;
+        };
+        let message = ChunkRequest::Held { table: table.epoch, disk, blocks: vec![(block, at_least)] };
+        let asked = async move {
+            let answer =
+                send_request(&*shared.transport, location.address, Service::Chunk, request, patience, &message, vec![]);
+            match answer.await {
+                Ok((ChunkReply::Held(held), _)) => held.first().copied().flatten().map(|generation| (disk, generation)),
+                _ => None,
+            }
+        };
+        questions.push(tokio::time::timeout(patience, asked));
+    }
+    let mut holders = BTreeMap::new();
+    while let Some(answer) = questions.next().await {
+        match answer.ok().flatten().filter(|(_, generation)| *generation >= at_least) {
+            Some((disk, generation)) => drop(holders.insert(disk, generation)),
+            // The block is most likely new, so the client does not wait for the other owners.
+            None if at_least == Generation(0) => break,
+            None => {}
+        }
+    }
+    holders
+}

@@ -1,0 +1,40 @@
+//! Reports this client's software version to every new leader, so that administrators can see it when they upgrade a
+//! cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::MissedTickBehavior;
+
+use super::error::ClientError;
+use super::session::Session;
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::metadata::MetadataRequest;
+use cairn_proto::protocol::programs::Program;
+
+/// How often the client checks for a new leader.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Reports the version after each leader change for as long as the session lasts. A change is detected by the lease
+/// generation, which differs for every leadership term, even if the leader's address stays the same.
+pub(super) async fn tell(session: Arc<Session>) {
+    let mut told = None;
+    // The first tick is immediate, so that the status shows the version as soon as the file system is mounted.
+    let mut ticks = tokio::time::interval(PAUSE);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let generation = Some(session.leases.checked_in());
+        if told == generation {
+            continue;
+        }
+        let message = MetadataRequest::Describe { session: session.id, program: Program::own(None) };
+        match session.done("report the version", RequestId::random(), &message, session.channel.deadline()).await {
+            Ok(()) => {}
+            Err(ClientError::TimedOut { .. }) => continue,
+            // A leader of an older release rejects this request.
+            Err(error) => tracing::debug!(%error, "cannot report this client's version to the leader"),
+        }
+        told = generation;
+    }
+}

@@ -1,0 +1,347 @@
+//! A session with the metadata group. The client finds the leader and follows leader changes. Every call except
+//! `submit` has a timeout, and a mutation takes effect exactly once, no matter how many servers it had to be sent to.
+//! The client caches only the partition table, and does not order concurrent calls.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+use super::channel::Channel;
+use super::chunk_client::TableSource;
+use super::error::ClientError;
+use super::lease_clock::LeaseClock;
+use super::metadata_settings::MetadataClientSettings;
+use super::sender_memory::SenderMemory;
+use super::session::{Changed, ClientEvent, Session, unexpected};
+use super::session_tasks;
+use super::slot_pool::{SlotClass, SlotPool};
+use super::write_grant::WriteGrant;
+use cairn_net::membership::leader_route::LeaderRoute;
+use cairn_net::membership::table_cache::TableCache;
+use cairn_net::transport::Transport;
+use cairn_proto::block::BlockId;
+use cairn_proto::clock::Clock;
+use cairn_proto::ids::{CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, TableEpoch};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::access::{Grant, KnownGrant};
+use cairn_proto::protocol::locks::{LockRequest, LockWait};
+use cairn_proto::protocol::metadata::{
+    Attributes, LeaseGrant, MetadataReply, MetadataRequest, Mutation, Query, QueryResult,
+};
+use cairn_proto::protocol::write_reserve::ReserveReport;
+
+/// The response to a query.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// The result. An error can also be cached under a lease, for example when a directory entry does not exist.
+    pub result: Result<QueryResult, FsError>,
+    /// The commit sequence number of the state that the result reflects.
+    pub sequence: CommitSequence,
+    /// The leases that were granted with the result.
+    pub grant: Option<LeaseGrant>,
+}
+
+/// Shared leases on open files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reclaimed {
+    /// The attributes of the files that are now leased.
+    pub held: Vec<Attributes>,
+    /// The commit sequence number of the state that the attributes reflect.
+    pub sequence: CommitSequence,
+    /// Generation of the leases.
+    pub generation: LeaseGeneration,
+}
+
+/// Fetches the cluster's time. This must happen before an application can make a change that needs a timestamp.
+async fn learn_time(session: &Session) -> Result<(), ClientError> {
+    let sent = session.leases.now();
+    let (leases, reserve) = (LeaseGeneration::default(), ReserveReport::default());
+    let message = MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases, reserve };
+    let deadline = session.channel.deadline();
+    match session.call("get the cluster time", RequestId::random(), &message, deadline).await? {
+        MetadataReply::KeptAlive { time, .. } => session.leases.set_cluster_time(time, sent),
+        other => return Err(unexpected("get the cluster time", &other)),
+    }
+    Ok(())
+}
+
+/// An open session. Cheap to clone; background tasks end with [`MetadataClient::close`] or when the
+/// last clone is dropped.
+#[derive(Clone)]
+pub struct MetadataClient {
+    session: Arc<Session>,
+    _tasks: Arc<session_tasks::SessionTasks>,
+}
+
+impl MetadataClient {
+    /// Opens a session. Requests from the cluster to the client are delivered to `events`.
+    pub async fn open(
+        transport: Arc<dyn Transport>,
+        settings: MetadataClientSettings,
+        clock: Arc<dyn Clock>,
+        events: mpsc::UnboundedSender<ClientEvent>,
+    ) -> Result<Self, ClientError> {
+        let route = LeaderRoute::new(settings.servers.clone())
+            .ok_or_else(|| ClientError::Refused { reason: "no metadata server address is configured".into() })?;
+        let message = MetadataRequest::OpenSession { client: settings.client.clone() };
+        let channel = Channel::new(transport, route, settings);
+        let deadline = channel.deadline();
+        let reply = channel.call("open a session", RequestId::random(), &message, deadline).await?;
+        let MetadataReply::Session { session, epoch, slots, servers, .. } = reply else {
+            return Err(unexpected("open a session", &reply));
+        };
+        channel.route.learn(&servers);
+        let session = Arc::new(Session {
+            channel,
+            id: session,
+            epoch,
+            tables: TableCache::default(),
+            leases: Arc::new(LeaseClock::new(clock)),
+            grant: Arc::default(),
+            returns: AtomicU64::new(0),
+            renew_now: Notify::new(),
+            table_fetch: tokio::sync::Mutex::new(()),
+            slots: SlotPool::new(slots.max(1)),
+            asked: AtomicU64::new(0),
+            fenced: watch::Sender::new(false),
+            closed: AtomicBool::new(false),
+        });
+        tokio::try_join!(session.fetch_table(TableEpoch(0)), learn_time(&session))?;
+        let tasks = Arc::new(session_tasks::SessionTasks::start(&session, events));
+        Ok(Self { session, _tasks: tasks })
+    }
+
+    /// Returns the ID of the session.
+    pub fn session(&self) -> SessionId {
+        self.session.id
+    }
+
+    /// Returns a receiver whose value becomes true when the cluster has ended the session.
+    pub fn fenced(&self) -> watch::Receiver<bool> {
+        self.session.fenced.subscribe()
+    }
+
+    /// Returns the clock that tracks how long the session's leases remain valid.
+    pub fn leases(&self) -> &Arc<LeaseClock> {
+        &self.session.leases
+    }
+
+    /// Returns the session's space reservation, which limits the writes that it may acknowledge before they are
+    /// committed.
+    pub fn write_grant(&self) -> &Arc<WriteGrant> {
+        &self.session.grant
+    }
+
+    /// Fetches the grant of the client's certificate. A leader of release 0.2.0 reports only whether the grant is
+    /// read-only, and older leaders do not support grants.
+    pub async fn grant(&self) -> Result<KnownGrant, ClientError> {
+        let session = self.session.id;
+        for message in [MetadataRequest::Grant { session }, MetadataRequest::Rights { session }] {
+            let deadline = self.session.channel.deadline();
+            match self.session.call("fetch the grant", RequestId::random(), &message, deadline).await {
+                Ok(MetadataReply::Grant(known)) => return Ok(known),
+                Ok(MetadataReply::Rights { read_only }) => {
+                    return Ok(KnownGrant { grant: Grant { read_only, ..Grant::ALL }, ..KnownGrant::ALL });
+                }
+                Ok(other) => return Err(unexpected("fetch the grant", &other)),
+                Err(ClientError::TooOld { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(KnownGrant::ALL)
+    }
+
+    /// Returns the pool for new blocks of a file (see [`MetadataRequest::PoolOf`]). Falls back to the default pool if
+    /// the leader does not respond quickly.
+    pub async fn pool_of(&self, request: RequestId, inodes: Vec<InodeId>) -> PoolId {
+        let message = MetadataRequest::PoolOf { session: self.session.id, inodes };
+        let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
+        match self.session.call("look up a file's pool", request, &message, deadline).await {
+            Ok(MetadataReply::Pool(pool)) => pool,
+            Ok(_) | Err(_) => PoolId::DEFAULT,
+        }
+    }
+
+    /// Makes inode 1 refer to the given directory in all later requests and responses. May be called only once, before
+    /// anything is cached.
+    pub fn choose_root(&self, folder: InodeId) {
+        self.session.channel.choose_root(folder);
+    }
+
+    /// Sends an immediate keep-alive that checks in with `generation`. The caller must already have dropped everything
+    /// that it cached under earlier generations and reclaimed the leases on its open files.
+    pub fn check_in(&self, generation: LeaseGeneration) {
+        self.session.leases.check_in(generation);
+        self.session.renew_now.notify_one();
+    }
+
+    /// Performs a linearizable read. If `lease` is true, also requests shared leases on the inodes in the result.
+    pub async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
+        let message = MetadataRequest::Query { session: self.session.id, query, lease };
+        self.session.asked.fetch_add(1, Ordering::Relaxed);
+        match self.session.call("read", request, &message, self.session.channel.deadline()).await? {
+            MetadataReply::Answered { answer, sequence, grant } => Ok(Answer { result: answer, sequence, grant }),
+            other => Err(unexpected("read", &other)),
+        }
+    }
+
+    /// Asks for shared leases on open files.
+    pub async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError> {
+        let message = MetadataRequest::Reclaim { session: self.session.id, inodes };
+        match self.session.call("reclaim leases", request, &message, self.session.channel.deadline()).await? {
+            MetadataReply::Reclaimed { held, sequence, generation } => Ok(Reclaimed { held, sequence, generation }),
+            other => Err(unexpected("reclaim leases", &other)),
+        }
+    }
+
+    /// Returns shared leases of a generation to the leader. After an error, the leader may have processed the request,
+    /// or may still process it later.
+    pub async fn return_leases(
+        &self,
+        request: RequestId,
+        generation: LeaseGeneration,
+        inodes: Vec<InodeId>,
+    ) -> Result<(), ClientError> {
+        let number = self.session.returns.fetch_add(1, Ordering::Relaxed) + 1;
+        let message = MetadataRequest::ReturnLeases { session: self.session.id, generation, number, inodes };
+        self.session.done("release leases", request, &message, self.session.channel.deadline()).await
+    }
+
+    /// Performs a mutation. After `TimedOut`, the mutation remains in flight and may still take effect, at most once.
+    pub async fn mutate(
+        &self,
+        request: RequestId,
+        mutation: Mutation,
+        memory: Arc<dyn SenderMemory>,
+    ) -> Result<Changed, ClientError> {
+        let waited = self.session.channel.settings.call_timeout;
+        match tokio::time::timeout(waited, self.submit(request, mutation, memory)).await {
+            Ok(answer) => answer,
+            Err(_) => Err(ClientError::TimedOut {
+                what: "change",
+                waited,
+                tried: format!("metadata server {}", self.session.channel.route.current()),
+            }),
+        }
+    }
+
+    /// Performs a mutation without a timeout, so that its outcome is always known. The mutation is retried until a
+    /// leader responds or the session ends, even if the returned future is dropped. A caller that needs its mutations
+    /// to be applied in order must await each one.
+    pub fn submit(
+        &self,
+        request: RequestId,
+        mutation: Mutation,
+        memory: Arc<dyn SenderMemory>,
+    ) -> BoxFuture<'static, Result<Changed, ClientError>> {
+        let session = self.session.clone();
+        let (answer_to, answer) = oneshot::channel();
+        tokio::spawn(async move {
+            let slot = session.slots.take(SlotClass::of(&mutation, &*memory)).await;
+            let result = session.settle(request, &slot, &mutation, &*memory).await;
+            match &result {
+                Ok(_) | Err(ClientError::Fs(_)) => session.slots.settled(slot),
+                // The mutation was rejected before it was proposed, so its sequence number is still unused. An ended
+                // session sends nothing more, but tasks that wait for a slot must get one to learn that it has ended.
+                Err(
+                    ClientError::SessionFenced { .. }
+                    | ClientError::Refused { .. }
+                    | ClientError::NoSpace { .. }
+                    | ClientError::Protocol { .. }
+                    | ClientError::TooOld { .. },
+                ) => session.slots.unused(slot),
+                Err(
+                    error @ (ClientError::TimedOut { .. }
+                    | ClientError::NoReplica { .. }
+                    | ClientError::OutOfSequence { .. }),
+                ) => {
+                    tracing::error!(%request, slot = %slot.id, %error, "the outcome of a mutation is unknown; its \
+                         slot will not be reused");
+                }
+            }
+            let _ = answer_to.send(result);
+        });
+        Box::pin(async move {
+            answer.await.unwrap_or_else(|_| {
+                Err(ClientError::Protocol { reason: "the task that sent a mutation ended without a result".into() })
+            })
+        })
+    }
+
+    /// Reports blocks that this client has put and will never commit. Older metadata servers do not support this
+    /// request.
+    pub async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError> {
+        let message = MetadataRequest::Discard { session: self.session.id, blocks };
+        self.session.done("discard blocks", RequestId::random(), &message, self.session.channel.deadline()).await
+    }
+
+    /// Notifies the leader that the data which a recall waits for is still being sent. Older metadata servers do not
+    /// support this request.
+    pub async fn still_sending(&self) -> Result<(), ClientError> {
+        let message = MetadataRequest::StillSending { session: self.session.id };
+        let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
+        self.session.done("report that data is still being sent", RequestId::random(), &message, deadline).await
+    }
+
+    /// Acknowledges a recall. `open` is true if an application has the file open and the open is not registered with
+    /// the cluster.
+    pub async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError> {
+        let message = MetadataRequest::RecallDone { session: self.session.id, ticket, open };
+        self.session.done("respond to a recall", RequestId::random(), &message, self.session.channel.deadline()).await
+    }
+
+    /// Waits for at most `wait` until no other lock conflicts with `lock`. To continue waiting, call this again with
+    /// the same `ticket`.
+    pub async fn await_lock(
+        &self,
+        request: RequestId,
+        ticket: u64,
+        lock: LockRequest,
+        wait: Duration,
+    ) -> Result<LockWait, ClientError> {
+        let wait_ms = wait.as_millis() as u32;
+        let message = MetadataRequest::AwaitLock { session: self.session.id, ticket, lock, wait_ms };
+        match self.session.call("wait for a lock", request, &message, self.session.channel.deadline()).await? {
+            MetadataReply::LockWait(wait) => Ok(wait),
+            other => Err(unexpected("wait for a lock", &other)),
+        }
+    }
+
+    /// Cancels the wait for a lock.
+    pub async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError> {
+        let message = MetadataRequest::LeaveLockQueue { session: self.session.id, ticket };
+        self.session.done("cancel a lock request", request, &message, self.session.channel.deadline()).await
+    }
+
+    /// Closes the session and releases its open files, waiting for at most `bound`. The client is unusable afterward.
+    pub async fn close(&self, bound: Duration) -> Result<(), ClientError> {
+        self.session.closed.store(true, Ordering::Release);
+        self._tasks.stop();
+        self.session.leases.end();
+        let message = MetadataRequest::CloseSession { session: self.session.id, epoch: self.session.epoch };
+        self.session.done("close the session", RequestId::random(), &message, Instant::now() + bound).await
+    }
+}
+
+#[async_trait]
+impl TableSource for MetadataClient {
+    fn table(&self) -> Arc<PartitionTable> {
+        self.session.tables.current()
+    }
+
+    async fn refresh(&self, known: TableEpoch) -> Result<Arc<PartitionTable>, ClientError> {
+        self.session.fetch_table(known).await
+    }
+
+    async fn report_damage(&self, damaged: Vec<(BlockId, DiskId)>) -> Result<(), ClientError> {
+        let message = MetadataRequest::ReportDamage { damaged };
+        let deadline = self.session.channel.deadline();
+        self.session.done("report damage", RequestId::random(), &message, deadline).await
+    }
+}

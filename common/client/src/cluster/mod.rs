@@ -1,0 +1,35 @@
+//! The client side of the cluster's services. [`metadata_client`] finds the leader and applies each mutation exactly
+//! once. [`chunk_client`] writes blocks to a quorum and fails over between replicas when reading.
+
+pub mod block_read;
+pub mod block_write;
+mod channel;
+pub mod chunk_client;
+mod distances;
+mod duplicates;
+pub mod error;
+mod hedges;
+mod held;
+mod introduction;
+pub mod lease_clock;
+mod link_rate;
+mod local_read;
+pub mod metadata_client;
+mod metadata_settings;
+pub mod put_queue;
+pub mod sender_memory;
+pub mod server_health;
+mod session;
+mod session_tasks;
+pub mod slot_pool;
+pub mod write_grant;
+
+pub use block_write::{Placed, PutRoom, PutTerms};
+pub use chunk_client::{ChunkClient, ChunkClientSettings, TableSource, VerifiedRange};
+pub use error::ClientError;
+pub use lease_clock::{LeaseClock, LeaseTime};
+pub use metadata_client::{Answer, MetadataClient, Reclaimed};
+pub use metadata_settings::MetadataClientSettings;
+pub use sender_memory::{NoCache, SenderMemory};
+pub use session::{Changed, ClientEvent};
+pub use write_grant::{Charge, WriteGrant};

@@ -1,0 +1,257 @@
+//! Keeps one queue of puts per chunk server. Queued blocks are batched into one request, so that many small blocks
+//! share one round trip and one fdatasync. A block whose caller has stopped waiting is dropped without being sent.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::link_rate::LinkRate;
+use super::server_health::ServerHealth;
+use cairn_net::transport::patience::Patience;
+use cairn_net::transport::{Transport, TransportError, request};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
+use cairn_proto::limits::{MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES};
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, PutBlock, PutOutcome};
+use cairn_runtime::persistent;
+use cairn_runtime::telemetry::metric_names::MOUNT_PUT_BYTES;
+
+/// The maximum number of concurrent requests to one server.
+const REQUESTS_PER_SERVER: usize = 6;
+/// The maximum total size of the blocks in one request, in bytes. A larger block is sent in a request of its own.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// The lowest generation that a replica can have.
+const FIRST_GENERATION: Generation = Generation(1);
+
+/// A block for one disk.
+#[derive(Debug)]
+pub struct PutJob {
+    /// The request ID, for tracing.
+    pub request: RequestId,
+    /// The epoch of the partition table that was used to choose the disk.
+    pub table: TableEpoch,
+    /// The block.
+    pub block: BlockId,
+    /// The disk.
+    pub disk: DiskId,
+    /// The content of the block.
+    pub bytes: Bytes,
+    /// Whether the block may use the disk's write reserve.
+    pub reserve: bool,
+    /// The generation that an existing replica is raised to, if it is older.
+    pub at_least: Generation,
+    /// The channel for the outcome and the replica's generation. The caller closes it when it stops waiting.
+    pub outcome: oneshot::Sender<Result<(PutOutcome, Generation), TransportError>>,
+}
+
+impl PutJob {
+    fn description(&self) -> PutBlock {
+        PutBlock {
+            block: self.block,
+            disk: self.disk,
+            encoding: Encoding::Plain,
+            logical_bytes: self.bytes.len() as u32,
+            stored_bytes: self.bytes.len() as u32,
+            reserve: self.reserve,
+        }
+    }
+}
+
+/// The queues of all servers.
+pub struct PutQueues {
+    transport: Arc<dyn Transport>,
+    health: Arc<ServerHealth>,
+    attempt_timeout: Duration,
+    queues: Mutex<HashMap<SocketAddr, Queue>>,
+    /// The newest generation that any response has reported.
+    newest: AtomicU64,
+    link: LinkRate,
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<PutJob>,
+    under_way: usize,
+}
+
+impl PutQueues {
+    /// Creates an empty set of queues.
+    pub fn new(transport: Arc<dyn Transport>, health: Arc<ServerHealth>, attempt_timeout: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            transport,
+            health,
+            attempt_timeout,
+            queues: Mutex::new(HashMap::new()),
+            newest: AtomicU64::new(FIRST_GENERATION.0),
+            link: LinkRate::default(),
+        })
+    }
+
+    /// Queues a block for a server. The block is sent immediately unless the server is at its limit of requests.
+    pub fn push(self: &Arc<Self>, address: SocketAddr, job: PutJob) {
+        let mut queues = self.queues.lock();
+        let queue = queues.entry(address).or_default();
+        queue.waiting.retain(|waiting| !waiting.outcome.is_closed());
+        queue.waiting.push_back(job);
+        if queue.under_way < REQUESTS_PER_SERVER {
+            queue.under_way += 1;
+            let queues = self.clone();
+            // The task counts toward `under_way` until it finds the queue empty.
+            tokio::spawn(persistent::run("block uploads", move || queues.clone().drain(address)));
+        }
+    }
+
+    /// Returns whether the bandwidth to a server is so low that a block should be sent only once.
+    pub fn is_thin(&self, address: SocketAddr) -> bool {
+        self.link.is_thin(self.transport.round_trip(address))
+    }
+
+    /// Asks a server to fetch a block from the disk `from`, which has it on stable storage. The job's bytes are not
+    /// sent.
+    pub fn pass_on(self: &Arc<Self>, address: SocketAddr, from: DiskId, job: PutJob) {
+        let queues = self.clone();
+        tokio::spawn(async move {
+            let (table, at_least) = (job.table, job.at_least);
+            let message = ChunkRequest::Fetch { table, block: job.description(), at_least, from };
+            let answer = match queues.ask(address, job.request, &message, Vec::new()).await {
+                Ok(ChunkReply::PutNewer(outcomes)) if outcomes.len() == 1 => Ok(outcomes[0]),
+                Ok(_) => Err(other_outcomes(address)),
+                Err(error) => Err(error),
+            };
+            let _ = job.outcome.send(answer);
+        });
+    }
+
+    /// Sends batches until the queue is empty.
+    async fn drain(self: Arc<Self>, address: SocketAddr) {
+        // Yielding lets blocks that other tasks are pushing right now join the batch.
+        tokio::task::yield_now().await;
+        loop {
+            let batch = {
+                let mut queues = self.queues.lock();
+                let queue = queues.entry(address).or_default();
+                let batch = next_batch(&mut queue.waiting);
+                if batch.is_empty() {
+                    queue.under_way -= 1;
+                    return;
+                }
+                batch
+            };
+            self.send(address, batch).await;
+        }
+    }
+
+    async fn send(&self, address: SocketAddr, batch: Vec<PutJob>) {
+        // A request has only one ID and one table epoch, so it uses those of the first block.
+        let (id, table) = (batch[0].request, batch[0].table);
+        let blocks: Vec<PutBlock> = batch.iter().map(PutJob::description).collect();
+        let bytes: usize = batch.iter().map(|job| job.bytes.len()).sum();
+        metrics::counter!(MOUNT_PUT_BYTES).increment(bytes as u64);
+        let payload: Vec<Bytes> = batch.iter().map(|job| job.bytes.clone()).collect();
+        let at_least: Vec<Generation> = batch.iter().map(|job| job.at_least).collect();
+        let message = ChunkRequest::PutNewer { table, blocks, at_least };
+        let sending = self.link.begin();
+        let answer = match self.ask(address, id, &message, payload.clone()).await {
+            Ok(ChunkReply::PutNewer(outcomes)) if outcomes.len() == batch.len() => Ok(outcomes),
+            Ok(_) => Err(other_outcomes(address)),
+            Err(TransportError::TooOld { .. }) => self.send_old(address, id, message, payload).await,
+            Err(error) => Err(error),
+        };
+        match answer {
+            Ok(outcomes) => {
+                sending.arrived(bytes);
+                self.health.answered(address);
+                for (job, (outcome, generation)) in batch.into_iter().zip(outcomes) {
+                    self.newest.fetch_max(generation.0, Ordering::Relaxed);
+                    let _ = job.outcome.send(Ok((outcome, generation)));
+                }
+            }
+            Err(error) => {
+                if !matches!(error, TransportError::Refused { .. }) {
+                    self.health.failed(address);
+                }
+                tracing::debug!(request = %id, %error, blocks = batch.len(), "cannot store a batch of blocks");
+                for job in batch {
+                    let _ = job.outcome.send(Err(error.clone()));
+                }
+            }
+        }
+    }
+
+    async fn ask(
+        &self,
+        address: SocketAddr,
+        id: RequestId,
+        message: &ChunkRequest,
+        payload: Vec<Bytes>,
+    ) -> Result<ChunkReply, TransportError> {
+        let timeout = self.attempt_timeout;
+        let sent = request(&*self.transport, address, Service::Chunk, id, timeout, message, payload);
+        match Patience::new(&*self.transport, Some(address), timeout).wait(sent).await {
+            Some(answer) => answer.map(|(reply, _)| reply),
+            None => Err(TransportError::NoAnswer {
+                address,
+                reason: format!("the blocks were not stored durably within {timeout:?}"),
+            }),
+        }
+    }
+
+    /// Sends a put to an older chunk server that does not support generations. Such a server never deletes blocks, so
+    /// its replicas count as having the newest generation that was known before the put. This does not hold if the
+    /// server was upgraded during the put, so the put fails in that case.
+    async fn send_old(
+        &self,
+        address: SocketAddr,
+        id: RequestId,
+        message: ChunkRequest,
+        payload: Vec<Bytes>,
+    ) -> Result<Vec<(PutOutcome, Generation)>, TransportError> {
+        let ChunkRequest::PutNewer { table, blocks, at_least } = message else { return Err(other_outcomes(address)) };
+        let known = Generation(self.newest.load(Ordering::Relaxed));
+        let Some(disk) = blocks.first().map(|block| block.disk) else { return Ok(Vec::new()) };
+        let outcomes = match self.ask(address, id, &ChunkRequest::Put { table, blocks }, payload).await? {
+            ChunkReply::Put(outcomes) if outcomes.len() == at_least.len() => outcomes,
+            _ => return Err(other_outcomes(address)),
+        };
+        let probe = ChunkRequest::Held { table, disk, blocks: Vec::new() };
+        if !matches!(self.ask(address, id, &probe, Vec::new()).await, Err(TransportError::TooOld { .. })) {
+            return Err(TransportError::NoAnswer { address, reason: "the server was upgraded in the meantime".into() });
+        }
+        let age = |(outcome, at_least): (PutOutcome, Generation)| match outcome {
+            PutOutcome::Durable => (outcome, known.max(at_least)),
+            _ => (outcome, Generation(0)),
+        };
+        Ok(outcomes.into_iter().zip(at_least).map(age).collect())
+    }
+}
+
+fn other_outcomes(address: SocketAddr) -> TransportError {
+    TransportError::Invalid { address, reason: "the results do not match the blocks that were sent".into() }
+}
+
+fn next_batch(waiting: &mut VecDeque<PutJob>) -> Vec<PutJob> {
+    const { assert!(BATCH_BYTES <= MAX_PAYLOAD_BYTES) }
+    let mut batch: Vec<PutJob> = Vec::new();
+    let mut bytes = 0;
+    while let Some(job) = waiting.front() {
+        let full = batch.len() == MAX_BLOCKS_PER_REQUEST || bytes + job.bytes.len() > BATCH_BYTES;
+        let other_table = batch.first().is_some_and(|first| first.table != job.table);
+        if !batch.is_empty() && (full || other_table) {
+            break;
+        }
+        let Some(job) = waiting.pop_front() else { break };
+        if !job.outcome.is_closed() {
+            bytes += job.bytes.len();
+            batch.push(job);
+        }
+    }
+    batch
+}

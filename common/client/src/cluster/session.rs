@@ -1,0 +1,177 @@
+//! The state of an open session, which the metadata client shares with its background tasks. The session sends calls to
+//! the leader, retries mutations until their outcome is known, and caches the partition table.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::channel::Channel;
+use super::error::ClientError;
+use super::lease_clock::LeaseClock;
+use super::sender_memory::SenderMemory;
+use super::slot_pool::{Slot, SlotPool};
+use super::write_grant::WriteGrant;
+use cairn_net::membership::table_cache::TableCache;
+use cairn_proto::ids::{LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
+    ChangeEffects, MetadataReply, MetadataRequest, Mutation, MutationResult, SessionEvent, Stamp,
+};
+
+/// An event from the cluster that the client must handle.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClientEvent {
+    /// A request from the leader. The leader repeats it until the client responds.
+    FromLeader(SessionEvent),
+    /// The leader knows none of this session's shared leases, and now grants leases of the given generation. All shared
+    /// leases are invalid. The client must drop what it cached under them, [adopt](LeaseClock::adopt) the generation,
+    /// reclaim the leases on its open files, and [check in](super::MetadataClient::check_in).
+    NewGeneration(LeaseGeneration),
+}
+
+/// The response to a mutation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Changed {
+    /// The result of the mutation.
+    pub result: Result<MutationResult, FsError>,
+    /// The effects of the mutation, which the client uses to update its caches.
+    pub effects: ChangeEffects,
+}
+
+/// The state that calls and background tasks share.
+pub(super) struct Session {
+    pub(super) channel: Channel,
+    pub(super) id: SessionId,
+    pub(super) epoch: SessionEpoch,
+    pub(super) tables: TableCache,
+    pub(super) leases: Arc<LeaseClock>,
+    pub(super) grant: Arc<WriteGrant>,
+    /// The number of requests to return leases that the session has sent.
+    pub(super) returns: AtomicU64,
+    /// Ends the wait before the next keep-alive.
+    pub(super) renew_now: Notify,
+    pub(super) table_fetch: tokio::sync::Mutex<()>,
+    pub(super) slots: SlotPool,
+    /// The number of queries and mutations since this count was last reported to the leader.
+    pub(super) asked: AtomicU64,
+    pub(super) fenced: watch::Sender<bool>,
+    pub(super) closed: AtomicBool,
+}
+
+impl Session {
+    /// Sends one request to the leader, and marks the session as fenced if the cluster has ended it.
+    pub(super) async fn call(
+        &self,
+        what: &'static str,
+        request: RequestId,
+        message: &MetadataRequest,
+        deadline: Instant,
+    ) -> Result<MetadataReply, ClientError> {
+        if *self.fenced.borrow() {
+            return Err(ClientError::SessionFenced { session: self.id });
+        }
+        let result = self.channel.call(what, request, message, deadline).await;
+        if let Err(ClientError::SessionFenced { .. }) = result
+            && !self.fenced.send_replace(true)
+        {
+            self.leases.end();
+            tracing::error!(session = %self.id, "the cluster has ended this session");
+        }
+        result
+    }
+
+    pub(super) async fn done(
+        &self,
+        what: &'static str,
+        request: RequestId,
+        message: &MetadataRequest,
+        deadline: Instant,
+    ) -> Result<(), ClientError> {
+        match self.call(what, request, message, deadline).await? {
+            MetadataReply::Done => Ok(()),
+            other => Err(unexpected(what, &other)),
+        }
+    }
+
+    /// Sends a mutation, and retries until there is a definite response.
+    pub(super) async fn settle(
+        &self,
+        request: RequestId,
+        slot: &Slot,
+        mutation: &Mutation,
+        memory: &dyn SenderMemory,
+    ) -> Result<Changed, ClientError> {
+        let stamp = Stamp { session: self.id, epoch: self.epoch, slot: slot.id, sequence: slot.sequence };
+        let mut mutation = mutation.clone();
+        let mut user = memory.user().filter(|_| mutation.is_audited());
+        self.asked.fetch_add(1, Ordering::Relaxed);
+        loop {
+            let (covered, taken_for) = (memory.suspended(), memory.expected_dentries());
+            let change = mutation.clone();
+            let message = match user {
+                Some(user) => MetadataRequest::MutateFor { user, stamp, mutation: change, covered, taken_for },
+                None => MetadataRequest::Mutate { stamp, mutation: change, covered, taken_for },
+            };
+            match self.call("change", request, &message, self.channel.deadline()).await {
+                Ok(MetadataReply::Mutated { result, effects }) => return Ok(Changed { result, effects }),
+                // The retry keeps the stamp, because an earlier attempt may have been applied and its response lost.
+                Ok(MetadataReply::NotCovered { inodes }) => memory.suspend(inodes).await,
+                Ok(other) => return Err(unexpected("change", &other)),
+                Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {
+                    tracing::warn!(%request, slot = %slot.id, tried, "no response to a mutation yet; sending it again");
+                }
+                Err(ClientError::TooOld { .. }) if user.is_some() => user = None,
+                // This retry also keeps the stamp, because it is still the same mutation.
+                Err(ClientError::TooOld { .. }) if matches!(mutation, Mutation::CommitStored { .. }) => {
+                    mutation = mutation.for_old_servers();
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Fetches the partition table, unless the cached table is already newer than `known`.
+    pub(super) async fn fetch_table(&self, known: TableEpoch) -> Result<Arc<PartitionTable>, ClientError> {
+        let _one_at_a_time = self.table_fetch.lock().await;
+        let have = self.tables.current();
+        if have.epoch > known {
+            return Ok(have);
+        }
+        let ask = async |message| {
+            self.call("fetch the partition table", RequestId::random(), &message, self.channel.deadline()).await
+        };
+        let reply = match ask(MetadataRequest::WholeTable { known: have.epoch }).await {
+            Err(ClientError::TooOld { .. }) => ask(MetadataRequest::PartitionTable { known: have.epoch }).await,
+            reply => reply,
+        };
+        match reply? {
+            MetadataReply::WholeTable(table) => Ok(self.tables.install((*table).into())),
+            MetadataReply::Table(Some(table)) => Ok(self.tables.install(table)),
+            MetadataReply::Table(None) => Ok(have),
+            other => Err(unexpected("fetch the partition table", &other)),
+        }
+    }
+}
+
+pub(super) fn unexpected(what: &str, reply: &MetadataReply) -> ClientError {
+    let kind = match reply {
+        MetadataReply::Session { .. } => "Session",
+        MetadataReply::KeptAlive { .. } => "KeptAlive",
+        MetadataReply::Mutated { .. } => "Mutated",
+        MetadataReply::NotCovered { .. } => "NotCovered",
+        MetadataReply::Answered { .. } => "Answered",
+        MetadataReply::Reclaimed { .. } => "Reclaimed",
+        MetadataReply::Events(_) => "Events",
+        MetadataReply::Table(_) => "Table",
+        MetadataReply::Done => "Done",
+        MetadataReply::LockWait(_) => "LockWait",
+        MetadataReply::Rights { .. } => "Rights",
+        MetadataReply::WholeTable(_) => "WholeTable",
+        MetadataReply::Pool(_) => "Pool",
+        MetadataReply::Grant(_) => "Grant",
+    };
+    ClientError::Protocol { reason: format!("{what}: the server responded with {kind}") }
+}

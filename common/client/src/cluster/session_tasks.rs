@@ -1,0 +1,159 @@
+//! The background tasks of a session. One task renews the session, its leases and its space reservation, and learns
+//! about new leaders, servers and partition tables from the responses. Another task polls for events. Both retry after
+//! failures and stop when the session ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::distances;
+use super::error::ClientError;
+use super::introduction;
+use super::session::{ClientEvent, Session};
+use cairn_proto::ids::{LeaseGeneration, RequestId};
+use cairn_proto::limits;
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
+use cairn_runtime::persistent;
+use cairn_runtime::telemetry::metric_names::MOUNT_SESSION;
+
+/// The maximum time for which the leader holds a poll for events. It is shorter than the attempt timeout, so that the
+/// client can tell an idle leader from a dead one.
+const POLL_WAIT: Duration = Duration::from_millis(1000);
+/// The delay after a failed renewal. It is short because the renewal has already been retried for a whole lease period.
+const RENEWAL_PAUSE: Duration = Duration::from_millis(10);
+/// Pause after a failed poll.
+const POLL_PAUSE: Duration = Duration::from_millis(100);
+
+/// Aborts its tasks when dropped.
+pub(super) struct SessionTasks {
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl SessionTasks {
+    pub(super) fn start(session: &Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) -> Self {
+        let (renewed, polling) = (session.clone(), session.clone());
+        let renewal_events = events.clone();
+        let renewal = persistent::run("session renewal", move || keep_alive(renewed.clone(), renewal_events.clone()));
+        let polls = persistent::run("event polling", move || poll_events(polling.clone(), events.clone()));
+        let distances = tokio::spawn(distances::tell(session.clone()));
+        let introduction = tokio::spawn(introduction::tell(session.clone()));
+        Self { tasks: vec![tokio::spawn(renewal), tokio::spawn(polls), distances, introduction] }
+    }
+
+    pub(super) fn stop(&self) {
+        for task in &self.tasks {
+            task.abort();
+        }
+    }
+}
+
+impl Drop for SessionTasks {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// Renews the session immediately, then periodically, and also whenever the client checks in.
+async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) {
+    let interval = session.channel.settings.keep_alive;
+    let mut announced = LeaseGeneration(0);
+    let mut route = session.channel.route.subscribe();
+    loop {
+        let sent = session.leases.now();
+        let carried = session.leases.checked_in();
+        let reserve = session.grant.report(sent);
+        let message =
+            MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases: carried, reserve };
+        // A response that takes longer than one lease period is useless, because the lease is timed from `sent`.
+        let deadline = Instant::now() + limits::SHARED_LEASE;
+        let renewal = tokio::select! {
+            answer = session.call("renew the session", RequestId::random(), &message, deadline) => answer,
+            never = session.channel.look_for_leader(&message) => match never {},
+        };
+        metrics::gauge!(MOUNT_SESSION).set(if renewal.is_ok() { 1.0 } else { 0.0 });
+        let pause = if renewal.is_ok() { interval } else { RENEWAL_PAUSE };
+        match renewal {
+            Ok(MetadataReply::KeptAlive {
+                time,
+                table,
+                servers,
+                leases,
+                shared_lease_ms,
+                exclusive_lease_ms,
+                reserve,
+            }) => {
+                session.leases.confirm_session(sent);
+                session.leases.set_cluster_time(time, sent);
+                session.grant.answered(sent, reserve);
+                if leases == carried {
+                    let (shared, exclusive) = (milliseconds(shared_lease_ms), milliseconds(exclusive_lease_ms));
+                    session.leases.renewed(leases, sent, shared, exclusive);
+                } else {
+                    session.leases.lose_shared();
+                    let is_announced = std::mem::replace(&mut announced, leases) == leases;
+                    if !is_announced && events.send(ClientEvent::NewGeneration(leases)).is_err() {
+                        return;
+                    }
+                }
+                session.channel.route.learn(&servers);
+                if table > session.tables.current().epoch {
+                    fetch_table_aside(&session);
+                }
+            }
+            Ok(_) => tracing::error!("unexpected response to a keep-alive request"),
+            Err(ClientError::SessionFenced { .. }) => return,
+            Err(error) => tracing::warn!(%error, "the session could not be renewed"),
+        }
+        route.mark_unchanged();
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = session.renew_now.notified() => {}
+            () = session.grant.wished() => {}
+            // There may be a new leader, which delays mutations until this client has checked in.
+            _ = route.changed() => {}
+        }
+    }
+}
+
+/// Fetches the new partition table in a separate task, so that renewals are not delayed.
+fn fetch_table_aside(session: &Arc<Session>) {
+    let session = session.clone();
+    tokio::spawn(async move {
+        let have = session.tables.current().epoch;
+        if let Err(error) = session.fetch_table(have).await {
+            tracing::warn!(%error, "cannot fetch the new partition table yet");
+        }
+    });
+}
+
+fn milliseconds(count: u32) -> Duration {
+    Duration::from_millis(u64::from(count))
+}
+
+async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) {
+    let message = MetadataRequest::PollEvents { session: session.id, wait_ms: POLL_WAIT.as_millis() as u32 };
+    loop {
+        let deadline = Instant::now() + session.channel.settings.call_timeout;
+        match session.call("wait for events", RequestId::random(), &message, deadline).await {
+            Ok(MetadataReply::Events(received)) => {
+                for event in received {
+                    if events.send(ClientEvent::FromLeader(event)).is_err() {
+                        return;
+                    }
+                }
+            }
+            Ok(_) => {
+                tracing::error!("unexpected response to a poll for events");
+                tokio::time::sleep(POLL_PAUSE).await;
+            }
+            Err(ClientError::SessionFenced { .. }) => return,
+            Err(error) => {
+                tracing::debug!(%error, "poll for events failed");
+                tokio::time::sleep(POLL_PAUSE).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The slots of a session (NFSv4.1 style). A slot carries one mutation at a time, and its sequence number makes a retry
+//! harmless. A slot is returned only when its mutation has a definite response.
+//!
+//! A mutation keeps its slot while the server waits for another client to return a lease, and returning a lease takes
+//! mutations as well. If both clients had all of their slots waiting, neither could return anything. So a quarter of the
+//! slots is reserved for mutations that never wait for another client.
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::sender_memory::SenderMemory;
+use cairn_proto::ids::SlotId;
+use cairn_proto::protocol::metadata::Mutation;
+
+/// Which slots a mutation may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SlotClass {
+    /// It may wait for another client's exclusive lease, so it must leave the reserved slots free.
+    MayWait,
+    /// It waits for no other client's mutations, and may use any slot.
+    NeverWaits,
+}
+
+impl SlotClass {
+    /// Returns the class of a mutation.
+    pub fn of(mutation: &Mutation, sender: &dyn SenderMemory) -> Self {
+        let never_waits = match mutation {
+            // The server recalls nothing for these.
+            Mutation::GiveUpExclusive { .. }
+            | Mutation::Release { .. }
+            | Mutation::Unlock { .. }
+            | Mutation::Accessed { .. }
+            | Mutation::ReserveInodes { .. } => true,
+            // The sender keeps its leases on everything that a batch changes until the batch is stored.
+            Mutation::Batch { .. } => true,
+            _ => sender.is_write_back(),
+        };
+        if never_waits { Self::NeverWaits } else { Self::MayWait }
+    }
+}
+
+/// A slot that carries a mutation.
+#[derive(Debug)]
+pub struct Slot {
+    /// The ID of the slot.
+    pub id: SlotId,
+    /// The sequence number of the mutation that the slot currently carries.
+    pub sequence: u64,
+    class: SlotClass,
+}
+
+/// The free slots.
+#[derive(Debug)]
+pub struct SlotPool {
+    /// Each free slot, with the sequence number of its next mutation.
+    free: Mutex<Vec<(SlotId, u64)>>,
+    available: Semaphore,
+    /// The number of further mutations of [`SlotClass::MayWait`] that may take a slot.
+    unreserved: Semaphore,
+}
+
+impl SlotPool {
+    /// Creates the slots of a new session. The first mutation in each slot has sequence number 1.
+    pub fn new(slots: u16) -> Self {
+        let free = (0..slots).rev().map(|id| (SlotId(id), 1)).collect();
+        let unreserved = (slots - slots.div_ceil(4)).max(1);
+        Self {
+            free: Mutex::new(free),
+            available: Semaphore::new(slots.into()),
+            unreserved: Semaphore::new(unreserved.into()),
+        }
+    }
+
+    /// Waits for a free slot. The caller is responsible for any timeout.
+    pub async fn take(&self, class: SlotClass) -> Slot {
+        // Neither semaphore is ever closed.
+        let unreserved = match class {
+            SlotClass::MayWait => self.unreserved.acquire().await.ok(),
+            SlotClass::NeverWaits => None,
+        };
+        loop {
+            if let Ok(permit) = self.available.acquire().await {
+                permit.forget();
+            }
+            if let Some((id, sequence)) = self.free.lock().pop() {
+                unreserved.into_iter().for_each(|permit| permit.forget());
+                return Slot { id, sequence, class };
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Releases a slot whose mutation has received its response.
+    pub fn settled(&self, slot: Slot) {
+        self.unused(Slot { sequence: slot.sequence + 1, ..slot });
+    }
+
+    /// Releases a slot whose mutation was rejected before it could take effect. The sequence number is reused.
+    pub fn unused(&self, slot: Slot) {
+        self.free.lock().push((slot.id, slot.sequence));
+        self.available.add_permits(1);
+        if slot.class == SlotClass::MayWait {
+            self.unreserved.add_permits(1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn sequence_grows_only_when_settled() {
+        let pool = SlotPool::new(1);
+        let slot = pool.take(SlotClass::MayWait).await;
+        assert_eq!((slot.id, slot.sequence), (SlotId(0), 1));
+        assert!(pool.take(SlotClass::NeverWaits).now_or_never().is_none(), "one slot, one change");
+        pool.settled(slot);
+        assert_eq!(pool.take(SlotClass::MayWait).await.sequence, 2);
+    }
+
+    #[test]
+    fn mutations_that_may_wait_leave_a_quarter_of_the_slots() {
+        let pool = SlotPool::new(8);
+        let take_all = |class| std::iter::from_fn(|| pool.take(class).now_or_never()).collect::<Vec<_>>();
+        let mut waiting = take_all(SlotClass::MayWait);
+        let reserved = take_all(SlotClass::NeverWaits);
+        assert_eq!((waiting.len(), reserved.len()), (6, 2));
+        reserved.into_iter().for_each(|slot| pool.settled(slot));
+        assert!(take_all(SlotClass::MayWait).is_empty(), "the reserved slots stay reserved");
+        pool.settled(waiting.remove(0));
+        assert_eq!(take_all(SlotClass::MayWait).len(), 1);
+    }
+}

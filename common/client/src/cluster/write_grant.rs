@@ -1,0 +1,365 @@
+//! A client's space reservation (`WriteGrant`): its share of the chunk servers' write reserve, which limits how much
+//! data the client may acknowledge before committing it. Each such byte is charged to the reservation before it is
+//! buffered, and stays charged for as long as it may still be sent in a put. Keep-alives report and renew the
+//! reservation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use cairn_proto::limits::{CHUNK_HEARTBEAT_INTERVAL, CHUNK_SERVER_TIMEOUT};
+use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
+
+/// The reservation that an idle client requests so that it can start writing, in bytes.
+const IDLE_BYTES: u64 = 4 << 20;
+/// How long a client keeps requesting its full limit after it last needed more space.
+const WRITER_WINDOW: Duration = Duration::from_secs(10);
+/// How long a write that exceeds the reservation waits for the response to the keep-alive that requests more.
+const ASKING: Duration = Duration::from_millis(100);
+/// After a client has encountered full disks, it believes a response that reports free space only if it sent the
+/// request at least this much later. By then, the leader's response is based on heartbeats that were sent after the
+/// disks became full.
+const FULL_AT_LEAST: Duration = CHUNK_SERVER_TIMEOUT.saturating_add(CHUNK_HEARTBEAT_INTERVAL);
+
+/// A client's space reservation, and the bytes that are charged to it.
+#[derive(Debug)]
+pub struct WriteGrant {
+    state: Mutex<State>,
+    /// Notified when bytes are released or the reservation changes.
+    changed: Notify,
+    /// Notified when the reservation runs low, so that the client commits its data.
+    pressed: Notify,
+    /// Notified when the client should request a larger reservation immediately.
+    wished: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The client's own upper limit, in bytes.
+    limit: u64,
+    used: u64,
+    granted: u64,
+    /// When the client last encountered full disks, on the clock that keep-alives use.
+    full_since: Option<Duration>,
+    /// Whether the client has needed a larger reservation since the last report.
+    wishes: bool,
+    writing_until: Duration,
+    number: u64,
+    /// Whether the latest report requested the client's full limit.
+    asks_all: bool,
+    /// Whether the latest response belongs to a report that requested the full limit.
+    all_answered: bool,
+}
+
+/// The outcome of an attempt to charge bytes.
+enum Attempt {
+    Charged,
+    /// The bytes will fit once other writes have released some space.
+    Later,
+    /// The bytes may fit if the leader increases the reservation.
+    Asked,
+    /// The bytes do not fit, and requesting more would not help at present.
+    Refused,
+}
+
+impl State {
+    fn limit_now(&self) -> u64 {
+        if self.full_since.is_some() { 0 } else { self.granted.min(self.limit) }
+    }
+
+    fn is_pressed(&self) -> bool {
+        self.used > self.limit_now() / 2
+    }
+}
+
+impl Default for WriteGrant {
+    fn default() -> Self {
+        let state = State {
+            limit: u64::MAX,
+            used: 0,
+            granted: 0,
+            full_since: None,
+            wishes: false,
+            writing_until: Duration::ZERO,
+            number: 0,
+            asks_all: false,
+            all_answered: false,
+        };
+        Self { state: Mutex::new(state), changed: Notify::new(), pressed: Notify::new(), wished: Notify::new() }
+    }
+}
+
+impl WriteGrant {
+    /// Sets the client's own upper limit, in bytes. The client never uses or requests more than this.
+    pub fn set_limit(&self, bytes: u64) {
+        self.state.lock().limit = bytes;
+    }
+
+    /// Returns the number of bytes that are charged.
+    pub fn used(&self) -> u64 {
+        self.state.lock().used
+    }
+
+    /// Returns the size of the reservation in bytes, even if the client cannot use all of it.
+    pub fn granted(&self) -> u64 {
+        self.state.lock().granted
+    }
+
+    /// Returns whether the client has encountered full disks. In that state, nothing can be charged.
+    pub fn is_full(&self) -> bool {
+        self.state.lock().full_since.is_some()
+    }
+
+    /// Returns whether more than half of the reservation is used, in which case the client should commit stored data.
+    pub fn is_pressed(&self) -> bool {
+        self.state.lock().is_pressed()
+    }
+
+    /// Waits until a write finds that the reservation is running low.
+    pub async fn pressure(&self) {
+        self.pressed.notified().await;
+    }
+
+    /// Records that the client encountered full disks at `now`, on the clock that keep-alives use. Nothing more can be
+    /// charged after this returns. Returns true if the disks were not already marked as full.
+    pub fn mark_full(&self, now: Duration) -> bool {
+        let is_new = {
+            let mut state = self.state.lock();
+            state.granted = 0;
+            state.full_since.replace(now).is_none()
+        };
+        // Wake the writes that wait for space, because they must not be buffered now.
+        self.changed.notify_waiters();
+        self.wished.notify_one();
+        is_new
+    }
+
+    /// Charges `bytes` if they fit into the reservation now.
+    pub fn try_charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
+        matches!(self.attempt(bytes), Attempt::Charged).then(|| Charge::of(self.clone(), bytes))
+    }
+
+    /// Charges `bytes`, and waits if the commits of other writes or one keep-alive can provide the space. Returns
+    /// `None` if the bytes cannot be buffered now. The caller is responsible for any timeout.
+    pub async fn charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
+        let asking = tokio::time::sleep(ASKING);
+        tokio::pin!(asking);
+        loop {
+            let changed = self.changed.notified();
+            tokio::pin!(changed);
+            changed.as_mut().enable();
+            match self.attempt(bytes) {
+                Attempt::Charged => return Some(Charge::of(self.clone(), bytes)),
+                Attempt::Refused => return None,
+                Attempt::Later => changed.await,
+                Attempt::Asked => tokio::select! {
+                    () = changed => {}
+                    () = &mut asking => return None,
+                },
+            }
+        }
+    }
+
+    fn attempt(&self, bytes: u64) -> Attempt {
+        let mut state = self.state.lock();
+        let limit = state.limit_now();
+        let fits = state.used.checked_add(bytes).is_some_and(|used| used <= limit);
+        if fits {
+            state.used += bytes;
+        }
+        let pressed = state.is_pressed();
+        if pressed {
+            self.pressed.notify_one();
+        }
+        let is_tight = !fits || state.used > limit / 4;
+        if is_tight && state.full_since.is_none() {
+            state.wishes = true;
+            if limit < state.limit && !state.all_answered {
+                self.wished.notify_one();
+            }
+        }
+        match fits {
+            true => Attempt::Charged,
+            false if bytes <= limit => Attempt::Later,
+            false if state.full_since.is_none() && !state.all_answered && bytes <= state.limit => Attempt::Asked,
+            false => Attempt::Refused,
+        }
+    }
+
+    /// Releases charged bytes.
+    fn release(&self, bytes: u64) {
+        {
+            let mut state = self.state.lock();
+            debug_assert!(state.used >= bytes, "released what was not charged");
+            state.used = state.used.saturating_sub(bytes);
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until the client should request a larger reservation.
+    pub(super) async fn wished(&self) {
+        self.wished.notified().await;
+    }
+
+    /// Builds the report for a keep-alive that is sent at `now`. Only one report may be outstanding: the caller must
+    /// have processed the response to the previous report, or must never process it.
+    pub fn report(&self, now: Duration) -> ReserveReport {
+        let mut state = self.state.lock();
+        state.number += 1;
+        if std::mem::take(&mut state.wishes) {
+            state.writing_until = now + WRITER_WINDOW;
+        }
+        let full = state.full_since.is_some();
+        let is_writing = state.writing_until > now;
+        state.asks_all = is_writing && !full;
+        let wanted = match (full, is_writing) {
+            (true, _) => 0,
+            (false, true) => state.limit,
+            (false, false) => state.limit.min(IDLE_BYTES),
+        };
+        ReserveReport { number: state.number, held: state.granted.max(state.used), wanted, full }
+    }
+
+    /// Processes the response to the latest report, which was sent at `sent`. If `share` is `None`, the reservation
+    /// stays unchanged.
+    pub fn answered(&self, sent: Duration, share: Option<ReserveShare>) {
+        {
+            let mut state = self.state.lock();
+            state.all_answered = state.asks_all;
+            let Some(share) = share else { return };
+            if let Some(since) = state.full_since
+                && !share.full
+                && sent > since + FULL_AT_LEAST
+            {
+                state.full_since = None;
+                tracing::info!("the cluster has free space again; buffering of writes resumes");
+            }
+            state.granted = if state.full_since.is_some() { 0 } else { share.granted };
+        }
+        self.changed.notify_waiters();
+    }
+}
+
+/// Bytes that are charged to a [`WriteGrant`]. They are released when this value is dropped.
+#[derive(Debug, Default)]
+pub struct Charge {
+    /// The reservation. It can be `None` only while the charge is empty.
+    grant: Option<Arc<WriteGrant>>,
+    bytes: u64,
+}
+
+impl Charge {
+    /// Wraps bytes that were already charged to `grant`.
+    fn of(grant: Arc<WriteGrant>, bytes: u64) -> Self {
+        Self { grant: Some(grant), bytes }
+    }
+
+    /// Returns the number of charged bytes.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Merges another charge into this one. Both must belong to the same reservation.
+    pub fn absorb(&mut self, mut other: Self) {
+        self.bytes += std::mem::take(&mut other.bytes);
+        if self.grant.is_none() {
+            self.grant = other.grant.take();
+        }
+    }
+
+    /// Splits off `bytes` into a new charge, or the whole charge if it is smaller.
+    pub fn split(&mut self, bytes: u64) -> Self {
+        let bytes = bytes.min(self.bytes);
+        self.bytes -= bytes;
+        Self { grant: self.grant.clone(), bytes }
+    }
+
+    /// Releases the part of the charge that exceeds `bytes`.
+    pub fn cut_to(&mut self, bytes: u64) {
+        let _given_back = self.split(self.bytes.saturating_sub(bytes));
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        if let Some(grant) = self.grant.take().filter(|_| self.bytes > 0) {
+            grant.release(self.bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn share(granted: u64) -> Option<ReserveShare> {
+        Some(ReserveShare { granted, full: false })
+    }
+
+    fn granted(bytes: u64) -> Arc<WriteGrant> {
+        let grant = Arc::new(WriteGrant::default());
+        grant.set_limit(1000);
+        grant.report(SECOND);
+        grant.answered(SECOND, share(bytes));
+        grant
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nothing_is_charged_beyond_the_grant() {
+        let grant = granted(0);
+        assert!(grant.try_charge(1).is_none());
+        assert!(grant.charge(1).await.is_none(), "no answer came in time");
+        assert_eq!(grant.report(SECOND), ReserveReport { number: 2, held: 0, wanted: 1000, full: false });
+        grant.answered(SECOND, share(100));
+        let charge = grant.try_charge(60).unwrap();
+        assert!(grant.try_charge(41).is_none());
+        assert!(grant.charge(101).await.is_none(), "all was asked for, and this is what there is");
+        grant.answered(SECOND, share(10));
+        assert_eq!((grant.report(SECOND).held, grant.is_pressed()), (60, true), "held until it is released");
+        assert!(grant.try_charge(1).is_none());
+        drop(charge);
+        assert_eq!((grant.report(SECOND).held, grant.used()), (10, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_mount_asks_for_little_and_a_writer_at_once_for_all() {
+        let grant = Arc::new(WriteGrant::default());
+        grant.set_limit(64 << 20);
+        assert_eq!(grant.report(SECOND).wanted, IDLE_BYTES);
+        grant.answered(SECOND, share(IDLE_BYTES));
+        let first = grant.try_charge(3 << 20).unwrap();
+        tokio::time::timeout(SECOND, grant.wished()).await.expect("half of it is used: asks at once");
+        let waiter = tokio::spawn({
+            let grant = grant.clone();
+            async move { grant.charge(20 << 20).await }
+        });
+        tokio::task::yield_now().await;
+        assert_eq!(grant.report(SECOND).wanted, 64 << 20);
+        grant.answered(SECOND, share(64 << 20));
+        let second = waiter.await.unwrap().expect("granted while it waited");
+        drop((first, second));
+        assert_eq!(grant.report(SECOND).wanted, 64 << 20);
+        assert_eq!(grant.report(SECOND * 20).wanted, IDLE_BYTES);
+    }
+
+    #[tokio::test]
+    async fn full_disks_end_buffering_until_a_late_enough_answer() {
+        let grant = granted(1000);
+        let charge = grant.try_charge(700).unwrap();
+        assert!(grant.mark_full(SECOND * 10) && !grant.mark_full(SECOND * 10));
+        assert!(grant.charge(1).await.is_none());
+        assert_eq!(grant.report(SECOND * 11), ReserveReport { number: 2, held: 700, wanted: 0, full: true });
+        grant.answered(SECOND * 11, share(0));
+        assert!(grant.is_full(), "made of reports of before");
+        grant.answered(SECOND * 14, Some(ReserveShare { granted: 0, full: true }));
+        assert!(grant.is_full());
+        grant.answered(SECOND * 14, share(500));
+        assert!(!grant.is_full() && grant.try_charge(1).is_none());
+        drop(charge);
+        assert!(grant.try_charge(500).is_some());
+    }
+}

@@ -1,0 +1,103 @@
+//! Responses to a query for extents. A response covers only a part of a file, so it has its own type, and the only way
+//! from an [`ExtentPage`] to [`AllExtents`] checks that the page covers the whole file.
+
+use std::ops::Range;
+
+use cairn_proto::extent::Extent;
+use cairn_proto::ids::DataVersion;
+use cairn_proto::protocol::metadata::{Query, QueryResult};
+
+/// The extents within one range of a file. It says nothing about any offset outside of that range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExtentPage {
+    version: DataVersion,
+    file_size: u64,
+    covered: Range<u64>,
+    extents: Vec<Extent>,
+}
+
+/// Every extent of a file, in ascending order. A gap is a hole, wherever it is.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct AllExtents(Vec<Extent>);
+
+impl ExtentPage {
+    /// Returns the page in `result`, or `None` if it is not a response to a query for extents or covers nothing.
+    pub fn of(query: &Query, result: &QueryResult) -> Option<Self> {
+        let (Query::Extents { from, to, .. }, QueryResult::Extents { extents, complete_to, size, data_version }) =
+            (query, result)
+        else {
+            return None;
+        };
+        // The server sends `u64::MAX` when it has reached the end of the requested range, not the end of the file.
+        let covered = *from..*complete_to.min(to);
+        let extents = extents.iter().filter_map(|extent| extent.slice(covered.start, covered.end)).collect();
+        (!covered.is_empty()).then_some(Self { version: *data_version, file_size: *size, covered, extents })
+    }
+
+    /// Returns the version of the file that the page describes.
+    pub fn version(&self) -> DataVersion {
+        self.version
+    }
+
+    /// Returns the length of the file in that version.
+    pub fn file_size(&self) -> u64 {
+        self.file_size
+    }
+
+    /// Returns the range in which the page lists every extent.
+    pub fn covered(&self) -> Range<u64> {
+        self.covered.clone()
+    }
+
+    /// Returns the extents within [`Self::covered`], in ascending order and clipped to that range.
+    pub fn extents(&self) -> &[Extent] {
+        &self.extents
+    }
+
+    /// Returns all extents of the file, if this page covers the whole file.
+    pub fn into_all(self) -> Option<AllExtents> {
+        (self.covered.start == 0 && self.covered.end >= self.file_size).then_some(AllExtents(self.extents))
+    }
+}
+
+impl AllExtents {
+    /// Wraps a list that is complete by construction, such as the one in the response to an open.
+    pub(crate) fn complete(extents: Vec<Extent>) -> Self {
+        Self(extents)
+    }
+
+    /// Returns the extents.
+    pub fn as_slice(&self) -> &[Extent] {
+        &self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::extent::ExtentContent;
+    use cairn_proto::ids::InodeId;
+
+    use super::*;
+
+    fn page((from, to): (u64, u64), complete_to: u64, size: u64) -> ExtentPage {
+        let extents = vec![Extent { offset: 10, length: 20, content: ExtentContent::Unwritten }];
+        let result = QueryResult::Extents { extents, complete_to, size, data_version: DataVersion(1) };
+        ExtentPage::of(&Query::Extents { inode: InodeId(7), from, to }, &result).expect("a page")
+    }
+
+    #[test]
+    fn a_page_is_the_whole_file_only_if_it_covers_it() {
+        assert!(page((0, 100), u64::MAX, 100).into_all().is_some());
+        assert_eq!(page((0, 100), u64::MAX, 101).into_all(), None, "the file is longer than the requested range");
+        assert_eq!(page((1, 100), u64::MAX, 100).into_all(), None, "the range does not begin at the start");
+        assert_eq!(page((0, 100), 99, 100).into_all(), None, "the server stopped early");
+    }
+
+    #[test]
+    fn a_page_covers_what_was_both_requested_and_returned() {
+        assert_eq!(page((5, 100), u64::MAX, 500).covered(), 5..100);
+        assert_eq!(page((5, 100), 40, 500).covered(), 5..40);
+        let cut = page((15, 25), u64::MAX, 500);
+        assert_eq!(cut.extents().iter().map(|extent| (extent.offset, extent.end())).collect::<Vec<_>>(), [(15, 25)]);
+    }
+}

@@ -1,0 +1,166 @@
+//! Recovers from the loss of a session. The client starts a new core on a new session, and transfers the applications'
+//! open handles where that is safe:
+//!
+//! - An open file stays usable. If written data was lost, each handle reports that once.
+//! - The handles of a file that had locks, or that no longer exists, fail with ESTALE. Another client may have held the
+//!   lock in the meantime without the application's knowledge.
+//! - A directory listing continues from its previous position.
+//!
+//! The kernel's cached pages of the transferred files may be stale, so they are dropped. Until then, the client rejects
+//! the writeback of pages that were modified through memory mappings, because whole pages would overwrite newer writes
+//! by other clients.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cluster::ClientError;
+use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
+use cairn_proto::limits::SHARED_LEASE;
+use futures::StreamExt;
+use futures::stream;
+
+use super::Filesystem;
+use super::lost::Lost;
+use crate::lease::KernelCached;
+use crate::open_files::{FileHandle, OpenReference};
+
+/// The number of files that are recovered concurrently.
+const FILES_AT_ONCE: usize = 64;
+/// The delay before the recovery of a file is retried.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The entries that the kernel may still have cached from the previous core.
+#[derive(Debug)]
+pub struct KernelLeftovers(Vec<(InodeId, KernelCached)>);
+
+impl Filesystem {
+    /// Returns whether the cluster has ended this core's session, after which every call fails.
+    pub fn has_lost_its_session(&self) -> bool {
+        self.backend.is_fenced()
+    }
+
+    /// Returns whether the session may have ended, in which case a call would fail.
+    pub fn may_have_lost_its_session(&self) -> bool {
+        self.has_lost_its_session() || self.leases.clock().is_session_uncertain()
+    }
+
+    /// Takes over the open handles of a core that has lost its session, and keeps the handle numbers that the kernel
+    /// knows. Afterwards this core may serve requests, and the caller must [drop the leftovers](Self::drop_leftovers).
+    ///
+    /// # Errors
+    /// Fails if this core's session is also lost. The old core is then unchanged.
+    pub async fn inherit(self: &Arc<Self>, lost: &Self) -> Result<KernelLeftovers, ClientError> {
+        self.first_leases().await;
+        let mut files: BTreeMap<InodeId, Vec<(u64, Arc<FileHandle>)>> = BTreeMap::new();
+        for (number, handle) in lost.handles.all() {
+            files.entry(handle.file().inode).or_default().push((number, handle));
+        }
+        let count = files.len();
+        let inherited = stream::iter(files).map(|(inode, handles)| self.inherit_file(lost, inode, handles));
+        let inherited: Vec<_> = inherited.buffer_unordered(FILES_AT_ONCE).collect().await;
+        let gone = inherited.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().filter(|stays| !stays).count();
+        for (number, directory) in lost.directories.all() {
+            self.directories.insert_as(number, directory);
+        }
+        self.handles.continue_behind(&lost.handles);
+        self.directories.continue_behind(&lost.directories);
+        for file in lost.files.dirty_files() {
+            let was_lost = Lost::of(&file.lock());
+            was_lost.report(file.inode, &"the cluster has ended the session");
+        }
+        lost.locks.forget_all();
+        let cached = lost.leases.lock().adopt(LeaseGeneration(0), lost.leases.time().now);
+        tracing::info!(files = count - gone, gone, session = %self.backend.session(), "continuing with a new session");
+        Ok(KernelLeftovers(cached))
+    }
+
+    /// Waits until the new session has leases. As long as the core has no open files, adopting the lease epoch does not
+    /// touch the kernel's pages, which calls that are waiting for this core may have locked.
+    async fn first_leases(&self) {
+        let has_some = async {
+            while !self.leases.time().shared_valid() && !self.has_lost_its_session() {
+                tokio::time::sleep(PAUSE / 10).await;
+            }
+        };
+        // Recovery continues even if the cluster issues no leases in time.
+        let _ = tokio::time::timeout(2 * SHARED_LEASE, has_some).await;
+    }
+
+    /// Transfers the handles of one file. Returns whether applications can continue to use them.
+    async fn inherit_file(
+        self: &Arc<Self>,
+        lost: &Self,
+        inode: InodeId,
+        handles: Vec<(u64, Arc<FileHandle>)>,
+    ) -> Result<bool, ClientError> {
+        if lost.locks.concerns(inode) {
+            tracing::warn!(%inode, "the locks on a file were lost with the session; applications must reopen the file");
+            return Ok(false);
+        }
+        let mut inherited = Vec::new();
+        for (number, handle) in handles {
+            let reference = self.files.reference(inode, handle.mode());
+            if !self.keep_inherited(&reference).await? {
+                return Ok(false);
+            }
+            inherited.push((number, FileHandle::inherited(reference, &handle), handle));
+        }
+        self.page_cache.inherits(inode);
+        let mut has_failed = lost.files.get(inode).is_some_and(|file| Lost::of(&file.lock()) != Lost::Nothing);
+        for (number, successor, handle) in inherited {
+            has_failed |= handle.unreported_failure().is_some();
+            self.handles.insert_as(number, Arc::new(successor));
+        }
+        if let Some(file) = self.files.get(inode).filter(|_| has_failed) {
+            file.lock().record_failure(ClientError::SessionFenced { session: lost.backend.session() });
+        }
+        Ok(true)
+    }
+
+    /// Opens a file again in the new session. Returns whether it still exists and is accessible.
+    async fn keep_inherited(self: &Arc<Self>, reference: &OpenReference) -> Result<bool, ClientError> {
+        loop {
+            match self.keep_open(RequestId::random(), reference).await {
+                Ok(_) => return Ok(true),
+                // The new session may have another grant, or the file was moved out of the granted directory.
+                Err(error @ (ClientError::Fs(_) | ClientError::Refused { .. })) => {
+                    tracing::info!(
+                        inode = %reference.file().inode, %error,
+                        "an open file is no longer accessible in the new session"
+                    );
+                    return Ok(false);
+                }
+                Err(error) if self.has_lost_its_session() => return Err(error),
+                Err(error) => tracing::warn!(%error, "cannot reopen a file in the new session yet; retrying"),
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Releases the handles that the old core no longer has, because applications closed them during the recovery.
+    pub fn release_what_was_closed(self: &Arc<Self>, lost: &Self) {
+        for (number, _) in self.handles.all() {
+            if lost.handles.get(number).is_err() {
+                self.release(number);
+            }
+        }
+        for (number, _) in self.directories.all() {
+            if lost.directories.get(number).is_err() {
+                self.release_directory(number);
+            }
+        }
+    }
+
+    /// Invalidates what the kernel has cached from the previous core. Applications' calls may block the invalidation,
+    /// so this core must already be serving them.
+    pub async fn drop_leftovers(self: &Arc<Self>, leftovers: KernelLeftovers) {
+        self.invalidate_kernel_caches(&leftovers.0).await;
+        let files = stream::iter(self.page_cache.inherited());
+        let dropped = files.for_each_concurrent(FILES_AT_ONCE, |inode| async move {
+            self.kernel().invalidate_pages(inode).await;
+            self.page_cache.dropped_inherited(inode);
+        });
+        dropped.await;
+    }
+}

@@ -1,0 +1,326 @@
+//! Implements writes and appends. A write is buffered until the next flush if the client holds the exclusive lease and
+//! the write fits into its share of the chunk servers' write reserve, which guarantees space for it. Otherwise the
+//! write is uploaded and committed before it returns, and fails with ENOSPC if there is no free space.
+
+use std::sync::Arc;
+
+use crate::cluster::{Charge, ClientError};
+use bytes::Bytes;
+use cairn_proto::extent::{Extent, NewExtent};
+use cairn_proto::ids::{Generation, RequestId};
+use cairn_proto::limits::FILE_MAX_BYTES;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Mutation, MutationResult};
+use cairn_proto::tunables::tunables;
+use futures::future::try_join_all;
+use tokio::time::Instant;
+
+use super::background_flush::Scope;
+use super::{Caller, Filesystem};
+use crate::backend::unexpected;
+use crate::blocks::upload::{Refusal, Upload};
+use crate::open_files::dirty_map::DirtyMap;
+use crate::open_files::{FileHandle, FileState};
+use crate::outlive::still_wanted;
+
+/// The position of a write.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Place {
+    /// The write starts at this offset.
+    At(u64),
+    /// The write appends to the file. The client knows where the file ends only under the exclusive lease.
+    End,
+}
+
+impl Place {
+    pub(super) fn new(offset: u64, appends: bool) -> Self {
+        if appends { Self::End } else { Self::At(offset) }
+    }
+}
+
+/// A piece of an unbuffered write: its offset and its data. The offset is relative to the file, or to the write in the
+/// case of an append.
+type Piece = (u64, Arc<Upload>);
+
+/// Prevents a file from buffering changes until it is dropped. Its holder has the file's `ordering` lock.
+struct DirectWrite<'f>(&'f FileState);
+
+impl<'f> DirectWrite<'f> {
+    fn begin(file: &'f FileState) -> Self {
+        file.lock().is_writing_directly = true;
+        Self(file)
+    }
+}
+
+impl Drop for DirectWrite<'_> {
+    fn drop(&mut self) {
+        self.0.lock().is_writing_directly = false;
+    }
+}
+
+impl Filesystem {
+    /// Buffers a write without waiting. Returns `None` if the write has to wait.
+    pub fn try_write(
+        self: &Arc<Self>,
+        caller: Caller,
+        handle: u64,
+        offset: u64,
+        data: &[u8],
+    ) -> Option<Result<u32, ClientError>> {
+        match self.handles.get(handle) {
+            Ok(handle) => self.try_write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data),
+            Err(error) => Some(Err(error)),
+        }
+    }
+
+    /// Like [`Self::try_write`], but the request determines the position instead of the handle. `fcntl` can change
+    /// O_APPEND, and the writeback of a memory mapping never appends.
+    pub(super) fn try_write_to(
+        self: &Arc<Self>,
+        caller: Caller,
+        file: &Arc<FileState>,
+        place: Place,
+        data: &[u8],
+    ) -> Option<Result<u32, ClientError>> {
+        if self.backend.is_fenced() {
+            return None;
+        }
+        let charge = self.grant.try_charge(DirtyMap::cost(data.len()))?;
+        self.take_in(caller, file, place, data, charge)
+    }
+
+    /// Buffers a write, waiting for buffer space if necessary, or commits it directly.
+    ///
+    /// # Errors
+    /// After `NoSpace`, nothing was changed. After `TimedOut`, the write may still be in flight and may be applied
+    /// later, at most once.
+    pub async fn write(
+        self: &Arc<Self>,
+        caller: Caller,
+        handle: &FileHandle,
+        offset: u64,
+        data: Bytes,
+    ) -> Result<u32, ClientError> {
+        self.write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data).await
+    }
+
+    /// Like [`Self::write`], but the request determines the position instead of the handle.
+    pub(super) async fn write_to(
+        self: &Arc<Self>,
+        caller: Caller,
+        file: &Arc<FileState>,
+        place: Place,
+        data: Bytes,
+    ) -> Result<u32, ClientError> {
+        let request = caller.request;
+        if self.backend.is_fenced() {
+            // The session has ended, so buffered data could never be stored.
+            self.attributes(request, file.inode).await?;
+        }
+        let waited = file.wait_while_ending().await;
+        // A client that has just released the lease does not request it again, so that the other client gets its turn.
+        let leased = file.lock().exclusive_lease.may_buffer(&self.leases.time())
+            || (!waited && self.acquire_exclusive(request, file).await?);
+        if leased {
+            self.take_capability(caller, file).await?;
+            self.make_room(request, file, data.len()).await?;
+        }
+        if leased
+            && let Some(charge) = self.charge(data.len()).await?
+            && let Some(result) = self.take_in(caller, file, place, &data, charge)
+        {
+            return result;
+        }
+        self.write_direct(caller, file, place, data).await
+    }
+
+    /// Makes a file able to buffer a write, by waiting for its in-flight changes and then flushing it if necessary.
+    async fn make_room(
+        self: &Arc<Self>,
+        request: RequestId,
+        file: &Arc<FileState>,
+        bytes: usize,
+    ) -> Result<(), ClientError> {
+        if file.lock().has_room(bytes) {
+            return Ok(());
+        }
+        let _ordering = self.log.hurry(&file.ordering).await;
+        if file.lock().has_room(bytes) { Ok(()) } else { self.flush_for_other(request, file).await }
+    }
+
+    /// Charges a write of `bytes` bytes to the space reservation, and waits for capacity if necessary. Returns `None`
+    /// if waiting cannot provide any.
+    async fn charge(&self, bytes: usize) -> Result<Option<Charge>, ClientError> {
+        let charging = self.grant.charge(DirtyMap::cost(bytes));
+        self.bound().wait(charging).await.ok_or_else(|| ClientError::TimedOut {
+            what: "write",
+            waited: self.settings.call_timeout,
+            tried: format!("{} bytes are waiting to be committed", self.grant.used()),
+        })
+    }
+
+    /// Buffers the data if that is allowed.
+    fn take_in(
+        self: &Arc<Self>,
+        caller: Caller,
+        file: &Arc<FileState>,
+        place: Place,
+        data: &[u8],
+        charge: Charge,
+    ) -> Option<Result<u32, ClientError>> {
+        if let Err(error) = still_wanted("write") {
+            return Some(Err(error));
+        }
+        let mut full = Vec::new();
+        let is_half_full = {
+            let mut inner = file.lock();
+            if !inner.exclusive_lease.may_buffer(&self.leases.time())
+                || !inner.is_without_capability()
+                || !inner.has_room(data.len())
+            {
+                return None;
+            }
+            let offset = match place {
+                Place::At(offset) => offset,
+                Place::End if inner.certain().is_some() => inner.size(),
+                Place::End => return None,
+            };
+            let end = match end_of(offset, data.len()) {
+                Ok(end) => end,
+                Err(error) => return Some(Err(error)),
+            };
+            if data.is_empty() {
+                return Some(Ok(0));
+            }
+            // The flag does not carry over from earlier dirty data that is gone, for example after a truncation.
+            inner.clear_suid_sgid &= !inner.dirty.is_empty();
+            inner.clear_suid_sgid |= !caller.keeps_suid_sgid;
+            if inner.dirty.end().is_some_and(|dirty_end| offset < dirty_end) {
+                inner.last_block_since = None;
+            } else if offset.next_multiple_of(tunables().block_bytes) < end {
+                inner.last_block_since = Some(Instant::now());
+            }
+            inner.dirty.write(offset, data, charge);
+            inner.dirty_since.get_or_insert_with(Instant::now);
+            let now = self.leases.clock().time_of_day();
+            inner.local_mtime = Some(now);
+            if let Some(pending) = &mut inner.pending {
+                pending.written(now, caller.keeps_suid_sgid);
+            }
+            let mut window = offset / tunables().block_bytes * tunables().block_bytes;
+            while window < end {
+                full.extend(inner.dirty.freeze_full_window(window));
+                window += tunables().block_bytes;
+            }
+            inner.dirty.is_half_full()
+        };
+        self.files.mark_dirty(file);
+        if is_half_full {
+            self.flush_in_background(file.clone(), Scope::All);
+        }
+        for upload in full {
+            self.upload_in_background(caller.request, file.clone(), upload);
+        }
+        Some(Ok(data.len() as u32))
+    }
+
+    /// Uploads and commits a write without buffering it, after all earlier writes.
+    async fn write_direct(
+        self: &Arc<Self>,
+        caller: Caller,
+        file: &Arc<FileState>,
+        place: Place,
+        data: Bytes,
+    ) -> Result<u32, ClientError> {
+        let request = caller.request;
+        if let Place::At(offset) = place {
+            end_of(offset, data.len())?;
+        }
+        if data.is_empty() {
+            return Ok(0);
+        }
+        let length = data.len() as u32;
+        let pieces = pieces(file, place, data);
+        // Yield so that CPU-intensive work runs on the runtime.
+        tokio::task::yield_now().await;
+        self.store_pieces(request, file, &pieces).await?;
+        let _ordering = self.log.hurry(&file.ordering).await;
+        let _writing = DirectWrite::begin(file);
+        self.flush_for_other(request, file).await?;
+        still_wanted("write")?;
+        self.commit_direct(caller, file, place, &pieces).await?;
+        Ok(length)
+    }
+
+    async fn store_pieces(&self, request: RequestId, file: &FileState, pieces: &[Piece]) -> Result<(), ClientError> {
+        try_join_all(pieces.iter().map(|(_, upload)| self.store(request, file, upload))).await.map(|_| ())
+    }
+
+    /// Commits an unbuffered write. An append goes to the end of the file at the time when the metadata group applies
+    /// it. The caller holds the file's `ordering` lock.
+    async fn commit_direct(
+        &self,
+        caller: Caller,
+        file: &Arc<FileState>,
+        place: Place,
+        pieces: &[Piece],
+    ) -> Result<(), ClientError> {
+        let (request, clear_suid_sgid) = (caller.request, !caller.keeps_suid_sgid);
+        let mtime = Some(self.leases.clock().time_of_day());
+        loop {
+            let extent = |(offset, upload): &Piece| upload.extent(*offset, 0, upload.len() as u64);
+            let (extents, generations): (Vec<NewExtent>, Vec<Generation>) = pieces.iter().filter_map(extent).unzip();
+            let written: Vec<Extent> = extents.iter().map(|new| new.extent.clone()).collect();
+            let end = written.last().map_or(0, Extent::end);
+            let (append, minimum_size, base) = match place {
+                Place::At(_) => (false, end, file.lock().version()),
+                // The client does not know the offset at which an append will be stored.
+                Place::End => (true, 0, None),
+            };
+            let inode = file.inode;
+            let commit =
+                Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid };
+            match self.submit(request, commit).await {
+                Ok(MutationResult::Committed { attributes, .. }) => {
+                    pieces.iter().for_each(|(_, upload)| upload.committed());
+                    self.learn(&mut file.lock(), base, written, attributes);
+                    return Ok(());
+                }
+                Err(error) => {
+                    // The loop ends because each retry uses a newer partition table, newer replicas, or the default
+                    // pool.
+                    let Some(refusal) = Refusal::of(&error) else { return Err(error) };
+                    pieces.iter().for_each(|(_, upload)| upload.put_again(refusal));
+                    self.store_pieces(request, file, pieces).await?;
+                }
+                Ok(_) => return Err(unexpected("a write")),
+            }
+        }
+    }
+}
+
+/// Returns the end offset of a write, or an error if it exceeds the maximum file size.
+fn end_of(offset: u64, bytes: usize) -> Result<u64, ClientError> {
+    let end = offset.checked_add(bytes as u64).filter(|end| *end <= FILE_MAX_BYTES);
+    end.ok_or_else(|| FsError::FileTooBig.into())
+}
+
+/// Splits an unbuffered write at block boundaries. The write has not been acknowledged to the application, so it is not
+/// charged and cannot use the write reserve.
+fn pieces(file: &FileState, place: Place, mut data: Bytes) -> Vec<Piece> {
+    let (mut offset, inline) = match place {
+        Place::At(offset) => {
+            (offset, file.lock().size().max(offset + data.len() as u64) <= tunables().inline_bytes as u64)
+        }
+        Place::End => (0, data.len() <= tunables().inline_bytes),
+    };
+    let mut pieces = Vec::new();
+    while !data.is_empty() {
+        let room = (tunables().block_bytes - offset % tunables().block_bytes) as usize;
+        let piece = data.split_to(room.min(data.len()));
+        let length = piece.len() as u64;
+        pieces.push((offset, Upload::new(piece, inline, Charge::default())));
+        offset += length;
+    }
+    pieces
+}

@@ -1,0 +1,65 @@
+//! The interface through which the core invalidates the kernel's caches when a lease ends. The FUSE adapter implements
+//! it. A client that runs without a kernel uses [`NoKernel`].
+
+use async_trait::async_trait;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+
+/// The caches of the kernel. When an invalidation returns, the kernel no longer uses any reply that the client sent
+/// before the call, including replies that were still in flight. An invalidation may wait for kernel locks, so the core
+/// calls it only from tasks that no request waits for. While the pages of a file are being invalidated, the core
+/// continues to accept writes and serve reads of that file.
+#[async_trait]
+pub trait KernelCaches: Send + Sync + 'static {
+    /// Invalidates the attributes and access control lists (ACLs) of an inode.
+    async fn invalidate_attributes(&self, inode: InodeId);
+    /// Invalidates the ACLs of an inode, and possibly its attributes. This never needs to wait: a reply with an ACL
+    /// never introduces an inode that the kernel does not know, and the kernel does not cache an ACL that was still in
+    /// flight.
+    fn invalidate_acls(&self, inode: InodeId);
+    /// Invalidates the positive and negative entries of a directory.
+    async fn invalidate_names(&self, directory: InodeId);
+    /// Invalidates the attributes and pages of a file. Before this returns, the kernel writes back the pages that an
+    /// application has modified through a memory mapping.
+    async fn invalidate_pages(&self, inode: InodeId);
+    /// Like [`Self::invalidate_pages`], but only for the pages in a byte range. A length of 0 extends to the end of the
+    /// file. Returns whether the invalidation succeeded.
+    async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool;
+    /// Starts to invalidate all pages of a file, after a WRITE has been executed and just before its reply is sent. The
+    /// kernel keeps the pages of that WRITE locked until the reply. This returns once the invalidation is waiting only
+    /// for pages, so the kernel will not discard the reply to any later request. `gone` is called when the pages have
+    /// been dropped. An implementation may also do nothing.
+    async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: Box<dyn FnOnce() + Send>);
+    /// Returns whether the kernel currently has the inode in its cache, and so may have pages of it.
+    async fn knows(&self, inode: InodeId) -> bool;
+    /// Returns the expected dentry: the directory that a name refers to in the kernel's cache, if the client has a
+    /// record of it.
+    fn expected_directory(&self, parent: InodeId, name: &Name) -> Option<InodeId>;
+    /// Waits until the core has been notified of the release of each of these handles that was closed before the call.
+    /// Only a real kernel reports a release after `close` has returned.
+    async fn await_releases(&self, _handles: &[u64]) {}
+}
+
+/// The implementation for a client without a kernel, which has nothing to invalidate.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NoKernel;
+
+#[async_trait]
+impl KernelCaches for NoKernel {
+    async fn invalidate_attributes(&self, _inode: InodeId) {}
+    fn invalidate_acls(&self, _inode: InodeId) {}
+    async fn invalidate_names(&self, _directory: InodeId) {}
+    async fn invalidate_pages(&self, _inode: InodeId) {}
+    async fn invalidate_range(&self, _inode: InodeId, _offset: u64, _length: u64) -> bool {
+        true
+    }
+    async fn begin_to_invalidate_pages(&self, _inode: InodeId, gone: Box<dyn FnOnce() + Send>) {
+        gone();
+    }
+    async fn knows(&self, _inode: InodeId) -> bool {
+        false
+    }
+    fn expected_directory(&self, _parent: InodeId, _name: &Name) -> Option<InodeId> {
+        None
+    }
+}

@@ -1,0 +1,248 @@
+//! The cached state of one leased inode. All of it is dropped when the inode's lease ends.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::ids::{CommitSequence, DataVersion, InodeId};
+use cairn_proto::limits::POSIX_ACL_MAX_BYTES;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind};
+use cairn_proto::tunables::tunables;
+
+use super::listing::{Listing, ListingEntries, ListingEntry, WholeListing, by_name_hash};
+use crate::extent_page::AllExtents;
+
+/// The longest value of an extended attribute that is cached, in bytes. Every access control list fits.
+const XATTR_VALUE_MAX_BYTES: usize = POSIX_ACL_MAX_BYTES;
+
+/// The cached result of looking up a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum KnownName {
+    /// The name refers to this inode.
+    Present(InodeId),
+    /// The name does not exist.
+    Absent,
+}
+
+/// The cached state of one inode.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct CachedInode {
+    /// The commit sequence number at which `attributes` were read.
+    pub(super) sequence: CommitSequence,
+    pub(super) attributes: Option<Attributes>,
+    pub(super) target: Option<Bytes>,
+    xattrs: BTreeMap<Bytes, Option<Bytes>>,
+    xattr_names: Option<Vec<Bytes>>,
+    /// For a directory, the inode that `..` refers to.
+    pub(super) parent: Option<InodeId>,
+    /// All extents of a file, and the data version that they belong to.
+    extents: Option<(DataVersion, AllExtents)>,
+    names: BTreeMap<Name, Option<InodeId>>,
+    /// Whether `names` is complete, so that any other name is known not to exist.
+    complete: bool,
+    /// The server's listing of the directory. If it is complete, it has the same entries as `names`.
+    listing: Option<Listing>,
+    /// The entries of `names` in the order of their name hashes, built on demand. After a mutation by this client, the
+    /// names are known but their positions in the server's order are not.
+    numbered: Option<ListingEntries>,
+    /// The data version of the pages in the kernel's page cache.
+    pub(super) pages_of: Option<DataVersion>,
+    /// Whether the inode has been used since the eviction scan last visited it.
+    pub(super) used: bool,
+}
+
+impl CachedInode {
+    pub(super) fn set_attributes(&mut self, attributes: Attributes, sequence: CommitSequence) {
+        // Responses may arrive out of order, so the highest sequence number wins.
+        if self.attributes.is_none() || sequence >= self.sequence {
+            self.sequence = self.sequence.max(sequence);
+            self.attributes = Some(attributes);
+        }
+    }
+
+    pub(super) fn name(&self, name: &Name) -> Option<KnownName> {
+        match self.names.get(name) {
+            Some(Some(inode)) => Some(KnownName::Present(*inode)),
+            Some(None) => Some(KnownName::Absent),
+            None => self.complete.then_some(KnownName::Absent),
+        }
+    }
+
+    /// Records what a name refers to. Returns the change in the number of cached names.
+    pub(super) fn set_name(&mut self, name: Name, inode: Option<InodeId>) -> isize {
+        let before = self.names.len();
+        let known = if inode.is_none() && self.complete {
+            self.names.remove(&name)
+        } else {
+            // A listing is the same whether a name is unknown or known to be absent.
+            self.names.insert(name, inode)
+        };
+        if known.flatten() != inode {
+            self.forget_listing();
+        }
+        self.names.len() as isize - before as isize
+    }
+
+    /// Removes a name from the cache. Returns the change in the number of cached names.
+    pub(super) fn forget_name(&mut self, name: &Name) -> isize {
+        self.complete = false;
+        self.forget_listing();
+        if self.names.remove(name).is_some() { -1 } else { 0 }
+    }
+
+    pub(super) fn names_known(&self) -> usize {
+        self.names.len()
+    }
+
+    /// Records that the directory is empty.
+    pub(super) fn set_empty(&mut self) {
+        self.names.clear();
+        self.complete = true;
+        (self.listing, self.numbered) = (Some(Listing::empty()), None);
+    }
+
+    /// Drops the cached listing because the entries have changed. The individual names stay cached.
+    pub(super) fn forget_listing(&mut self) {
+        (self.listing, self.numbered) = (None, None);
+    }
+
+    /// Adds the page of entries that follows the cookie `after`. Returns the change in the number of cached names.
+    pub(super) fn add_page(&mut self, after: u64, entries: &[DirectoryEntry], end: bool) -> isize {
+        // A complete listing stays cached, because reading its first page again adds nothing.
+        let is_whole = self.listing.as_ref().is_some_and(|listing| listing.whole().is_some());
+        if is_whole && self.complete {
+            return 0;
+        }
+        if after == 0 {
+            self.listing = Some(Listing::default());
+        }
+        let continued = self.listing.as_mut().map(|listing| listing.add_page(after, entries, end));
+        if continued == Some(None) {
+            self.listing = None;
+        }
+        let before = self.names.len();
+        match &self.listing {
+            Some(listing) if continued == Some(Some(true)) => {
+                self.complete = true;
+                self.numbered = None;
+                let all = listing.whole().into_iter().flat_map(|entries| entries.iter());
+                self.names = all.map(|entry| (entry.name.clone(), Some(entry.inode))).collect();
+            }
+            // All names are known already.
+            _ if self.complete => {}
+            _ => self.names.extend(entries.iter().map(|entry| (entry.name.clone(), Some(entry.inode)))),
+        }
+        self.names.len() as isize - before as isize
+    }
+
+    /// Locates the page of the listing that contains this name or may contain it. Returns the cookie after which the
+    /// page should begin, and a lower bound for the name's cookie. Returns `None` if no page is likely to contain the
+    /// name.
+    pub(super) fn place_of(&self, name: &Name) -> Option<(u64, u64)> {
+        let Some(listing) = &self.listing else {
+            let may_be_listed = !self.complete && self.names.len() < tunables().cached_listing_entries;
+            return may_be_listed.then_some((0, 0));
+        };
+        let entries = listing.entries();
+        if let Some(place) = entries.iter().position(|entry| entry.name == *name) {
+            return Some((place.checked_sub(1).map_or(0, |before| entries[before].cookie), entries[place].cookie));
+        }
+        // If the name exists, it is among the entries that have not been read yet.
+        listing.next_page().map(|after| (after, after + 1))
+    }
+
+    /// Returns all entries, in the server's order or by name hash, if they are available without consulting other
+    /// inodes.
+    pub(super) fn whole_listing(&self) -> Option<WholeListing> {
+        let by_cookie = self.listing.as_ref().and_then(Listing::whole).cloned().map(WholeListing::ByCookie);
+        by_cookie.or_else(|| self.numbered.clone().map(WholeListing::ByNameHash))
+    }
+
+    /// Returns whether `entries` is the directory's complete and current listing.
+    pub(super) fn is_whole(&self, entries: &ListingEntries) -> bool {
+        let listing = self.listing.as_ref().and_then(Listing::whole);
+        [listing, self.numbered.as_ref()].into_iter().flatten().any(|known| Arc::ptr_eq(known, entries))
+    }
+
+    /// Returns all names in the directory, if all are known and there are at most `most`.
+    pub(super) fn all_names(&self, most: usize) -> Option<Vec<(Name, InodeId)>> {
+        if !self.complete || self.names.len() > most {
+            return None;
+        }
+        Some(self.names.iter().filter_map(|(name, inode)| Some((name.clone(), (*inode)?))).collect())
+    }
+
+    /// Assigns cookies to the names from [`Self::all_names`]. Returns `None` if two names would get the same cookie.
+    pub(super) fn number(&mut self, names: Vec<(Name, InodeId)>, kinds: Vec<NodeKind>) -> Option<ListingEntries> {
+        let entry = |((name, inode), kind)| ListingEntry { cookie: 0, name, inode, kind };
+        let entries = by_name_hash(names.into_iter().zip(kinds).map(entry).collect());
+        let are_distinct = entries.is_sorted_by(|one, next| one.cookie < next.cookie);
+        are_distinct.then(|| self.numbered.insert(entries).clone())
+    }
+
+    /// Returns the cached value of an extended attribute, or `Some(None)` if it is known not to exist.
+    pub(super) fn xattr(&self, name: &[u8]) -> Option<Option<Bytes>> {
+        if let Some(known) = self.xattrs.get(name) {
+            return Some(known.clone());
+        }
+        let has_none = self.attributes.is_some_and(|known| !known.xattrs.may_have(name))
+            || self.xattr_names.as_ref().is_some_and(|names| !names.iter().any(|known| known == name));
+        has_none.then_some(None)
+    }
+
+    /// Returns the names of all extended attributes, if they are known.
+    pub(super) fn xattr_names(&self) -> Option<Vec<Bytes>> {
+        let has_none = self.attributes.is_some_and(|known| !known.xattrs.any());
+        if has_none { Some(Vec::new()) } else { self.xattr_names.clone() }
+    }
+
+    pub(super) fn set_xattr_names(&mut self, names: Vec<Bytes>) {
+        self.xattr_names = Some(names);
+    }
+
+    /// Removes an extended attribute from the cache.
+    pub(super) fn forget_xattr(&mut self, name: &[u8]) {
+        self.xattrs.remove(name);
+        self.xattr_names = None;
+    }
+
+    pub(super) fn set_xattr(&mut self, name: Bytes, value: Option<Bytes>) {
+        let fits = value.as_ref().is_none_or(|value| value.len() <= XATTR_VALUE_MAX_BYTES);
+        if fits && (self.xattrs.len() < tunables().cached_xattrs || self.xattrs.contains_key(&name)) {
+            self.xattrs.insert(name, value);
+        } else {
+            self.xattrs.remove(&name);
+        }
+    }
+
+    pub(super) fn forget_xattrs(&mut self) {
+        self.xattrs.clear();
+        self.xattr_names = None;
+    }
+
+    pub(super) fn extents(&self) -> Option<(DataVersion, &AllExtents)> {
+        self.extents.as_ref().map(|(version, extents)| (*version, extents))
+    }
+
+    /// Caches the file's extents. Returns the change in the number of cached inline bytes.
+    pub(super) fn set_extents(&mut self, version: DataVersion, extents: AllExtents) -> isize {
+        let before = self.inline_bytes();
+        self.extents = (extents.as_slice().len() <= tunables().cached_extents).then_some((version, extents));
+        self.inline_bytes() as isize - before as isize
+    }
+
+    pub(super) fn forget_extents(&mut self) {
+        self.extents = None;
+    }
+
+    /// Returns the number of file bytes in the cached inline extents.
+    pub(super) fn inline_bytes(&self) -> usize {
+        let inline = |extent: &Extent| match &extent.content {
+            ExtentContent::Inline(bytes) => bytes.len(),
+            _ => 0,
+        };
+        self.extents.iter().flat_map(|(_, extents)| extents.as_slice()).map(inline).sum()
+    }
+}

@@ -1,0 +1,643 @@
+//! The cache of everything that this client knows under shared leases, and the rules for serving requests from it.
+//!
+//! A response is cached for an inode if all of these conditions hold:
+//!
+//! - The request was sent in the current lease epoch, and the response has a lease of that epoch on the inode.
+//! - Since the request was sent, the inode has not been recalled, and no mutation of it by this client has completed.
+//! - No mutation of the inode by this client is in flight.
+//!
+//! The client serves a cached entry until the leases expire, except while one of its own mutations of the inode is in
+//! flight. A recall drops the entry.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{Bound, Range};
+use std::time::Duration;
+
+use crate::cluster::LeaseTime;
+use bytes::Bytes;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{CommitSequence, DataVersion, InodeId, LeaseGeneration};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{Attributes, LeaseGrant};
+use cairn_proto::tunables::tunables;
+
+use super::cached_inode::{CachedInode, KnownName};
+use super::fact::Fact;
+use super::in_flight_mutations::InFlightMutations;
+use super::in_flight_requests::{InFlightRequest, InFlightRequests};
+use super::listing::{ListingEntries, WholeListing};
+use super::unsent_accesses::UnsentAccesses;
+use crate::extent_page::AllExtents;
+
+/// The margin by which the kernel's cache entries expire before the leases that cover them.
+const KERNEL_MARGIN: Duration = Duration::from_millis(10);
+
+/// Returns how long the kernel may cache data that a shared lease covers.
+fn kernel_ttl(time: &LeaseTime) -> Duration {
+    time.shared_left().saturating_sub(KERNEL_MARGIN)
+}
+
+/// The maximum number of inodes that eviction examines after one response.
+const EVICTION_LOOKS: usize = 256;
+
+/// The size limits of the cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CacheLimits {
+    /// The maximum number of cached inodes. The inodes of open files may exceed it.
+    pub inodes: usize,
+    /// The maximum number of cached directory entries.
+    pub names: usize,
+}
+
+/// The cache of metadata under shared leases.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct LeaseCache {
+    limits: CacheLimits,
+    pub(super) epoch: LeaseGeneration,
+    pub(super) inodes: BTreeMap<InodeId, CachedInode>,
+    names_known: usize,
+    /// The number of file bytes in cached inline extents.
+    inline_bytes: usize,
+    pub(super) requests: InFlightRequests,
+    /// The requests whose response may include an exclusive lease.
+    exclusive_requests: InFlightRequests,
+    /// The exclusive leases that this client has decided to release, until the cluster acknowledges the release.
+    giving_up: InFlightMutations<InodeId>,
+    pub(super) mutating: InFlightMutations<InodeId>,
+    /// The inodes in `mutating` whose new attributes not even the holder of the exclusive lease can predict.
+    pub(super) unpredicted: InFlightMutations<InodeId>,
+    pub(super) mutating_names: InFlightMutations<(InodeId, Name)>,
+    /// The pin count of each inode that must not be evicted, such as an open file.
+    pins: BTreeMap<InodeId, u32>,
+    /// The leases that are being returned and that the leader has not confirmed yet. Nothing is cached for these inodes
+    /// in the meantime.
+    returning: BTreeMap<InodeId, ()>,
+    /// The evicted inodes whose leases still have to be returned.
+    surplus: VecDeque<InodeId>,
+    /// For each inode, the times until which the kernel may cache its attributes and its directory entries. This
+    /// includes inodes that are not in this cache.
+    kernel_ttls: BTreeMap<InodeId, (Duration, Duration)>,
+    /// The inodes for which the kernel may have cached access control lists (ACLs) or their absence. Unlike attributes,
+    /// ACLs have no TTL. The kernel requests them again together with the attributes, but it enforces the cached ones
+    /// on open files without a request.
+    kernel_acls: BTreeSet<InodeId>,
+    /// The access times that have not been sent to the cluster yet. Recalls do not affect them.
+    pub(super) accesses: UnsentAccesses,
+    /// The position at which the next eviction scan begins.
+    hand: InodeId,
+}
+
+/// What the kernel may have cached about an inode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct KernelCached {
+    /// Whether the kernel may have cached the attributes.
+    pub attributes: bool,
+    /// Whether the kernel may have cached positive or negative entries of this directory.
+    pub names: bool,
+    /// Whether the kernel may have cached the access control lists.
+    pub acls: bool,
+}
+
+impl KernelCached {
+    fn at((attributes, names): (Duration, Duration), acls: bool, now: Duration) -> Self {
+        Self { attributes: attributes > now, names: names > now, acls }
+    }
+}
+
+impl LeaseCache {
+    /// Creates an empty cache that has no lease epoch yet.
+    pub fn new(limits: CacheLimits) -> Self {
+        Self {
+            limits,
+            epoch: LeaseGeneration(0),
+            inodes: BTreeMap::new(),
+            names_known: 0,
+            inline_bytes: 0,
+            requests: InFlightRequests::default(),
+            exclusive_requests: InFlightRequests::default(),
+            giving_up: InFlightMutations::default(),
+            mutating: InFlightMutations::default(),
+            unpredicted: InFlightMutations::default(),
+            mutating_names: InFlightMutations::default(),
+            pins: BTreeMap::new(),
+            returning: BTreeMap::new(),
+            surplus: VecDeque::new(),
+            kernel_ttls: BTreeMap::new(),
+            kernel_acls: BTreeSet::new(),
+            accesses: UnsentAccesses::default(),
+            hand: InodeId(0),
+        }
+    }
+
+    /// Returns the number of cached inodes.
+    pub fn len(&self) -> usize {
+        self.inodes.len()
+    }
+
+    /// Returns whether the cache is empty.
+    pub fn is_empty(&self) -> bool {
+        self.inodes.is_empty()
+    }
+
+    /// Drops everything and switches to a new lease epoch. An epoch begins when the leader changes, or when the leader
+    /// has revoked all of the session's leases. Returns what the kernel may still have cached.
+    pub fn adopt(&mut self, epoch: LeaseGeneration, now: Duration) -> Vec<(InodeId, KernelCached)> {
+        self.epoch = epoch;
+        (self.names_known, self.inline_bytes) = (0, 0);
+        self.returning.clear();
+        self.surplus.clear();
+        self.inodes.clear();
+        let (mut ttls, acls) = (std::mem::take(&mut self.kernel_ttls), std::mem::take(&mut self.kernel_acls));
+        for inode in &acls {
+            ttls.entry(*inode).or_default();
+        }
+        let cached =
+            ttls.into_iter().map(|(inode, until)| (inode, KernelCached::at(until, acls.contains(&inode), now)));
+        cached.filter(|(_, cached)| *cached != KernelCached::default()).collect()
+    }
+
+    /// Applies a recall. The client no longer serves the inode from memory, and does not cache responses to earlier
+    /// requests for it. Returns what the kernel may have cached about the inode.
+    pub fn recall(&mut self, inode: InodeId, exclusive: bool, now: Duration) -> KernelCached {
+        self.requests.recalled(inode);
+        if exclusive {
+            self.exclusive_requests.recalled(inode);
+        }
+        self.forget(inode);
+        let acls = self.kernel_acls.remove(&inode);
+        KernelCached::at(self.kernel_ttls.remove(&inode).unwrap_or_default(), acls, now)
+    }
+
+    pub(super) fn forget(&mut self, inode: InodeId) {
+        if let Some(cached) = self.inodes.remove(&inode) {
+            self.names_known -= cached.names_known();
+            self.inline_bytes -= cached.inline_bytes();
+        }
+    }
+
+    /// Registers a request. Must be called before the request is sent.
+    pub fn begin_request(&mut self) -> InFlightRequest {
+        self.requests.begin(self.epoch)
+    }
+
+    /// Ends a request that will get no response.
+    pub fn abandoned(&mut self, request: InFlightRequest) {
+        self.requests.end(request);
+    }
+
+    /// Ends a request, and caches those facts of its response that a lease covers.
+    pub fn answered(
+        &mut self,
+        request: InFlightRequest,
+        grant: Option<&LeaseGrant>,
+        sequence: CommitSequence,
+        facts: Vec<Fact>,
+    ) {
+        if let Some(grant) = grant.filter(|grant| grant.generation == self.epoch) {
+            for fact in facts {
+                if !grant.refused.contains(&fact.inode()) {
+                    self.install(&request, sequence, fact);
+                }
+            }
+            self.evict();
+        }
+        self.requests.end(request);
+    }
+
+    /// Caches the attributes of open files whose leases have been reclaimed.
+    pub fn reclaimed(
+        &mut self,
+        request: InFlightRequest,
+        epoch: LeaseGeneration,
+        sequence: CommitSequence,
+        held: Vec<Attributes>,
+    ) {
+        let grant = LeaseGrant { generation: epoch, refused: Vec::new() };
+        self.answered(request, Some(&grant), sequence, held.into_iter().map(Fact::Attributes).collect());
+    }
+
+    fn install(&mut self, request: &InFlightRequest, sequence: CommitSequence, fact: Fact) {
+        let inode = fact.inode();
+        let is_mutating = match &fact {
+            // A mutation of one entry does not affect the other entries of the directory.
+            Fact::Name { parent, name, .. } => self.mutating_names.contains(&(*parent, name.clone())),
+            _ => self.mutating.contains(&inode),
+        };
+        let current = request.epoch == self.epoch && self.requests.is_current(request, inode);
+        if is_mutating || !current || self.epoch.0 == 0 || self.is_returning(inode) {
+            return;
+        }
+        let cached = self.inodes.entry(inode).or_default();
+        cached.used = true;
+        let more_names = match fact {
+            Fact::Attributes(attributes) => {
+                cached.set_attributes(self.accesses.shown(attributes), sequence);
+                0
+            }
+            Fact::Name { name, inode, .. } => cached.set_name(name, inode),
+            Fact::Parent { parent, .. } => {
+                cached.parent = Some(parent);
+                0
+            }
+            Fact::Target { target, .. } => {
+                cached.target = Some(target);
+                0
+            }
+            Fact::Xattr { name, value, .. } => {
+                cached.set_xattr(name, value);
+                0
+            }
+            Fact::XattrNames { names, .. } => {
+                cached.set_xattr_names(names);
+                0
+            }
+            Fact::Page { after, entries, end, .. } => cached.add_page(after, &entries, end),
+            Fact::Extents { version, extents, .. } => {
+                let more = cached.set_extents(version, extents);
+                self.inline_bytes = self.inline_bytes.saturating_add_signed(more);
+                0
+            }
+        };
+        self.count_names(more_names);
+    }
+
+    pub(super) fn is_returning(&self, inode: InodeId) -> bool {
+        self.returning.contains_key(&inode)
+    }
+
+    pub(super) fn count_names(&mut self, more: isize) {
+        self.names_known = self.names_known.saturating_add_signed(more);
+    }
+
+    // --- Reads from the cache.
+
+    fn is_valid(&self, time: &LeaseTime) -> bool {
+        self.epoch.0 != 0 && time.generation == self.epoch && time.shared_valid()
+    }
+
+    fn read_cached(&mut self, inode: InodeId, time: &LeaseTime) -> Option<&mut CachedInode> {
+        if !self.is_valid(time) || self.mutating.contains(&inode) {
+            return None;
+        }
+        let cached = self.inodes.get_mut(&inode)?;
+        cached.used = true;
+        Some(cached)
+    }
+
+    /// Returns the attributes of an inode.
+    pub fn attributes(&mut self, inode: InodeId, time: &LeaseTime) -> Option<Attributes> {
+        self.read_cached(inode, time)?.attributes
+    }
+
+    /// Returns what a name refers to.
+    pub fn name(&mut self, parent: InodeId, name: &Name, time: &LeaseTime) -> Option<KnownName> {
+        if !self.is_valid(time) || self.is_mutating_name(parent, name) {
+            return None;
+        }
+        let cached = self.inodes.get_mut(&parent)?;
+        cached.used = true;
+        cached.name(name)
+    }
+
+    fn is_mutating_name(&self, parent: InodeId, name: &Name) -> bool {
+        !self.mutating_names.is_empty() && self.mutating_names.contains(&(parent, name.clone()))
+    }
+
+    /// Returns the parent of a directory.
+    pub fn parent(&mut self, inode: InodeId, time: &LeaseTime) -> Option<InodeId> {
+        self.read_cached(inode, time)?.parent
+    }
+
+    /// Returns the target of a symlink.
+    pub fn target(&mut self, inode: InodeId, time: &LeaseTime) -> Option<Bytes> {
+        self.read_cached(inode, time)?.target.clone()
+    }
+
+    /// Returns an extended attribute, or `Some(None)` if it is known not to exist.
+    pub fn xattr(&mut self, inode: InodeId, name: &[u8], time: &LeaseTime) -> Option<Option<Bytes>> {
+        self.read_cached(inode, time)?.xattr(name)
+    }
+
+    /// Returns the names of all extended attributes.
+    pub fn xattr_names(&mut self, inode: InodeId, time: &LeaseTime) -> Option<Vec<Bytes>> {
+        self.read_cached(inode, time)?.xattr_names()
+    }
+
+    /// Returns whether the kernel may cache an access control list, or its absence, that it is about to receive. It may
+    /// if the value is still current. From then on, a recall invalidates the kernel's copy.
+    pub fn let_kernel_cache_acl(
+        &mut self,
+        inode: InodeId,
+        name: &[u8],
+        value: Option<&Bytes>,
+        time: &LeaseTime,
+    ) -> bool {
+        let is_true = self.xattr(inode, name, time).is_some_and(|known| known.as_ref() == value);
+        if is_true {
+            self.kernel_acls.insert(inode);
+        }
+        is_true
+    }
+
+    /// Returns all extents of a file, if the cached ones belong to `version`.
+    pub fn extents(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> Option<AllExtents> {
+        let (known, extents) = self.read_cached(inode, time)?.extents()?;
+        (known == version).then(|| extents.clone())
+    }
+
+    /// Locates the page of the listing that contains this name or may contain it. Returns the cookie after which the
+    /// page should begin, and a lower bound for the name's cookie. Returns `None` if no page is likely to contain the
+    /// name.
+    pub fn place_of(&mut self, directory: InodeId, name: &Name, time: &LeaseTime) -> Option<(u64, u64)> {
+        match self.read_cached(directory, time) {
+            Some(cached) => cached.place_of(name),
+            None => Some((0, 0)),
+        }
+    }
+
+    /// Returns all entries of a directory, if all are known. If the server's cookies are not known, the entries get
+    /// name hashes as cookies, provided that there are at most `most`.
+    pub fn whole_listing(&mut self, directory: InodeId, most: usize, time: &LeaseTime) -> Option<WholeListing> {
+        let cached = self.read_cached(directory, time)?;
+        if let Some(whole) = cached.whole_listing() {
+            return Some(whole);
+        }
+        let names = cached.all_names(most)?;
+        // The file types come from the cached attributes.
+        let kinds: Option<_> = names.iter().map(|(_, inode)| Some(self.attributes(*inode, time)?.kind)).collect();
+        self.read_cached(directory, time)?.number(names, kinds?).map(WholeListing::ByNameHash)
+    }
+
+    /// Returns, for a range of directory entries, each entry's cached attributes and the TTL for its name and
+    /// attributes. A TTL of zero means that the kernel must not cache them.
+    pub fn listed(
+        &mut self,
+        directory: InodeId,
+        entries: &ListingEntries,
+        places: Range<usize>,
+        time: &LeaseTime,
+    ) -> Vec<(Option<Attributes>, Duration)> {
+        let ttl = kernel_ttl(time);
+        // If the listing is complete and current, the names need not be checked individually.
+        let is_whole = self.mutating_names.is_empty()
+            && self.is_valid(time)
+            && self.inodes.get(&directory).is_some_and(|cached| cached.is_whole(entries));
+        let mut caches_names = false;
+        let listed = entries[places].iter().map(|entry| {
+            let Some(attributes) = self.attributes(entry.inode, time) else { return (None, Duration::ZERO) };
+            let stands = is_whole || self.name(directory, &entry.name, time) == Some(KnownName::Present(entry.inode));
+            if ttl.is_zero() || !stands {
+                return (Some(attributes), Duration::ZERO);
+            }
+            caches_names = true;
+            self.kernel_ttls_of(entry.inode, time).0 = time.shared_expiry;
+            (Some(attributes), ttl)
+        });
+        let listed = listed.collect();
+        if caches_names {
+            self.kernel_ttls_of(directory, time).1 = time.shared_expiry;
+        }
+        listed
+    }
+
+    /// Returns the TTL for attributes that the kernel receives now. Zero means that it must not cache them.
+    pub fn attribute_ttl(&mut self, inode: InodeId, time: &LeaseTime) -> Duration {
+        let ttl = kernel_ttl(time);
+        if ttl.is_zero() || self.attributes(inode, time).is_none() {
+            return Duration::ZERO;
+        }
+        self.kernel_ttls_of(inode, time).0 = time.shared_expiry;
+        ttl
+    }
+
+    /// Returns the TTL for a positive or negative directory entry that the kernel receives now.
+    pub fn name_ttl(&mut self, parent: InodeId, name: &Name, stands_for: KnownName, time: &LeaseTime) -> Duration {
+        let ttl = kernel_ttl(time);
+        if ttl.is_zero() || self.name(parent, name, time) != Some(stands_for) {
+            return Duration::ZERO;
+        }
+        self.kernel_ttls_of(parent, time).1 = time.shared_expiry;
+        ttl
+    }
+
+    /// Returns those of `inodes` whose attributes or access control lists the kernel may have cached.
+    pub fn kernel_cached_among(&self, inodes: &[InodeId], now: Duration) -> Vec<InodeId> {
+        let cached = |inode: &InodeId| self.kernel_cached(*inode, now);
+        inodes.iter().copied().filter(|inode| cached(inode).attributes || cached(inode).acls).collect()
+    }
+
+    fn kernel_cached(&self, inode: InodeId, now: Duration) -> KernelCached {
+        let until = self.kernel_ttls.get(&inode).copied().unwrap_or_default();
+        KernelCached::at(until, self.kernel_acls.contains(&inode), now)
+    }
+
+    fn kernel_ttls_of(&mut self, inode: InodeId, time: &LeaseTime) -> &mut (Duration, Duration) {
+        if self.kernel_ttls.len() > 2 * self.limits.inodes.max(1024) {
+            self.kernel_ttls.retain(|_, (attributes, names)| *attributes > time.now || *names > time.now);
+        }
+        self.kernel_ttls.entry(inode).or_default()
+    }
+
+    /// Records that an application is opening a file whose data has this version. Returns whether the kernel's cached
+    /// pages belong to that version. From now on they are assumed to.
+    pub fn opened(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> bool {
+        let Some(cached) = self.read_cached(inode, time) else { return false };
+        cached.pages_of.replace(version) == Some(version)
+    }
+
+    /// Returns a directory and its ancestors, as far as they are cached, even if their leases are not valid.
+    pub fn ancestors(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
+        std::iter::successors(Some(directory), |at| self.inodes.get(at)?.parent.filter(|parent| parent != at))
+    }
+
+    /// Returns the last known attributes, even if the lease is not valid. They must not be returned to an application
+    /// while the inode exists.
+    pub fn remembered(&self, inode: InodeId) -> Option<Attributes> {
+        self.inodes.get(&inode)?.attributes
+    }
+
+    /// Records that this client, and no other, has changed a file's data through the kernel's page cache. `extents` is
+    /// the file's complete new list of extents, if it is known.
+    pub fn wrote(&mut self, inode: InodeId, before: DataVersion, after: DataVersion, extents: Option<AllExtents>) {
+        let Some(cached) = self.inodes.get_mut(&inode) else { return };
+        if cached.pages_of == Some(before) {
+            cached.pages_of = Some(after);
+        }
+        if let Some(extents) = extents {
+            let more = cached.set_extents(after, extents);
+            self.inline_bytes = self.inline_bytes.saturating_add_signed(more);
+        }
+        self.evict();
+    }
+
+    /// Drops a file's cached extents because the same data has moved to other blocks.
+    pub fn forget_extents(&mut self, inode: InodeId) {
+        if let Some(cached) = self.inodes.get_mut(&inode) {
+            self.inline_bytes -= cached.inline_bytes();
+            cached.forget_extents();
+        }
+    }
+
+    /// Records that the kernel's pages of a file contain data that was never committed and is lost.
+    pub fn lost_bytes(&mut self, inode: InodeId) {
+        if let Some(cached) = self.inodes.get_mut(&inode) {
+            cached.pages_of = None;
+        }
+    }
+
+    // --- Access times, which need no lease.
+
+    /// Records a read by an application. Returns whether it updates the access time, according to the cached
+    /// attributes.
+    pub fn accessed(&mut self, inode: InodeId, at: Timestamp) -> bool {
+        let known = self.inodes.get(&inode).and_then(|cached| cached.attributes);
+        let is_due = known.is_some_and(|attributes| attributes.access_is_due(at));
+        if is_due {
+            self.note_access(inode, at);
+        }
+        is_due
+    }
+
+    /// Records a read that updates the access time.
+    pub fn note_access(&mut self, inode: InodeId, at: Timestamp) {
+        self.accesses.note(inode, at);
+        if let Some(attributes) = self.inodes.get_mut(&inode).and_then(|cached| cached.attributes.as_mut()) {
+            *attributes = attributes.accessed(Some(at));
+        }
+    }
+
+    /// Returns the access times that still have to be sent to the cluster.
+    pub fn accesses(&mut self) -> &mut UnsentAccesses {
+        &mut self.accesses
+    }
+
+    // --- Exclusive leases. Their state is kept with the files. This part tracks how recalls affect requests for them.
+
+    /// Registers a request whose response may include an exclusive lease. Must be called before the request is sent.
+    pub fn begin_exclusive_request(&mut self) -> InFlightRequest {
+        self.exclusive_requests.begin(self.epoch)
+    }
+
+    /// Records that the cluster has acknowledged the release of an exclusive lease. The client ignores a lease in the
+    /// response to any earlier request, because it may have been issued before the release.
+    pub fn gave_up(&mut self, inode: InodeId) {
+        self.exclusive_requests.recalled(inode);
+    }
+
+    /// Records that a message that releases an exclusive lease will be sent. That message may overtake any request, so
+    /// the client ignores new leases on the inode until [`Self::end_giving_up`].
+    pub fn begin_giving_up(&mut self, inode: InodeId) {
+        self.giving_up.begin(&inode);
+    }
+
+    /// Records that the cluster has acknowledged the release that [`Self::begin_giving_up`] announced.
+    pub fn end_giving_up(&mut self, inode: InodeId) {
+        self.giving_up.end(&inode);
+        self.gave_up(inode);
+    }
+
+    /// Returns whether the exclusive lease has been recalled or released since the request was sent, or is about to be
+    /// released.
+    pub fn was_recalled(&self, request: &InFlightRequest, inode: InodeId) -> bool {
+        self.exclusive_requests.was_recalled(request, inode) || self.giving_up.contains(&inode)
+    }
+
+    /// Ends a request for an exclusive lease. `inode` is the inode in the response, if there is one. Returns whether
+    /// its lease was recalled or released in the meantime.
+    pub fn exclusive_answered(&mut self, request: InFlightRequest, inode: Option<InodeId>) -> bool {
+        let recalled = inode.is_some_and(|inode| self.was_recalled(&request, inode));
+        self.exclusive_requests.end(request);
+        recalled
+    }
+
+    // --- Size limits.
+
+    /// Protects an inode and its lease from eviction, for example because an application has opened the file.
+    pub fn pin(&mut self, inode: InodeId) {
+        *self.pins.entry(inode).or_default() += 1;
+    }
+
+    /// The reverse of [`Self::pin`].
+    pub fn unpin(&mut self, inode: InodeId) {
+        if let Some(pins) = self.pins.get_mut(&inode) {
+            *pins -= 1;
+            if *pins == 0 {
+                self.pins.remove(&inode);
+            }
+        }
+    }
+
+    /// Records that the kernel has dropped the inode, which makes it a preferred candidate for eviction. Returns
+    /// whether the kernel may have cached its access control lists, and clears that record.
+    pub fn unused(&mut self, inode: InodeId) -> bool {
+        if let Some(cached) = self.inodes.get_mut(&inode) {
+            cached.used = false;
+        }
+        self.kernel_acls.remove(&inode)
+    }
+
+    /// Returns the evicted inodes whose access control lists the kernel may have cached. The caller must invalidate
+    /// those lists before the next [`Self::take_surplus`]. The kernel caches no new lists for these inodes in the
+    /// meantime.
+    pub fn surplus_acls(&mut self, limit: usize) -> Vec<InodeId> {
+        let (surplus, acls) = (&self.surplus, &mut self.kernel_acls);
+        surplus.iter().take(limit).copied().filter(|inode| acls.remove(inode)).collect()
+    }
+
+    /// Returns up to `limit` evicted inodes for which the kernel no longer caches anything, so that the caller can
+    /// return their leases. Nothing is cached for them until [`Self::returned`] is called.
+    pub fn take_surplus(&mut self, limit: usize, now: Duration) -> Vec<InodeId> {
+        let mut taken = Vec::new();
+        while let Some(inode) = self.surplus.front().copied() {
+            if taken.len() == limit || self.kernel_cached(inode, now) != KernelCached::default() {
+                break;
+            }
+            self.surplus.pop_front();
+            taken.push(inode);
+        }
+        taken
+    }
+
+    /// Records that the leader has taken back leases that were returned in this epoch. It may have issued one of them
+    /// again just before that, so responses to earlier requests are not cached for these inodes.
+    pub fn returned(&mut self, epoch: LeaseGeneration, inodes: &[InodeId]) {
+        // In a newer epoch, the leases on the same inodes may be in the process of being returned again.
+        if epoch != self.epoch {
+            return;
+        }
+        for inode in inodes {
+            self.returning.remove(inode);
+            self.requests.recalled(*inode);
+        }
+    }
+
+    /// Evicts inodes with the second-chance algorithm: an inode is evicted if it has not been used since the previous
+    /// scan.
+    fn evict(&mut self) {
+        let mut looked_at = 0;
+        while self.inodes.len() > self.limits.inodes
+            || self.names_known > self.limits.names
+            || self.inline_bytes > tunables().cached_inline_bytes
+        {
+            // The scan continues after the next response.
+            if looked_at == EVICTION_LOOKS {
+                return;
+            }
+            looked_at += 1;
+            let next = self.inodes.range_mut((Bound::Excluded(self.hand), Bound::Unbounded)).next();
+            let Some((inode, cached)) = next else {
+                self.hand = InodeId(0);
+                continue;
+            };
+            let inode = *inode;
+            self.hand = inode;
+            let kept = std::mem::take(&mut cached.used);
+            if kept || self.pins.contains_key(&inode) || self.mutating.contains(&inode) {
+                continue;
+            }
+            self.forget(inode);
+            self.returning.insert(inode, ());
+            self.surplus.push_back(inode);
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! The client's side of the lease rules, which decide what it may serve from memory. The code is pure: it receives the
+//! time as a [`LeaseTime`](crate::cluster::LeaseTime), sends no messages, and keeps every table bounded. The
+//! state is small enough for a model checker to clone.
+//!
+//! Every result served from here was true at some point between the application's request and the reply, even if
+//! messages are delayed, duplicated or reordered. This guarantee requires that the leader follows its side of the rules
+//! in `docs/design/leases.md`.
+
+mod cached_inode;
+mod delegations;
+mod exclusive_lease;
+mod fact;
+mod in_flight_mutations;
+mod in_flight_requests;
+mod lease_cache;
+mod listing;
+mod local_mutation;
+mod logged_mutation;
+#[cfg(test)]
+mod tests;
+mod unsent_accesses;
+
+pub use cached_inode::KnownName;
+pub use delegations::Delegations;
+pub use exclusive_lease::{ExclusiveLease, Grant};
+pub use fact::Fact;
+pub use in_flight_requests::InFlightRequest;
+pub use lease_cache::{CacheLimits, KernelCached, LeaseCache};
+pub use listing::{ListingEntries, ListingEntry, NAME_HASHES, WholeListing, by_name_hash};
+pub use local_mutation::{LocalMutation, MutationScope, NameEffect};
+pub use logged_mutation::{Circumstances, InUse, LoggedMutation};

@@ -1,0 +1,135 @@
+//! Wraps the lease cache with a lock and a clock, so that the client's threads and tasks can share it. Its lock may be
+//! taken while a file's lock is held, but never in the opposite order. No code waits while it holds the lock.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::cluster::{Answer, LeaseClock, LeaseTime};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::Query;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::lease::{CacheLimits, Fact, InFlightRequest, LeaseCache};
+
+/// The client's lease cache and lease clock.
+#[derive(Debug)]
+pub struct LeaseBook {
+    cache: Mutex<LeaseCache>,
+    clock: Arc<LeaseClock>,
+    /// The number of application requests that were served from memory. `misses` counts the queries sent to the
+    /// cluster.
+    hits: AtomicU64,
+    misses: AtomicU64,
+}
+
+/// A query that has been sent and has no response yet. Dropping it abandons the query.
+pub struct InFlightQuery<'a> {
+    book: &'a LeaseBook,
+    request: Option<InFlightRequest>,
+}
+
+/// Exclusive leases that are being released. The client ignores any new lease on these inodes until this guard is
+/// dropped. Dropping it takes the lock of the [`LeaseBook`].
+#[must_use = "to be kept until the cluster has answered"]
+pub struct GivingUp<'a> {
+    book: &'a LeaseBook,
+    inodes: Vec<InodeId>,
+}
+
+impl GivingUp<'_> {
+    /// Returns the inodes whose leases are being released.
+    pub fn inodes(&self) -> &[InodeId] {
+        &self.inodes
+    }
+}
+
+impl Drop for GivingUp<'_> {
+    fn drop(&mut self) {
+        let mut cache = self.book.lock();
+        self.inodes.iter().for_each(|inode| cache.end_giving_up(*inode));
+    }
+}
+
+impl LeaseBook {
+    /// Creates an empty cache.
+    pub fn new(clock: Arc<LeaseClock>, limits: CacheLimits) -> Self {
+        let cache = Mutex::new(LeaseCache::new(limits));
+        Self { cache, clock, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
+    }
+
+    /// Locks the cache.
+    pub fn lock(&self) -> MutexGuard<'_, LeaseCache> {
+        self.cache.lock()
+    }
+
+    /// Returns the current lease epoch, lease expiry and time.
+    pub fn time(&self) -> LeaseTime {
+        self.clock.read()
+    }
+
+    /// Returns the clock that [`Self::time`] reads.
+    pub fn clock(&self) -> &LeaseClock {
+        &self.clock
+    }
+
+    /// Runs `read` on the cache and returns its result. `read` receives the time, so that it can check whether the
+    /// leases are valid.
+    pub fn read_cached<T>(&self, read: impl FnOnce(&mut LeaseCache, &LeaseTime) -> Option<T>) -> Option<T> {
+        // The time is read under the lock, so that an entry cannot be served after a recall has dropped it.
+        let mut cache = self.cache.lock();
+        let time = self.clock.read();
+        read(&mut cache, &time)
+    }
+
+    /// Counts a request that was served from memory.
+    pub fn hit(&self) {
+        self.hits.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts several requests that were served from memory.
+    pub fn hits(&self, count: u64) {
+        self.hits.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// Returns the number of requests served from memory and the number of queries sent.
+    pub fn hits_and_misses(&self) -> (u64, u64) {
+        (self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))
+    }
+
+    /// Registers a query. Must be called before the query is sent.
+    pub fn begin_query(&self) -> InFlightQuery<'_> {
+        self.misses.fetch_add(1, Ordering::Relaxed);
+        InFlightQuery { book: self, request: Some(self.cache.lock().begin_request()) }
+    }
+
+    /// Starts to release exclusive leases. `choose` selects them under the lock, so no new lease can arrive in between.
+    pub fn begin_giving_up(&self, choose: impl FnOnce() -> Vec<InodeId>) -> GivingUp<'_> {
+        let mut cache = self.lock();
+        let inodes = choose();
+        inodes.iter().for_each(|inode| cache.begin_giving_up(*inode));
+        GivingUp { book: self, inodes }
+    }
+}
+
+impl InFlightQuery<'_> {
+    /// Caches the contents of the response.
+    pub fn answered(mut self, query: &Query, answer: &Answer) {
+        if let Some(request) = self.request.take() {
+            let facts = Fact::of(query, &answer.result);
+            self.book.lock().answered(request, answer.grant.as_ref(), answer.sequence, facts);
+        }
+    }
+
+    /// Returns the underlying request, so that the caller can handle a response of another kind.
+    pub fn into_request(mut self) -> Option<InFlightRequest> {
+        self.request.take()
+    }
+}
+
+impl Drop for InFlightQuery<'_> {
+    fn drop(&mut self) {
+        if let Some(request) = self.request.take() {
+            self.book.lock().abandoned(request);
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! The Cairn client as a library. It implements the file system without FUSE or a kernel, so that `cairn-mount` and
+//! other programs can share it. Requests pass through the layers in one direction only: file system → open files and
+//! leases → blocks → backend → cluster.
+
+mod access_times;
+pub mod backend;
+pub mod blocks;
+pub mod chosen_root;
+pub mod cluster;
+pub mod errno;
+pub mod extent_page;
+pub mod filesystem;
+pub mod kernel_caches;
+pub mod lease;
+pub mod lease_book;
+pub mod lock_book;
+pub mod on_behalf_of;
+pub mod open_files;
+pub mod operation_log;
+pub mod outlive;
+pub mod recent_recalls;
+pub mod serving;
+pub mod settings;
+pub mod startup;

@@ -1,0 +1,327 @@
+//! Locks that this client grants locally. While the client holds a file's exclusive lease, no other client can acquire
+//! a lock on the file, so the cluster need not know about the locks. The client reports them when the lease is
+//! recalled. It also reports them before an application waits for a lock, because only the cluster sees all waiters.
+
+use std::sync::Arc;
+
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::lock_spans;
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockRange, LockRequest};
+use cairn_proto::tunables::tunables;
+use tokio::sync::futures::Notified;
+
+use super::{FileLocks, LockBook, Using};
+
+/// The party that manages the locks of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Keeper {
+    #[default]
+    Cluster,
+    /// The cluster manages the locks while this client checks whether other clients hold any.
+    Asked,
+    Mount,
+    /// This client has managed the locks and is reporting them to the cluster. No lock changes in the meantime.
+    Telling,
+}
+
+impl Keeper {
+    /// Returns what the caller must do if this client does not manage the locks.
+    fn defers(self) -> Option<Decision> {
+        match self {
+            Self::Cluster | Self::Asked => Some(Decision::ByCluster),
+            Self::Telling => Some(Decision::Wait),
+            Self::Mount => None,
+        }
+    }
+}
+
+/// The outcome of an attempt to lock or unlock locally.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// The change was made.
+    Made,
+    /// A lock of another owner conflicts.
+    Refused,
+    /// The request must be sent to the cluster.
+    ByCluster,
+    /// The file's existing locks must be reported to the cluster first.
+    TellFirst,
+    /// The file's locks are being reported to the cluster. The caller must retry when that is complete.
+    Wait,
+}
+
+/// The locks of a file that must be reported to the cluster.
+pub enum ToTell {
+    /// The cluster already knows all locks.
+    Nothing,
+    /// Another task is reporting the locks.
+    Wait,
+    /// The caller must report these locks.
+    Locks(Telling),
+}
+
+/// A report of a file's locks that is in progress. If it is dropped before [`Self::over`] is called, the locks count as
+/// not reported.
+pub struct Telling {
+    book: Arc<LockBook>,
+    inode: InodeId,
+    /// The party that manages the locks after this guard is dropped.
+    keeper: Keeper,
+    /// All locks on the file.
+    pub locks: Vec<LockRequest>,
+}
+
+impl LockBook {
+    /// Returns a future that completes when a report of locks ends. The caller must create it before checking what
+    /// there is to report.
+    pub fn told(&self) -> Notified<'_> {
+        self.told.notified()
+    }
+
+    /// Starts to hand over a file's locks to the cluster, which manages them once it knows them.
+    pub fn begin_telling(self: &Arc<Self>, inode: InodeId) -> ToTell {
+        let mut files = self.files.lock();
+        let Some(file) = files.get_mut(&inode) else { return ToTell::Nothing };
+        match file.keeper {
+            Keeper::Telling => return ToTell::Wait,
+            Keeper::Cluster | Keeper::Asked => file.keeper = Keeper::Cluster,
+            Keeper::Mount => {
+                let locks = file.all(inode);
+                if !locks.is_empty() {
+                    file.keeper = Keeper::Telling;
+                    return ToTell::Locks(Telling { book: self.clone(), inode, keeper: Keeper::Mount, locks });
+                }
+                file.keeper = Keeper::Cluster;
+            }
+        }
+        if file.is_over() {
+            files.remove(&inode);
+        }
+        ToTell::Nothing
+    }
+
+    /// Returns whether this client has locks on a file that the cluster does not know about.
+    pub fn keeps_any(&self, inode: InodeId) -> bool {
+        self.files.lock().get(&inode).is_some_and(|file| file.keeper != Keeper::Cluster && !file.owners.is_empty())
+    }
+
+    /// Stops managing a file's locks locally, before the exclusive lease is released voluntarily. Returns false if the
+    /// lease must be kept because it still covers locks.
+    pub fn end_keeping(&self, inode: InodeId) -> bool {
+        let mut files = self.files.lock();
+        match files.get(&inode) {
+            Some(file) if file.keeper == Keeper::Cluster => true,
+            Some(file) if !file.owners.is_empty() => false,
+            Some(_) => files.remove(&inode).is_some(),
+            None => true,
+        }
+    }
+
+    fn end_telling(&self, inode: InodeId, keeper: Keeper) {
+        let mut files = self.files.lock();
+        if let Some(file) = files.get_mut(&inode).filter(|file| file.keeper == Keeper::Telling) {
+            file.keeper = keeper;
+            if file.is_over() {
+                files.remove(&inode);
+            }
+        }
+        drop(files);
+        self.told.notify_waiters();
+    }
+}
+
+impl Telling {
+    /// Records that the cluster now knows all locks on the file.
+    pub fn over(mut self) {
+        self.keeper = Keeper::Cluster;
+    }
+}
+
+impl Drop for Telling {
+    fn drop(&mut self) {
+        self.book.end_telling(self.inode, self.keeper);
+    }
+}
+
+impl FileLocks {
+    fn all(&self, inode: InodeId) -> Vec<LockRequest> {
+        let of_owner = self.owners.iter().flat_map(|(owner, locks)| {
+            let spans = locks.held.lock().spans.clone();
+            spans.into_iter().map(|span| (*owner, span))
+        });
+        let lock = |(owner, span): (_, lock_spans::LockSpan)| LockRequest {
+            inode,
+            owner,
+            range: span.range,
+            write: span.write,
+            pid: span.pid,
+        };
+        of_owner.map(lock).collect()
+    }
+
+    /// Returns whether the file's entry can be removed.
+    pub(super) fn is_over(&self) -> bool {
+        self.owners.is_empty() && matches!(self.keeper, Keeper::Cluster | Keeper::Asked)
+    }
+}
+
+impl Using {
+    /// Returns whether the caller should query if other clients hold locks on the file. It should if no other local
+    /// owner holds or requests a lock, because the response then concerns only other clients. After a result of true,
+    /// the caller must call [`Self::asked`].
+    pub fn begin_asking(&self) -> bool {
+        let mut files = self.book.files.lock();
+        let Some(file) = files.get_mut(&self.inode) else { return false };
+        let is_first = matches!(file.keeper, Keeper::Cluster | Keeper::Asked)
+            && file.owners.len() == 1
+            && self.locks.held.lock().spans.is_empty();
+        if is_first {
+            file.keeper = Keeper::Asked;
+        }
+        is_first
+    }
+
+    /// Records the result of that query. If the file has no locks (`is_alone`), this client manages them from now on,
+    /// unless the lease was recalled in the meantime.
+    pub fn asked(&self, is_alone: bool) {
+        let mut files = self.book.files.lock();
+        if let Some(file) = files.get_mut(&self.inode).filter(|file| file.keeper == Keeper::Asked) {
+            file.keeper = if is_alone && file.owners.len() == 1 { Keeper::Mount } else { Keeper::Cluster };
+        }
+    }
+
+    /// Locks a range if this client manages the file's locks. `waits` means that the application will wait if another
+    /// lock conflicts.
+    pub fn lock_here(&self, lock: &LockRequest, handle: u64, waits: bool) -> Decision {
+        let files = self.book.files.lock();
+        let Some(file) = files.get(&self.inode) else { return Decision::ByCluster };
+        if let Some(deferred) = file.keeper.defers() {
+            return deferred;
+        }
+        let all = file.all(self.inode);
+        // This uses the cluster's conflict rule. All local locks belong to one session, so only their owners differ.
+        let session = SessionId(0);
+        let as_held = |other: &LockRequest| {
+            let LockRequest { owner, range, write, pid, .. } = *other;
+            HeldLock { session, owner, range, write, pid }
+        };
+        if all.iter().any(|other| as_held(other).blocks(session, lock)) {
+            if waits {
+                return Decision::TellFirst;
+            }
+            if lock.owner.kind == LockKind::Flock {
+                self.gone(LockRange::WHOLE);
+            }
+            return Decision::Refused;
+        }
+        if all.len() + self.growth(lock.range, Some((lock.write, lock.pid))) > tunables().local_locks_per_file {
+            return Decision::TellFirst;
+        }
+        self.given(lock, handle);
+        Decision::Made
+    }
+
+    /// Unlocks a range if this client manages the file's locks.
+    pub fn unlock_here(&self, range: LockRange) -> Decision {
+        let files = self.book.files.lock();
+        let Some(file) = files.get(&self.inode) else { return Decision::ByCluster };
+        file.keeper.defers().unwrap_or_else(|| {
+            // Unlocking the middle of a range splits it in two.
+            let growth = self.growth(range, None);
+            if growth > 0 && file.all(self.inode).len() + growth > tunables().local_locks_per_file {
+                return Decision::TellFirst;
+            }
+            self.gone(range);
+            Decision::Made
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::protocol::locks::LockOwner;
+
+    use super::*;
+
+    const FILE: InodeId = InodeId(7);
+
+    fn owner(id: u64) -> LockOwner {
+        LockOwner { kind: LockKind::Posix, id }
+    }
+
+    fn lock(id: u64, start: u64, end: u64) -> LockRequest {
+        LockRequest { inode: FILE, owner: owner(id), range: LockRange { start, end }, write: true, pid: 1 }
+    }
+
+    /// Returns a lock table that manages the file's locks locally.
+    fn kept() -> Arc<LockBook> {
+        let book = Arc::new(LockBook::default());
+        let using = book.enter(FILE, owner(1));
+        assert_eq!(using.lock_here(&lock(1, 0, 9), 5, false), Decision::ByCluster);
+        assert!(using.begin_asking());
+        using.asked(true);
+        drop(using);
+        book
+    }
+
+    #[test]
+    fn locks_exclude_each_other_as_in_the_cluster() {
+        let book = kept();
+        let (one, two) = (book.enter(FILE, owner(1)), book.enter(FILE, owner(2)));
+        assert_eq!(one.lock_here(&lock(1, 0, 9), 5, false), Decision::Made);
+        assert_eq!(two.lock_here(&lock(2, 9, 20), 6, false), Decision::Refused);
+        assert_eq!(two.lock_here(&lock(2, 9, 20), 6, true), Decision::TellFirst, "the cluster sees who waits for whom");
+        assert_eq!(two.lock_here(&lock(2, 10, 20), 6, false), Decision::Made);
+        assert_eq!(one.unlock_here(LockRange::WHOLE), Decision::Made);
+        assert_eq!(two.lock_here(&lock(2, 0, 9), 6, false), Decision::Made);
+    }
+
+    #[test]
+    fn the_cluster_is_told_of_all_and_decides_from_then_on() {
+        let book = kept();
+        let one = book.enter(FILE, owner(1));
+        assert_eq!(one.lock_here(&lock(1, 0, 9), 5, false), Decision::Made);
+        assert!(book.keeps_any(FILE) && !book.end_keeping(FILE));
+        let ToTell::Locks(telling) = book.begin_telling(FILE) else { panic!("there is a lock") };
+        assert_eq!(telling.locks, [lock(1, 0, 9)]);
+        assert_eq!(one.unlock_here(LockRange::WHOLE), Decision::Wait);
+        assert!(matches!(book.begin_telling(FILE), ToTell::Wait));
+        drop(telling);
+        let ToTell::Locks(telling) = book.begin_telling(FILE) else { panic!("it was not told") };
+        telling.over();
+        assert_eq!(one.unlock_here(LockRange::WHOLE), Decision::ByCluster);
+        assert!(matches!(book.begin_telling(FILE), ToTell::Nothing));
+    }
+
+    #[test]
+    fn a_file_that_was_taken_back_while_others_were_asked_is_not_kept() {
+        let book = Arc::new(LockBook::default());
+        let using = book.enter(FILE, owner(1));
+        assert!(using.begin_asking());
+        assert!(matches!(book.begin_telling(FILE), ToTell::Nothing));
+        using.asked(true);
+        assert_eq!(using.lock_here(&lock(1, 0, 9), 5, false), Decision::ByCluster);
+        assert!(using.begin_asking());
+        let second = book.enter(FILE, owner(2));
+        using.asked(true);
+        assert_eq!(
+            second.lock_here(&lock(2, 0, 9), 5, false),
+            Decision::ByCluster,
+            "it may have asked the cluster already"
+        );
+        drop((using, second));
+        assert!(!book.concerns(FILE));
+    }
+
+    #[test]
+    fn only_so_many_are_kept() {
+        let book = kept();
+        let one = book.enter(FILE, owner(1));
+        let limit = tunables().local_locks_per_file;
+        let decisions = (0..=limit as u64).map(|at| one.lock_here(&lock(1, 4 * at, 4 * at + 2), 5, false));
+        assert_eq!(decisions.take_while(|decision| *decision == Decision::Made).count(), limit);
+        assert_eq!(one.unlock_here(LockRange { start: 1, end: 1 }), Decision::TellFirst, "it would split a range");
+        assert_eq!(one.unlock_here(LockRange { start: 0, end: 1 }), Decision::Made);
+        assert!(book.end_keeping(InodeId(8)));
+    }
+}

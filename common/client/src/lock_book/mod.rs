@@ -1,0 +1,300 @@
+//! Tracks the locks that applications hold through this client. With this table, a close or an unlock that releases
+//! nothing needs no request, and the client knows which locks a close must release. Either the cluster or this client
+//! ([`kept`]) grants the locks. The changes of one owner are made sequentially, so the table matches the cluster's
+//! state.
+
+mod kept;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::lock_spans::{self, LockSpan};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
+use cairn_proto::tunables::tunables;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedMutexGuard};
+
+use self::kept::Keeper;
+pub use self::kept::{Decision, Telling, ToTell};
+
+/// All locks that are held through this client.
+#[derive(Debug, Default)]
+pub struct LockBook {
+    files: Mutex<HashMap<InodeId, FileLocks>>,
+    tickets: AtomicU64,
+    /// The number of locked ranges in all files, plus those that in-flight changes may add. It is never less than the
+    /// server's count would be if the server knew all locally granted locks.
+    spans: AtomicUsize,
+    told: Notify,
+}
+
+/// The locks on one file.
+#[derive(Debug, Default)]
+struct FileLocks {
+    owners: HashMap<LockOwner, Arc<OwnedLocks>>,
+    keeper: Keeper,
+}
+
+/// The locks of one owner on one file.
+#[derive(Debug, Default)]
+pub struct OwnedLocks {
+    /// Held while a change to these locks is in flight, until its outcome is definite.
+    changing: Arc<tokio::sync::Mutex<()>>,
+    held: Mutex<Held>,
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    spans: Vec<LockSpan>,
+    /// The open files through which the locks were acquired.
+    handles: BTreeSet<u64>,
+    /// The number of calls that are using this entry.
+    users: usize,
+}
+
+/// A reference to an owner's locks for the duration of a call. The entry is removed when no call uses it and it holds
+/// no locks.
+#[derive(Debug)]
+pub struct Using {
+    book: Arc<LockBook>,
+    inode: InodeId,
+    owner: LockOwner,
+    locks: Arc<OwnedLocks>,
+}
+
+/// Capacity within the session's limit for the ranges that one change adds. It is held until the change has been
+/// recorded.
+#[derive(Debug)]
+pub struct Reservation<'b> {
+    book: &'b LockBook,
+    spans: usize,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.book.recount(self.spans, 0);
+    }
+}
+
+impl LockBook {
+    /// Returns an owner's locks so that the caller can change them. Creates the entry if necessary.
+    pub fn enter(self: &Arc<Self>, inode: InodeId, owner: LockOwner) -> Using {
+        let mut files = self.files.lock();
+        let locks = files.entry(inode).or_default().owners.entry(owner).or_default().clone();
+        locks.held.lock().users += 1;
+        Using { book: self.clone(), inode, owner, locks }
+    }
+
+    /// Returns an owner's locks if the owner holds or is requesting any.
+    pub fn find(self: &Arc<Self>, inode: InodeId, owner: LockOwner) -> Option<Using> {
+        let files = self.files.lock();
+        let locks = files.get(&inode)?.owners.get(&owner)?.clone();
+        locks.held.lock().users += 1;
+        drop(files);
+        Some(Using { book: self.clone(), inode, owner, locks })
+    }
+
+    /// Returns whether any owner holds or is requesting a lock on the file.
+    pub fn concerns(&self, inode: InodeId) -> bool {
+        self.files.lock().get(&inode).is_some_and(|file| !file.owners.is_empty())
+    }
+
+    /// Drops all locks because the session has ended.
+    pub fn forget_all(&self) {
+        self.files.lock().clear();
+        self.spans.store(0, Ordering::Relaxed);
+        self.told.notify_waiters();
+    }
+
+    /// Returns whether the owner holds or is requesting a lock on the file.
+    pub fn has(&self, inode: InodeId, owner: LockOwner) -> bool {
+        self.files.lock().get(&inode).is_some_and(|file| file.owners.contains_key(&owner))
+    }
+
+    /// Records that an open file has been released. Returns the owners that acquired their locks only through that open
+    /// file.
+    pub fn handle_is_gone(&self, inode: InodeId, handle: u64) -> Vec<LockOwner> {
+        let files = self.files.lock();
+        let Some(file) = files.get(&inode) else { return Vec::new() };
+        let gone = file.owners.iter().filter(|(_, locks)| {
+            let mut held = locks.held.lock();
+            held.handles.remove(&handle) && held.handles.is_empty()
+        });
+        gone.map(|(owner, _)| *owner).collect()
+    }
+
+    /// Returns the open files that own locks on a file: all of them, or those whose locks conflict with `wanted`.
+    pub fn locking_handles(&self, inode: InodeId, wanted: Option<&LockRequest>) -> Vec<u64> {
+        let files = self.files.lock();
+        let Some(file) = files.get(&inode) else { return Vec::new() };
+        let session = SessionId(0);
+        let conflicts = |owner: LockOwner, &LockSpan { range, write, pid }: &LockSpan| {
+            wanted.is_none_or(|wanted| HeldLock { session, owner, range, write, pid }.blocks(session, wanted))
+        };
+        let locking = file.owners.iter().filter(|(owner, locks)| {
+            owner.kind.ends_with_open_file() && locks.held.lock().spans.iter().any(|span| conflicts(**owner, span))
+        });
+        locking.map(|(owner, _)| owner.id).collect()
+    }
+
+    /// Returns the owners that still have locks on a file although their open files have been released.
+    pub fn closed_owners(&self, inode: InodeId) -> Vec<LockOwner> {
+        let files = self.files.lock();
+        let Some(file) = files.get(&inode) else { return Vec::new() };
+        let closed = file.owners.iter().filter(|(_, locks)| {
+            let held = locks.held.lock();
+            held.handles.is_empty() && !held.spans.is_empty()
+        });
+        closed.map(|(owner, _)| *owner).collect()
+    }
+
+    fn replace(&self, spans: &mut Vec<LockSpan>, by: Vec<LockSpan>) {
+        self.recount(spans.len(), by.len());
+        *spans = by;
+    }
+
+    fn recount(&self, fewer: usize, more: usize) {
+        // The subtraction saturates because the count is reset when the session ends.
+        let count = |count: usize| Some((count + more).saturating_sub(fewer));
+        let _ = self.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
+    }
+
+    /// Returns a new ticket, which identifies one wait for a lock.
+    pub fn ticket(&self) -> u64 {
+        self.tickets.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Returns the number of lock owners, summed over all files.
+    pub fn count(&self) -> usize {
+        self.files.lock().values().map(|file| file.owners.len()).sum()
+    }
+}
+
+impl Using {
+    /// Acquires the guard that the caller must hold while a change is in flight.
+    pub async fn changing(&self) -> OwnedMutexGuard<()> {
+        self.locks.changing.clone().lock_owned().await
+    }
+
+    /// Returns whether the owner has locked any byte of a range.
+    pub fn holds_any(&self, range: LockRange) -> bool {
+        lock_spans::holds_any(&self.locks.held.lock().spans, range)
+    }
+
+    /// Returns the parts of a range that the owner has locked.
+    pub fn held_within(&self, range: LockRange) -> Vec<LockSpan> {
+        let held = self.locks.held.lock();
+        let cut = |span: &LockSpan| {
+            let range = LockRange { start: span.range.start.max(range.start), end: span.range.end.min(range.end) };
+            LockSpan { range, ..*span }
+        };
+        held.spans.iter().filter(|span| span.range.overlaps(range)).map(cut).collect()
+    }
+
+    /// Returns the number of ranges that the owner gains by locking a range, or by unlocking it if `set` is `None`.
+    fn growth(&self, range: LockRange, set: Option<(bool, u32)>) -> usize {
+        let held = self.locks.held.lock();
+        lock_spans::replace(&held.spans, range, set).len().saturating_sub(held.spans.len())
+    }
+
+    /// Reserves capacity for locking or unlocking a range. The client enforces the session's limit because the server
+    /// does not count locally granted locks. The server would give their capacity to other locks, and then reject them
+    /// when the client reports them.
+    ///
+    /// # Errors
+    /// `NoLocks` if the change would exceed the limit.
+    pub fn reserve(&self, range: LockRange, set: Option<(bool, u32)>) -> Result<Reservation<'_>, FsError> {
+        let spans = self.growth(range, set);
+        let add = |count: usize| {
+            (spans == 0 || (count + spans) as u64 <= tunables().locks_per_session).then_some(count + spans)
+        };
+        self.book.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| FsError::NoLocks)?;
+        Ok(Reservation { book: &self.book, spans })
+    }
+
+    /// Records a lock that was acquired through an open file.
+    pub fn given(&self, lock: &LockRequest, handle: u64) {
+        let mut held = self.locks.held.lock();
+        let spans = lock_spans::replace(&held.spans, lock.range, Some((lock.write, lock.pid)));
+        self.book.replace(&mut held.spans, spans);
+        held.handles.insert(handle);
+    }
+
+    /// Records that a range was unlocked.
+    pub fn gone(&self, range: LockRange) {
+        let mut held = self.locks.held.lock();
+        let spans = lock_spans::replace(&held.spans, range, None);
+        self.book.replace(&mut held.spans, spans);
+        if held.spans.is_empty() {
+            held.handles.clear();
+        }
+    }
+}
+
+impl Drop for Using {
+    fn drop(&mut self) {
+        let mut files = self.book.files.lock();
+        let is_over = {
+            let mut held = self.locks.held.lock();
+            held.users -= 1;
+            held.users == 0 && held.spans.is_empty()
+        };
+        if is_over && let Some(file) = files.get_mut(&self.inode) {
+            file.owners.remove(&self.owner);
+            if file.is_over() {
+                files.remove(&self.inode);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::protocol::locks::LockKind;
+
+    use super::*;
+
+    const FILE: InodeId = InodeId(7);
+
+    fn owner(id: u64) -> LockOwner {
+        LockOwner { kind: LockKind::Posix, id }
+    }
+
+    fn lock(owner: LockOwner, start: u64, end: u64) -> LockRequest {
+        LockRequest { inode: FILE, owner, range: LockRange { start, end }, write: true, pid: 1 }
+    }
+
+    #[test]
+    fn an_owner_is_forgotten_when_it_has_nothing_and_nobody_asks() {
+        let book = Arc::new(LockBook::default());
+        let using = book.enter(FILE, owner(1));
+        assert!(book.has(FILE, owner(1)), "it is asking");
+        using.given(&lock(owner(1), 0, 9), 5);
+        drop(using);
+        assert!(book.concerns(FILE));
+        let using = book.find(FILE, owner(1)).unwrap();
+        assert!(using.holds_any(LockRange { start: 9, end: 20 }) && !using.holds_any(LockRange { start: 10, end: 20 }));
+        using.gone(LockRange::WHOLE);
+        assert!(book.concerns(FILE));
+        drop(using);
+        assert!(!book.concerns(FILE) && book.find(FILE, owner(1)).is_none());
+    }
+
+    /// The kernel reports the release of an open file late. Locks acquired since then through another open file must
+    /// remain.
+    #[test]
+    fn what_was_taken_through_another_open_file_stays() {
+        let book = Arc::new(LockBook::default());
+        let using = book.enter(FILE, owner(1));
+        using.given(&lock(owner(1), 0, 9), 5);
+        using.gone(LockRange::WHOLE);
+        using.given(&lock(owner(1), 0, 9), 6);
+        assert_eq!(book.handle_is_gone(FILE, 5), []);
+        using.given(&lock(owner(1), 20, 29), 7);
+        assert_eq!(book.handle_is_gone(FILE, 6), []);
+        assert_eq!(book.handle_is_gone(FILE, 7), [owner(1)]);
+    }
+}

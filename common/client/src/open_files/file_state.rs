@@ -1,0 +1,459 @@
+//! The client's state for one file: the known attributes, the dirty bytes, the extents of one version, the
+//! registrations with the cluster, and the failures that still have to be reported. All handles of the inode share this
+//! state.
+
+use std::sync::Arc;
+
+use crate::cluster::ClientError;
+use bytes::Bytes;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::{DataVersion, InodeId, PoolId};
+use cairn_proto::mode;
+use cairn_proto::protocol::metadata::{Attributes, OpenMode};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::file_guard::{FileGuard, Interruptible};
+use crate::lease::ExclusiveLease;
+use crate::open_files::PendingChanges;
+use crate::open_files::dirty_map::DirtyMap;
+use crate::open_files::extent_map::ExtentMap;
+
+/// The way in which an access time that a read has updated reaches the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessIsSent {
+    /// It replaces an access time that an application has set and that is still buffered.
+    WithPendingChanges,
+    /// It is sent in a batch with the access times of other reads.
+    ByItself,
+}
+
+/// The client's state for one file.
+#[derive(Debug)]
+pub struct FileState {
+    /// The file's inode.
+    pub inode: InodeId,
+    /// Orders an application's changes to the size or the data. It is held until the outcome of a change is definite,
+    /// and is taken before `changing`. It is not held for a flush that another client waits for, because two clients
+    /// that truncate one file would then deadlock.
+    pub ordering: tokio::sync::Mutex<()>,
+    /// Held while buffered bytes are committed, until the outcome is definite, so that only one commit runs at a time.
+    /// A recall waits for this lock, so its holder must not wait for another client or for an unreserved request slot.
+    pub changing: tokio::sync::Mutex<()>,
+    /// Held while a registration or the exclusive lease is being requested or released.
+    pub registering: Arc<tokio::sync::Mutex<()>>,
+    /// Notified when the exclusive lease has been released, so that waiting writes can continue.
+    pub exclusive_ended: Notify,
+    /// The pool for new blocks, and the time at which the leader reported it. The lock is held during that query.
+    pub pool: tokio::sync::Mutex<Option<(PoolId, Instant)>>,
+    inner: Mutex<FileInner>,
+}
+
+/// The mutable part of a file's state. No code waits while it holds this lock, but it may take the lock of the lease
+/// cache.
+#[derive(Debug)]
+pub struct FileInner {
+    /// The newest attributes that the client has seen. All fields come from one response.
+    pub known: Option<Attributes>,
+    /// The data version and file length, if the client has seen data that is newer than `known` without the matching
+    /// attributes.
+    newer_bytes: Option<(DataVersion, u64)>,
+    /// Whether a mutation by this client has changed the attributes without returning the new ones.
+    stale: bool,
+    /// The number of times that the attributes have been marked stale.
+    stale_marks: u64,
+    /// The bytes that are not committed yet.
+    pub dirty: DirtyMap,
+    /// The attributes that applications last saw, if uncommitted data was discarded when the file's last name was
+    /// removed.
+    pub discarded: Option<Attributes>,
+    /// The attribute changes that are buffered under the exclusive lease. They are sent after the dirty bytes.
+    pub pending: Option<PendingChanges>,
+    /// The exclusive lease, which decides whether writes may be buffered and requests may be served from this state.
+    pub exclusive_lease: ExclusiveLease,
+    /// The time of the last read that updated the access time, which older attributes do not reflect.
+    accessed: Option<Timestamp>,
+    /// The time of the oldest buffered change.
+    pub dirty_since: Option<Instant>,
+    /// The time at which the last dirty block was started, if the file has only been appended to since.
+    pub last_block_since: Option<Instant>,
+    /// The time of the newest buffered write, as applications see it. It is `None` if an application has set the
+    /// modification time since that write and the cluster has stored it.
+    pub local_mtime: Option<Timestamp>,
+    /// Whether some of `dirty` was written by a caller whose writes clear the setuid and setgid bits. It has no meaning
+    /// while `dirty` is empty.
+    pub clear_suid_sgid: bool,
+    /// The directory in which this client created the file, if it did.
+    pub made_in: Option<InodeId>,
+    /// The known extents of one data version.
+    pub extents: ExtentMap,
+    /// Whether a background flush of this file is running.
+    pub flushing: bool,
+    /// Whether an unbuffered write is in flight. Nothing is buffered in the meantime, because a recall would store the
+    /// buffered data ahead of that write.
+    pub is_writing_directly: bool,
+    /// The number of failures that lost data. Each handle reports the failures that it has not reported yet.
+    pub failures: u64,
+    /// The most recent of those failures.
+    pub last_failure: Option<ClientError>,
+    /// Whether `security.capability` is known not to exist. This is valid while the exclusive lease is held, because
+    /// another client must recall the lease to set the attribute. The kernel requests it before the first write after
+    /// it has received attributes.
+    pub no_capability: bool,
+    /// The number of times that `no_capability` has been marked stale.
+    pub capability_epoch: u64,
+    /// The registrations for reading and for writing.
+    pub registrations: [Registration; 2],
+}
+
+/// The state of a file's registration with the cluster in one open mode.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Registration {
+    /// Whether the cluster has recorded the file as open in this mode.
+    pub registered: bool,
+    /// The number of handles and opens in progress that use the registration.
+    pub references: u32,
+    /// Whether the registration is on the list of the task that releases idle registrations.
+    pub queued: bool,
+    /// The time at which the last reference was dropped.
+    pub idle_since: Option<Instant>,
+}
+
+/// Returns the index of a mode in [`FileInner::registrations`].
+pub fn mode_index(mode: OpenMode) -> usize {
+    match mode {
+        OpenMode::Read => 0,
+        OpenMode::Write => 1,
+    }
+}
+
+impl FileState {
+    /// Creates the state for a file about which nothing is known yet.
+    pub fn new(inode: InodeId) -> Self {
+        Self {
+            inode,
+            ordering: tokio::sync::Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+            registering: Arc::default(),
+            exclusive_ended: Notify::new(),
+            pool: tokio::sync::Mutex::default(),
+            inner: Mutex::new(FileInner {
+                known: None,
+                newer_bytes: None,
+                stale: false,
+                stale_marks: 0,
+                dirty: DirtyMap::default(),
+                discarded: None,
+                made_in: None,
+                pending: None,
+                exclusive_lease: ExclusiveLease::default(),
+                accessed: None,
+                dirty_since: None,
+                last_block_since: None,
+                local_mtime: None,
+                clear_suid_sgid: false,
+                extents: ExtentMap::default(),
+                flushing: false,
+                is_writing_directly: false,
+                failures: 0,
+                last_failure: None,
+                no_capability: false,
+                capability_epoch: 0,
+                registrations: [Registration::default(); 2],
+            }),
+        }
+    }
+
+    /// Locks the mutable part of the state.
+    pub fn lock(&self) -> FileGuard<'_, FileInner> {
+        FileGuard::new(self.inner.lock())
+    }
+
+    /// Merges attributes from the cluster, and returns the attributes that applications should see.
+    pub fn observe(&self, fresh: Attributes) -> Attributes {
+        let mut inner = self.lock();
+        inner.merge(fresh);
+        inner.shown(fresh)
+    }
+
+    /// Like [`Self::observe`], for the response to a query. `stale_marks` is the value of that counter when the query
+    /// was sent. If it is unchanged, the attributes are no longer stale.
+    pub fn observe_answer(&self, fresh: Attributes, stale_marks: u64) -> Attributes {
+        let mut inner = self.lock();
+        inner.merge(fresh);
+        if inner.stale_marks == stale_marks {
+            inner.stale = false;
+        }
+        inner.shown(fresh)
+    }
+
+    /// Returns whether data or attribute changes are waiting to be committed.
+    pub fn is_dirty(&self) -> bool {
+        !self.lock().is_clean()
+    }
+
+    /// Returns whether applications on this client have the file open or are opening it.
+    pub fn is_open(&self) -> bool {
+        self.lock().is_open()
+    }
+
+    /// Waits while the exclusive lease is being released. Returns whether it had to wait.
+    pub async fn wait_while_ending(&self) -> bool {
+        let mut waited = false;
+        loop {
+            let ended = self.exclusive_ended.notified();
+            tokio::pin!(ended);
+            ended.as_mut().enable();
+            if !self.lock().exclusive_lease.is_ending() {
+                return waited;
+            }
+            waited = true;
+            ended.await;
+        }
+    }
+}
+
+impl FileInner {
+    /// Keeps the newer of the known attributes and `fresh`, because a commit may have overtaken a response.
+    pub fn merge(&mut self, fresh: Attributes) {
+        let order = |attributes: &Attributes| (attributes.data_version, attributes.ctime);
+        let known = self.known.as_ref().map(order);
+        if known.is_none_or(|known| known <= order(&fresh)) {
+            // The attributes stay stale. This request may have been executed before the mutation that made them stale,
+            // even though its response arrived later.
+            self.known = Some(fresh);
+            self.newer_bytes = self.newer_bytes.filter(|(version, _)| *version > fresh.data_version);
+        }
+    }
+
+    /// Records that a mutation by this client has changed the attributes without returning the new ones.
+    pub fn mark_stale(&mut self) {
+        self.stale = true;
+        self.stale_marks += 1;
+    }
+
+    /// Returns whether `security.capability` is known not to exist. The result is valid only under the exclusive lease.
+    pub fn is_without_capability(&mut self) -> bool {
+        self.no_capability |= self.certain().is_some_and(|known| !known.xattrs.may_have(mode::CAPABILITY_XATTR));
+        self.no_capability
+    }
+
+    /// Records that `security.capability` may be set from now on.
+    pub fn mark_capability_stale(&mut self) {
+        self.no_capability = false;
+        self.capability_epoch += 1;
+    }
+
+    /// Returns the known attributes unless they are stale.
+    pub fn certain(&self) -> Option<Attributes> {
+        self.known.filter(|_| !self.stale)
+    }
+
+    /// Returns how often the attributes have been marked stale.
+    pub fn stale_marks(&self) -> u64 {
+        self.stale_marks
+    }
+
+    /// Records that the file's data now has this version and this length.
+    pub fn saw_bytes(&mut self, version: DataVersion, size: u64) {
+        if self.version().is_some_and(|seen| seen < version) {
+            self.newer_bytes = Some((version, size));
+        }
+    }
+
+    /// Returns the newest data version that the client has seen.
+    pub fn version(&self) -> Option<DataVersion> {
+        let newer = self.newer_bytes.map(|(version, _)| version);
+        newer.or_else(|| self.known.map(|known| known.data_version))
+    }
+
+    /// Returns the file's length in the cluster.
+    pub fn remote_size(&self) -> u64 {
+        let newer = self.newer_bytes.map(|(_, size)| size);
+        newer.or_else(|| self.known.map(|known| known.size)).unwrap_or(0)
+    }
+
+    /// Returns the file's length including the dirty bytes.
+    pub fn size(&self) -> u64 {
+        self.remote_size().max(self.dirty.end().unwrap_or(0))
+    }
+
+    /// Returns the length that applications see.
+    pub fn shown_size(&self) -> u64 {
+        if self.exclusive_lease.owns_memory() { self.size() } else { self.remote_size() }
+    }
+
+    /// Returns the dirty bytes that applications see within `[from, to)`. Without the exclusive lease they see none. An
+    /// uncommitted write must then stay invisible, or an application on this client could see it while a later read on
+    /// another client does not.
+    pub fn shown_bytes(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
+        if self.exclusive_lease.owns_memory() { self.dirty.snapshot(from, to) } else { Vec::new() }
+    }
+
+    /// Returns whether the state of the file allows a write of this length to be buffered.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        !self.is_writing_directly && self.dirty.has_room(bytes)
+    }
+
+    /// Returns whether nothing is waiting to be committed.
+    pub fn is_clean(&self) -> bool {
+        self.dirty.is_empty() && self.pending.is_none()
+    }
+
+    /// Returns the attributes that applications see, including the effects of buffered changes. Uses `fallback` if no
+    /// attributes are known.
+    pub fn shown(&self, fallback: Attributes) -> Attributes {
+        if let Some(discarded) = self.discarded.filter(|_| self.is_clean()) {
+            return discarded;
+        }
+        let mut shown = self.known.unwrap_or(fallback);
+        if let Some((version, size)) = self.newer_bytes {
+            (shown.data_version, shown.size) = (version, size);
+        }
+        shown = shown.accessed(self.accessed);
+        if !self.exclusive_lease.owns_memory() {
+            return shown;
+        }
+        if !self.dirty.is_empty() {
+            shown.size = self.size();
+            shown.allocated = shown.allocated.saturating_add(self.dirty.owed_bytes());
+            if self.clear_suid_sgid {
+                shown.mode = mode::after_write(shown.mode);
+            }
+            if let Some(written) = self.local_mtime {
+                shown.mtime = written;
+                shown.ctime = shown.ctime.max(written);
+            }
+        }
+        self.pending.map_or(shown, |pending| pending.shown(shown))
+    }
+
+    /// Records a read by an application. If the read updates the access time, returns how the new time reaches the
+    /// cluster.
+    pub fn accessed(&mut self, at: Timestamp) -> Option<AccessIsSent> {
+        let known = self.known.filter(|known| self.shown(*known).access_is_due(at))?;
+        match self.pending.as_mut().and_then(|pending| pending.atime.as_mut()) {
+            Some(atime) if self.exclusive_lease.owns_memory() => {
+                *atime = at;
+                Some(AccessIsSent::WithPendingChanges)
+            }
+            _ => {
+                self.accessed = Some(at.max(known.atime));
+                Some(AccessIsSent::ByItself)
+            }
+        }
+    }
+
+    /// Discards the access time from earlier reads, because an application has set it explicitly.
+    pub fn access_time_is_set(&mut self) {
+        self.accessed = None;
+    }
+
+    /// Records a failure that lost data.
+    pub fn record_failure(&mut self, error: ClientError) {
+        self.failures += 1;
+        self.last_failure = Some(error);
+    }
+
+    /// Returns the registration for an open mode.
+    pub fn registration(&mut self, mode: OpenMode) -> &mut Registration {
+        &mut self.registrations[mode_index(mode)]
+    }
+
+    /// Returns whether applications on this client have the file open or are opening it.
+    pub fn is_open(&self) -> bool {
+        self.registrations.iter().any(|registration| registration.references > 0)
+    }
+
+    /// Returns whether the file has no references, no registrations and no buffered changes.
+    pub fn is_idle(&self) -> bool {
+        self.is_clean() && self.registrations.iter().all(|r| r.references == 0 && !r.registered)
+    }
+}
+
+impl Interruptible for FileInner {
+    /// Records a failure and marks the cached state as stale, because data may have been lost.
+    fn interrupted(&mut self) {
+        self.extents = ExtentMap::default();
+        self.mark_stale();
+        let reason =
+            "a bug in the client interrupted a change to the file; see the client's log for details".to_owned();
+        self.record_failure(ClientError::Protocol { reason });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::protocol::metadata::{NodeKind, XattrPresence};
+
+    use super::*;
+
+    fn attributes(version: u64, ctime: i64) -> Attributes {
+        let time = |seconds| Timestamp { seconds, nanos: 0 };
+        Attributes {
+            inode: InodeId(7),
+            kind: NodeKind::File,
+            mode: 0o644,
+            links: 1,
+            uid: 0,
+            gid: 0,
+            device: 0,
+            size: 10,
+            allocated: 10,
+            data_version: DataVersion(version),
+            xattrs: XattrPresence::default(),
+            atime: time(1),
+            mtime: time(1),
+            ctime: time(ctime),
+            btime: time(1),
+        }
+    }
+
+    #[test]
+    fn a_change_that_a_panic_interrupts_is_a_failure_of_the_file() {
+        let file = Arc::new(FileState::new(InodeId(7)));
+        let changing = file.clone();
+        let panicked = std::thread::spawn(move || {
+            let inner = changing.lock();
+            assert!(inner.failures > 0, "a defect");
+        });
+        assert!(panicked.join().is_err());
+        let inner = file.lock();
+        assert_eq!((inner.failures, inner.last_failure.is_some(), inner.stale_marks()), (1, true, 1));
+    }
+
+    #[test]
+    fn after_a_local_mutation_only_answers_to_later_queries_are_certain() {
+        let file = FileState::new(InodeId(7));
+        file.lock().merge(attributes(1, 10));
+        assert!(file.lock().certain().is_some());
+        file.lock().mark_stale();
+        file.lock().merge(attributes(1, 10));
+        assert_eq!(file.lock().certain(), None, "an answer to a query of before the change");
+        file.lock().merge(attributes(2, 11));
+        assert_eq!(file.lock().certain(), None, "a commit of before the change, answered after it");
+
+        let opening = FileState::new(InodeId(7));
+        let before = opening.lock().stale_marks();
+        opening.lock().mark_stale();
+        opening.lock().merge(attributes(1, 10));
+        assert_eq!(opening.lock().certain(), None, "the open may have been carried out before the change");
+        opening.observe_answer(attributes(1, 10), before);
+        assert_eq!(opening.lock().certain(), None, "queried before it");
+        let after = opening.lock().stale_marks();
+        opening.observe_answer(attributes(1, 10), after);
+        assert!(opening.lock().certain().is_some());
+    }
+
+    #[test]
+    fn newer_bytes_do_not_make_the_other_attributes_newer() {
+        let file = FileState::new(InodeId(7));
+        file.lock().merge(attributes(1, 10));
+        file.lock().saw_bytes(DataVersion(3), 99);
+        let shown = file.observe(Attributes { mode: 0o600, ..attributes(2, 20) });
+        assert_eq!((shown.mode, shown.size, shown.data_version), (0o600, 99, DataVersion(3)));
+        let shown = file.observe(Attributes { size: 50, ..attributes(4, 30) });
+        assert_eq!((shown.mode, shown.size, shown.data_version), (0o644, 50, DataVersion(4)));
+    }
+}

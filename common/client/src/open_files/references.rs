@@ -1,0 +1,192 @@
+//! Tracks which files are in use. An [`OpenReference`] keeps a file's state and its registration alive. When the last
+//! reference in one mode is dropped, a background task may release the registration.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::OpenMode;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::file_state::FileState;
+use crate::lease_book::LeaseBook;
+
+/// The files that are in use or were used recently.
+#[derive(Debug)]
+pub struct OpenFiles {
+    leases: Arc<LeaseBook>,
+    files: Mutex<HashMap<InodeId, Arc<FileState>>>,
+    idle: Mutex<Vec<(Arc<FileState>, OpenMode)>>,
+    dirty: Mutex<HashMap<InodeId, Arc<FileState>>>,
+}
+
+/// Keeps a file in use in one mode.
+#[derive(Debug)]
+pub struct OpenReference {
+    files: Arc<OpenFiles>,
+    file: Arc<FileState>,
+    mode: OpenMode,
+}
+
+impl OpenFiles {
+    /// Creates an empty table. Files in use are pinned in the cache of `leases`.
+    pub fn new(leases: Arc<LeaseBook>) -> Self {
+        Self { leases, files: Mutex::default(), idle: Mutex::default(), dirty: Mutex::default() }
+    }
+
+    /// Returns a reference to a file, which keeps the file in use until it is dropped.
+    pub fn reference(self: &Arc<Self>, inode: InodeId, mode: OpenMode) -> OpenReference {
+        let mut files = self.files.lock();
+        let file = files.entry(inode).or_insert_with(|| Arc::new(FileState::new(inode))).clone();
+        {
+            let mut inner = file.lock();
+            let registration = inner.registration(mode);
+            registration.references += 1;
+            registration.idle_since = None;
+            self.leases.lock().pin(inode);
+        }
+        OpenReference { files: self.clone(), file, mode }
+    }
+
+    /// Returns a reference to a file if applications have it open for reading. The `registered` flag is ignored,
+    /// because the client sets it after a recall for the removal of the last name, even if that removal then fails.
+    pub fn reference_reader(self: &Arc<Self>, inode: InodeId) -> Option<OpenReference> {
+        let is_one = |file: Arc<FileState>| file.lock().registration(OpenMode::Read).references > 0;
+        // The file may have been closed by now. In that case the reference has no lasting effect.
+        self.get(inode).is_some_and(is_one).then(|| self.reference(inode, OpenMode::Read))
+    }
+
+    /// Returns the state of a file that is in use.
+    pub fn get(&self, inode: InodeId) -> Option<Arc<FileState>> {
+        self.files.lock().get(&inode).cloned()
+    }
+
+    /// Returns whether the file is in use or was used recently.
+    pub fn is_in_use(&self, inode: InodeId) -> bool {
+        self.files.lock().contains_key(&inode)
+    }
+
+    /// Returns the indexes of those `inodes` that are files in use.
+    pub fn which_are_in_use(&self, inodes: impl Iterator<Item = InodeId>) -> Vec<usize> {
+        let files = self.files.lock();
+        if files.is_empty() {
+            return Vec::new();
+        }
+        inodes.enumerate().filter(|(_, inode)| files.contains_key(inode)).map(|(place, _)| place).collect()
+    }
+
+    /// Drops the state of a file if it is idle.
+    pub fn forget_if_idle(&self, file: &Arc<FileState>) {
+        let mut files = self.files.lock();
+        // The caller may hold a state that was dropped earlier and has since been replaced by a new one.
+        let is_current = files.get(&file.inode).is_some_and(|current| Arc::ptr_eq(current, file));
+        if is_current && file.lock().is_idle() {
+            files.remove(&file.inode);
+        }
+    }
+
+    /// Removes and returns the registrations that are candidates for release.
+    pub fn take_idle(&self) -> Vec<(Arc<FileState>, OpenMode)> {
+        std::mem::take(&mut *self.idle.lock())
+    }
+
+    /// Puts back the registrations that could not be released yet.
+    pub fn put_back_idle(&self, more: Vec<(Arc<FileState>, OpenMode)>) {
+        self.idle.lock().extend(more);
+    }
+
+    /// Records that a file has buffered changes.
+    pub fn mark_dirty(&self, file: &Arc<FileState>) {
+        self.dirty.lock().entry(file.inode).or_insert_with(|| file.clone());
+    }
+
+    /// Removes a file from the list of dirty files if it no longer has buffered changes.
+    pub fn unmark_if_clean(&self, file: &Arc<FileState>) {
+        let mut dirty = self.dirty.lock();
+        if !file.is_dirty() {
+            dirty.remove(&file.inode);
+        }
+    }
+
+    /// Returns the files that have buffered changes.
+    pub fn dirty_files(&self) -> Vec<Arc<FileState>> {
+        self.dirty.lock().values().cloned().collect()
+    }
+
+    /// Returns the files that applications have open.
+    pub fn open_files(&self) -> Vec<Arc<FileState>> {
+        self.files.lock().values().filter(|file| file.is_open()).cloned().collect()
+    }
+
+    /// Returns whether any file has buffered changes.
+    pub fn any_dirty(&self) -> bool {
+        !self.dirty.lock().is_empty()
+    }
+}
+
+impl OpenReference {
+    /// Returns the state of the file.
+    pub fn file(&self) -> &Arc<FileState> {
+        &self.file
+    }
+
+    /// Returns whether the file's last name was removed, and its buffered data discarded, before this reference was
+    /// taken. A caller that found the file by that name must repeat the lookup.
+    pub fn came_too_late(&self) -> bool {
+        self.file.lock().discarded.is_some()
+    }
+
+    /// Returns the mode in which the file is kept open.
+    pub fn mode(&self) -> OpenMode {
+        self.mode
+    }
+}
+
+impl Drop for OpenReference {
+    fn drop(&mut self) {
+        let (unregistered, queue) = {
+            let mut inner = self.file.lock();
+            let registration = inner.registration(self.mode);
+            registration.references -= 1;
+            self.files.leases.lock().unpin(self.file.inode);
+            let unused = registration.references == 0;
+            if unused {
+                registration.idle_since = Some(Instant::now());
+            }
+            let unregistered = unused && !registration.registered;
+            (unregistered, unused && !unregistered && !std::mem::replace(&mut registration.queued, true))
+        };
+        if unregistered {
+            // There is no registration to release, so the state is dropped here instead of in the background task.
+            self.files.forget_if_idle(&self.file);
+        }
+        if queue {
+            self.files.idle.lock().push((self.file.clone(), self.mode));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::lease_clock::LeaseClock;
+    use cairn_proto::clock::SystemClock;
+
+    use super::*;
+    use crate::settings::MountSettings;
+
+    /// If one file had two states, neither would see the other's dirty bytes.
+    #[test]
+    fn a_state_that_was_forgotten_does_not_take_its_successor_with_it() {
+        let clock = Arc::new(LeaseClock::new(Arc::new(SystemClock)));
+        let files = Arc::new(OpenFiles::new(Arc::new(LeaseBook::new(clock, MountSettings::default().cache))));
+        let old = files.reference(InodeId(7), OpenMode::Write).file().clone();
+        assert!(files.get(InodeId(7)).is_none(), "nobody uses it, and the cluster does not know of it");
+        let reference = files.reference(InodeId(7), OpenMode::Read);
+        files.forget_if_idle(&old);
+        assert!(
+            Arc::ptr_eq(&files.get(InodeId(7)).unwrap(), reference.file()),
+            "it was another one that was forgotten"
+        );
+    }
+}

@@ -1,0 +1,186 @@
+//! Lets a call continue after its caller has timed out. This is the only place where that happens. The application gets
+//! a reply within the timeout, but the call still runs to completion, because the cluster may have made the change and
+//! the client's state must reflect it. The layers below are therefore sequential code that is never cancelled. However,
+//! a call starts no further change once it has timed out ([`still_wanted`]).
+
+use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use crate::cluster::ClientError;
+use cairn_net::transport::Transport;
+use cairn_net::transport::patience::Patience;
+use tokio::sync::oneshot;
+
+tokio::task_local! {
+    /// Whether the current call has timed out for the application, and the length of its timeout.
+    static WAITS: (Arc<AtomicBool>, Duration);
+}
+
+/// The timeout of an application's call. Time in which file data is being transferred to or from the cluster does not
+/// count, so a large file on a low-bandwidth link can take as long as it needs.
+#[derive(Clone)]
+pub struct Bound {
+    limit: Duration,
+    transport: Option<Arc<dyn Transport>>,
+}
+
+impl Bound {
+    /// Creates a timeout. If `transport` is `None`, transfers do not extend it.
+    pub fn new(limit: Duration, transport: Option<Arc<dyn Transport>>) -> Self {
+        Self { limit, transport }
+    }
+
+    /// Returns a copy of this timeout with a different, typically shorter, limit.
+    #[must_use]
+    pub fn of(&self, limit: Duration) -> Self {
+        Self { limit, ..self.clone() }
+    }
+
+    /// Waits for `work`. Returns `None` if the timeout expires first.
+    pub async fn wait<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        match &self.transport {
+            Some(transport) => Patience::new(&**transport, None, self.limit).wait(work).await,
+            None => tokio::time::timeout(self.limit, work).await.ok(),
+        }
+    }
+}
+
+impl From<Duration> for Bound {
+    fn from(limit: Duration) -> Self {
+        Self::new(limit, None)
+    }
+}
+
+/// Runs a call to completion. `answer` receives the result, or `TimedOut` when the timeout expires, and hands the
+/// result back if it cannot deliver it. A successful result that did not reach the application is passed to `undo`.
+pub async fn answer_within<T, U: Future<Output = ()>>(
+    bound: impl Into<Bound>,
+    what: &'static str,
+    call: impl Future<Output = Result<T, ClientError>>,
+    answer: impl FnOnce(Result<T, ClientError>) -> Result<(), Result<T, ClientError>>,
+    undo: impl FnOnce(T) -> U,
+) {
+    let (bound, has_given_up) = (bound.into(), Arc::new(AtomicBool::new(false)));
+    let mut call = pin!(WAITS.scope((has_given_up.clone(), bound.limit), call));
+    let late = match bound.wait(&mut call).await {
+        Some(result) => answer(result).err(),
+        None => {
+            has_given_up.store(true, Ordering::SeqCst);
+            // A caller that is gone does not need the error.
+            let _ = answer(Err(timed_out(what, bound.limit)));
+            Some(call.await)
+        }
+    };
+    if let Some(Ok(late)) = late {
+        undo(late).await;
+    }
+}
+
+/// Like [`answer_within`], but returns the result to the caller. The call continues even if the returned future is
+/// dropped.
+pub async fn outlive<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(
+    bound: impl Into<Bound>,
+    what: &'static str,
+    call: impl Future<Output = Result<T, ClientError>> + Send + 'static,
+    undo: impl FnOnce(T) -> U + Send + 'static,
+) -> Result<T, ClientError> {
+    let (answer_to, answer) = oneshot::channel();
+    begin_here(what, answer_within(bound.into(), what, call, |result| answer_to.send(result), undo));
+    answer.await.unwrap_or_else(|_| Err(ClientError::Protocol { reason: format!("{what}: the call panicked") }))
+}
+
+/// Runs a task on this thread until it first has to wait, and then moves it to the current runtime. Switching to the
+/// runtime and back costs more than most calls do. Returns whether the task had to wait.
+pub fn begin_here(what: &'static str, task: impl Future<Output = ()> + Send + 'static) -> bool {
+    let mut task = Box::pin(task);
+    // A no-op waker loses no wake-up, because a pending task is spawned and then polled again in any case.
+    match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(&mut Context::from_waker(Waker::noop())))) {
+        Ok(Poll::Ready(())) => false,
+        Ok(Poll::Pending) => {
+            tokio::spawn(task);
+            true
+        }
+        // A dropped reply becomes EIO, whereas a panic on this thread would end the mount.
+        Err(_) => {
+            tracing::error!(operation = what, "a request panicked");
+            false
+        }
+    }
+}
+
+/// Checks that the current call has not timed out. A call that may have waited must check this before it changes
+/// anything. After a timeout, the application may already have made a newer change, which this one would overwrite.
+///
+/// # Errors
+/// Returns `TimedOut` if the call has timed out for the application.
+pub fn still_wanted(what: &'static str) -> Result<(), ClientError> {
+    let waited = WAITS.try_with(|(has_given_up, limit)| has_given_up.load(Ordering::SeqCst).then_some(*limit));
+    match waited {
+        Ok(Some(limit)) => Err(timed_out(what, limit)),
+        // This includes calls that no application has made.
+        _ => Ok(()),
+    }
+}
+
+/// Runs a call that changes nothing. When the timeout expires, the call is cancelled and releases its resources.
+pub async fn end_within<T>(bound: Bound, what: &'static str, call: impl Future<Output = T>) -> Result<T, ClientError> {
+    bound.wait(call).await.ok_or_else(|| timed_out(what, bound.limit))
+}
+
+fn timed_out(what: &'static str, waited: Duration) -> ClientError {
+    ClientError::TimedOut { what, waited, tried: "the call's timeout expired".to_owned() }
+}
+
+/// Does nothing. This is the `undo` function for calls whose result does not need to be undone.
+pub async fn keep<T>(_late: T) {}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicU32;
+
+    use super::*;
+
+    const MOMENT: Duration = Duration::from_millis(20);
+
+    /// Returns a call that takes `moments` times `MOMENT`, and a counter for undone results.
+    fn call(moments: u32) -> (impl Future<Output = Result<u32, ClientError>>, Arc<AtomicU32>) {
+        let call = async move {
+            tokio::time::sleep(MOMENT * moments).await;
+            Ok(moments)
+        };
+        (call, Arc::default())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_result_that_nobody_got_is_undone() {
+        for (moments, is_late) in [(1, false), (3, true)] {
+            let (call, undone) = call(moments);
+            let count = undone.clone();
+            let undo = move |moments| async move {
+                count.fetch_add(moments, Ordering::SeqCst);
+            };
+            let result = outlive(MOMENT * 2, "test", call, undo).await;
+            assert_eq!(matches!(result, Err(ClientError::TimedOut { .. })), is_late, "{result:?}");
+            tokio::time::sleep(MOMENT * 4).await;
+            assert_eq!(undone.load(Ordering::SeqCst), if is_late { moments } else { 0 });
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_that_has_gone_is_one_that_got_nothing() {
+        let (call, undone) = call(1);
+        let count = undone.clone();
+        let undo = move |moments| async move {
+            count.fetch_add(moments, Ordering::SeqCst);
+        };
+        let gave_up = tokio::time::timeout(MOMENT / 2, outlive(MOMENT * 9, "test", call, undo)).await;
+        assert!(gave_up.is_err());
+        tokio::time::sleep(MOMENT * 4).await;
+        assert_eq!(undone.load(Ordering::SeqCst), 1);
+    }
+}

@@ -1,0 +1,147 @@
+//! The client's limits and options, with the reasons for them. The defaults are the values used in production.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use cairn_proto::limits;
+use cairn_proto::protocol::access::{Grant, KnownGrant};
+use cairn_proto::tunables::tunables;
+
+use crate::lease::CacheLimits;
+
+/// Whether reads update access times, following the relatime rule of Linux. A remount may change the setting, and all
+/// clones share it.
+#[derive(Clone, Debug)]
+pub struct Relatime(Option<Arc<AtomicBool>>);
+
+impl Relatime {
+    /// The setting for a client whose access times the cluster does not accept. It cannot be turned on.
+    pub const NEVER: Self = Self(None);
+
+    /// Creates a setting with this initial value.
+    pub fn new(is_on: bool) -> Self {
+        Self(Some(Arc::new(AtomicBool::new(is_on))))
+    }
+
+    /// Returns whether reads update access times.
+    pub fn is_on(&self) -> bool {
+        self.0.as_ref().is_some_and(|is_on| is_on.load(Ordering::Relaxed))
+    }
+
+    /// Changes the setting, unless it is [`Self::NEVER`]. Returns whether the value changed.
+    pub fn set(&self, is_on: bool) -> bool {
+        self.0.as_ref().is_some_and(|switch| switch.swap(is_on, Ordering::Relaxed) != is_on)
+    }
+}
+
+/// The client's limits and options.
+#[derive(Clone, Debug)]
+pub struct MountSettings {
+    /// The maximum number of written but uncommitted bytes across all files. The space reservation from the cluster may
+    /// lower it. Writers wait when the limit is reached. The default is small enough to be flushed within 2 s (P3).
+    pub dirty_limit_bytes: u64,
+    /// The time after which the client commits data that no application has flushed.
+    pub flush_interval: Duration,
+    /// The number of uploaded but uncommitted bytes in one file that starts a commit in the background.
+    pub commit_batch_bytes: u64,
+    /// Whether reads update access times.
+    pub relatime: Relatime,
+    /// Whether namespace operations are stored in batches, up to a second later.
+    pub delays_names: bool,
+    /// Whether the client immediately requests exclusive leases on the entries next to a changed one, even if other
+    /// clients use them. Tests set this so that leases are acquired and recalled constantly.
+    pub holds_eagerly: bool,
+    /// Whether blocks of chunk servers on this machine are read directly from their files.
+    pub reads_local_files: bool,
+    /// Whether the mount is read-only. The kernel then rejects all changes.
+    pub read_only: bool,
+    /// The access that the client's certificate authorizes. A change of the grant ends the session.
+    pub grant: KnownGrant,
+    /// Whether the file system is mounted with the kernel's noatime flag.
+    pub noatime: bool,
+    /// Whether setuid bits, setgid bits and file capabilities are ignored.
+    pub no_suid: bool,
+    /// Whether access to devices through device files is denied.
+    pub no_devices: bool,
+    /// Whether executing files is denied.
+    pub no_programs: bool,
+    /// Whether path resolution refuses to follow symbolic links.
+    pub no_symlinks: bool,
+    /// Whether listing a directory leaves its access time unchanged.
+    pub no_directory_atime: bool,
+    /// The kernel treats every write as if its file had been opened with `O_DSYNC`.
+    pub synchronous: bool,
+    /// Whether other users may access the mount. This is always the case when root mounts.
+    pub allow_other: bool,
+    /// The name that the kernel's mount table shows as the source.
+    pub source: String,
+    /// The delay before updated access times are sent to the cluster.
+    pub access_time_delay: Duration,
+    /// The maximum number of concurrent block uploads. For small blocks the limit is several times higher.
+    pub uploads_at_once: usize,
+    /// The size of the cache of verified block data, in bytes.
+    pub block_cache_bytes: usize,
+    /// The number of blocks that are fetched ahead of a sequential reader.
+    pub read_ahead_blocks: u32,
+    /// The time for which a registration for reading is kept after the last close, so that reopening needs no request.
+    pub read_release_delay: Duration,
+    /// The corresponding delay for a registration for writing and its exclusive lease. They are never released before
+    /// the data has been flushed.
+    pub write_release_delay: Duration,
+    /// The maximum number of unused registrations. Above this number they are released without delay.
+    pub idle_registrations_max: usize,
+    /// The limits of the cache under shared leases. An inode takes about 600 bytes, and a directory entry about 100.
+    pub cache: CacheLimits,
+    /// The timeout of one request from the kernel.
+    pub call_timeout: Duration,
+    /// The longest time that an unmount takes to release files and close the session, after everything is stored.
+    pub shutdown_timeout: Duration,
+}
+
+impl MountSettings {
+    /// Returns these settings for a session with this grant.
+    pub fn under(mut self, known: KnownGrant) -> Self {
+        if known.grant.read_only {
+            (self.read_only, self.relatime) = (true, Relatime::NEVER);
+        }
+        // Only the server can decide whether a limited range of users may change a name.
+        self.delays_names &= known.grant.users == Grant::ALL.users;
+        Self { grant: known, ..self }
+    }
+}
+
+impl Default for MountSettings {
+    fn default() -> Self {
+        Self {
+            dirty_limit_bytes: 64 << 20,
+            flush_interval: Duration::from_secs(1),
+            commit_batch_bytes: 16 << 20,
+            relatime: Relatime::new(true),
+            delays_names: true,
+            holds_eagerly: false,
+            reads_local_files: true,
+            read_only: false,
+            grant: KnownGrant::ALL,
+            noatime: false,
+            no_suid: false,
+            no_devices: false,
+            no_programs: false,
+            no_symlinks: false,
+            no_directory_atime: false,
+            synchronous: false,
+            allow_other: false,
+            source: "cairn".to_owned(),
+            access_time_delay: Duration::from_secs(1),
+            uploads_at_once: 8,
+            block_cache_bytes: 96 << 20,
+            read_ahead_blocks: 2,
+            read_release_delay: Duration::from_secs(1),
+            write_release_delay: Duration::from_secs(1),
+            idle_registrations_max: tunables().idle_registrations,
+            cache: CacheLimits { inodes: tunables().cached_inodes, names: tunables().cached_names },
+            call_timeout: limits::CALL_TIMEOUT,
+            shutdown_timeout: Duration::from_secs(3),
+        }
+    }
+}

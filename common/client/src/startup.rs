@@ -1,0 +1,200 @@
+//! Starts and stops the client. Startup sets up the identity, the session, the core and the kernel mount in this order,
+//! and shutdown reverses it.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use crate::cluster::{
+    ChunkClient, ChunkClientSettings, ClientError, MetadataClient, MetadataClientSettings, TableSource,
+};
+use cairn_net::exit_status;
+use cairn_net::identity::{Identity, IdentityError};
+use cairn_net::membership::{KnownServers, follow_access_list, keep_renewed};
+use cairn_net::transport::Transport;
+use cairn_net::transport::local::LocalTransport;
+use cairn_net::transport::quic::{QuicError, QuicTransport};
+use cairn_proto::clock::SystemClock;
+use cairn_proto::ids::InodeId;
+use cairn_runtime::config::NodeConfig;
+use cairn_runtime::telemetry::metric_names::{
+    MOUNT_CACHE_HITS, MOUNT_CACHE_MISSES, MOUNT_DIRTY_BYTES, MOUNT_LEASES, MOUNT_OPEN_FILES, MOUNT_WRITE_GRANT_BYTES,
+};
+use tokio::sync::mpsc;
+
+use crate::backend::{Backend, Cluster};
+use crate::chosen_root::{self, FolderError};
+use crate::filesystem::Filesystem;
+use crate::filesystem::succession::KernelLeftovers;
+use crate::serving::Serving;
+use crate::settings::MountSettings;
+
+/// The interval at which the client checks whether its session has ended.
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// The timeout for closing a session that turned out to be unusable.
+const FAREWELL: Duration = Duration::from_secs(1);
+/// The initial and the maximum delay between attempts to open a new session.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+
+/// The reason why the client cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The certificate files could not be loaded.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The network transport could not be set up.
+    #[error(transparent)]
+    Network(#[from] QuicError),
+    /// The directory that was chosen as the root could not be resolved.
+    #[error(transparent)]
+    Folder(#[from] FolderError),
+    /// The session was lost immediately after it was opened.
+    #[error(transparent)]
+    Lost(#[from] ClientError),
+    /// No session could be opened with the cluster.
+    #[error("no session with the cluster at {servers}: {error}")]
+    Session {
+        /// The addresses of the metadata servers.
+        servers: String,
+        /// The error of the attempt.
+        error: ClientError,
+    },
+}
+
+impl StartError {
+    /// Returns whether every start fails until an administrator corrects the configuration.
+    pub fn is_configuration_error(&self) -> bool {
+        matches!(self, Self::Identity(error) if exit_status::is_configuration_error(error))
+    }
+}
+
+/// Opens the client's sessions, one after another.
+pub struct Connector {
+    transport: Arc<dyn Transport>,
+    metadata: MetadataClientSettings,
+    settings: MountSettings,
+    folder: PathBuf,
+    /// The inode of the mount's root directory, once it has been resolved.
+    root: OnceLock<InodeId>,
+}
+
+impl Connector {
+    /// Creates a connector for mounting the cluster directory `folder` on `mount_point`. Must be called on the runtime
+    /// that will serve the mount.
+    pub fn new(
+        config: &NodeConfig,
+        folder: &Path,
+        mount_point: &Path,
+        settings: MountSettings,
+    ) -> Result<Self, StartError> {
+        let identity = Identity::load(&config.identity)?;
+        identity.watch(Arc::new(SystemClock));
+        let transport: Arc<dyn Transport> = Arc::new(QuicTransport::new(&identity)?);
+        // A client does not share its certificate files with other processes.
+        let (file, clock) = (config.identity.certificate.clone(), Arc::new(SystemClock));
+        let servers = KnownServers::kept_beside(&file, config.metadata.clone());
+        let known = servers.clone();
+        keep_renewed(&identity, transport.clone(), move || known.list(), file, clock);
+        let known = servers.clone();
+        follow_access_list(&identity, transport.clone(), move || known.list(), None);
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let client = format!("{host}:{} ({})", mount_point.display(), config.name);
+        let mut metadata = MetadataClientSettings::new(servers, client);
+        metadata.call_timeout = settings.call_timeout;
+        Ok(Self { transport, metadata, settings, folder: folder.to_owned(), root: OnceLock::new() })
+    }
+
+    /// Opens a session and starts a core on it.
+    pub async fn connect(&self) -> Result<Arc<Filesystem>, StartError> {
+        let transport = self.transport.clone();
+        let (events, received) = mpsc::unbounded_channel();
+        let opened =
+            MetadataClient::open(transport.clone(), self.metadata.clone(), Arc::new(SystemClock), events).await;
+        let metadata = opened.map_err(|error| {
+            let servers = self.metadata.servers.list().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            StartError::Session { servers, error }
+        })?;
+        tracing::info!(session = %metadata.session(), "session opened");
+        let root = match self.root.get() {
+            Some(root) => *root,
+            None => match chosen_root::find(&metadata, &self.folder).await {
+                Ok(root) => root,
+                Err(error) => {
+                    // If this request does not arrive, the cluster ends the session when it times out.
+                    let _ = metadata.close(FAREWELL).await;
+                    return Err(error.into());
+                }
+            },
+        };
+        metadata.choose_root(*self.root.get_or_init(|| root));
+        let settings = self.settings.clone().under(metadata.grant().await?);
+        let chunk_settings = ChunkClientSettings {
+            call_timeout: settings.call_timeout,
+            reads_local_files: settings.reads_local_files,
+            ..ChunkClientSettings::default()
+        };
+        let tables: Arc<dyn TableSource> = Arc::new(metadata.clone());
+        let transport: Arc<dyn Transport> = match settings.reads_local_files {
+            true => Arc::new(LocalTransport::new(transport)),
+            false => transport,
+        };
+        let chunks = ChunkClient::new(transport, tables, chunk_settings);
+        let backend: Arc<dyn Backend> = Arc::new(Cluster::new(metadata, chunks));
+        let filesystem = Filesystem::start(backend, settings, received);
+        tokio::spawn(publish_metrics(Arc::downgrade(&filesystem)));
+        Ok(filesystem)
+    }
+
+    /// Opens a new session whenever the cluster has ended the current one, and retries until it succeeds. A machine
+    /// that was suspended or disconnected therefore recovers automatically.
+    pub async fn keep_serving(self, serving: Arc<Serving>) {
+        loop {
+            let lost = serving.core();
+            if !lost.has_lost_its_session() {
+                drop(lost);
+                tokio::time::sleep(LOOK_AGAIN).await;
+                continue;
+            }
+            let mut pause = PAUSES.0;
+            let (successor, leftovers) = loop {
+                match self.succeed(&lost).await {
+                    Ok(successor) => break successor,
+                    Err(error) => tracing::error!(
+                        %error, again_in = ?pause,
+                        "no new session yet; all calls wait until the client has opened one"
+                    ),
+                }
+                tokio::time::sleep(pause).await;
+                pause = (2 * pause).min(PAUSES.1);
+            };
+            serving.replace(successor.clone());
+            drop(lost);
+            tokio::spawn(async move { successor.drop_leftovers(leftovers).await });
+        }
+    }
+
+    async fn succeed(&self, lost: &Filesystem) -> Result<(Arc<Filesystem>, KernelLeftovers), StartError> {
+        let successor = self.connect().await?;
+        successor.set_kernel(lost.kernel());
+        let leftovers = successor.inherit(lost).await?;
+        Ok((successor, leftovers))
+    }
+}
+
+/// Publishes the core's internal counters to the metrics recorder once per second, until the core is dropped.
+async fn publish_metrics(filesystem: Weak<Filesystem>) {
+    let mut counted = (0, 0);
+    while let Some(filesystem) = filesystem.upgrade() {
+        let (hits, misses) = filesystem.hits_and_misses();
+        metrics::gauge!(MOUNT_DIRTY_BYTES).set(filesystem.dirty_bytes() as f64);
+        metrics::gauge!(MOUNT_WRITE_GRANT_BYTES).set(filesystem.granted_bytes() as f64);
+        metrics::gauge!(MOUNT_OPEN_FILES).set(filesystem.open_handles() as f64);
+        metrics::gauge!(MOUNT_LEASES).set(filesystem.leases_held() as f64);
+        // The counters are incremented instead of set, because earlier cores have also contributed to them.
+        metrics::counter!(MOUNT_CACHE_HITS).increment(hits - counted.0);
+        metrics::counter!(MOUNT_CACHE_MISSES).increment(misses - counted.1);
+        counted = (hits, misses);
+        drop(filesystem);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}

@@ -1,0 +1,179 @@
+//! The access list that a process currently applies, shared by its server and its transport.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::{AccessList, NotAdmitted, ShownCertificate};
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access_list::NamedKey;
+
+/// How long a decision waits for a newer list. A machine that has just joined can arrive before its record does.
+const NEWER_LIST_WAIT: Duration = Duration::from_secs(2);
+/// The maximum number of unrecorded keys that are remembered. A key beyond the limit can be remembered when its holder
+/// connects again.
+const MAX_UNRECORDED: usize = 20_000;
+
+/// The reason why a connection is rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Closed {
+    /// The list refuses the certificate.
+    #[error(transparent)]
+    Refused(NotAdmitted),
+    /// There is no current list yet. The caller may try again.
+    #[error("the access list has not arrived from the metadata leader yet")]
+    NoList,
+}
+
+/// Admits or rejects peers. Until a list is installed, it admits every peer that TLS has verified.
+#[derive(Debug, Default)]
+pub struct Gate {
+    state: watch::Sender<State>,
+    unrecorded: Mutex<BTreeMap<NamedKey, ShownCertificate>>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct State {
+    list: Arc<AccessList>,
+    awaits_leader: bool,
+}
+
+impl Gate {
+    /// Returns the list in force.
+    pub fn list(&self) -> Arc<AccessList> {
+        self.state.borrow().list.clone()
+    }
+
+    /// Installs a list, which also applies to connections that are already open.
+    pub fn install(&self, list: Arc<AccessList>) {
+        self.unrecorded.lock().retain(|key, _| !list.has_record(key));
+        self.state.send_modify(|state| state.list = list);
+    }
+
+    /// Sets whether the process is still waiting for the leader's list. While it is, only metadata servers are
+    /// admitted, because the local list may lack revocations.
+    pub fn set_awaits_leader(&self, awaits_leader: bool) {
+        self.state
+            .send_if_modified(|state| std::mem::replace(&mut state.awaits_leader, awaits_leader) != awaits_leader);
+    }
+
+    /// Decides whether to admit a new connection. Waits briefly if a newer list might admit the peer.
+    pub async fn admit(&self, shown: &ShownCertificate) -> Result<(), Closed> {
+        let decide = |state: &State| match state.list.admit(shown) {
+            Err(NotAdmitted::Revoked) => Err(Closed::Refused(NotAdmitted::Revoked)),
+            _ if state.awaits_leader && shown.key.role != Role::Metadata => Err(Closed::NoList),
+            other => other.map_err(Closed::Refused),
+        };
+        self.wait_for(|state| matches!(decide(state), Ok(()) | Err(Closed::Refused(NotAdmitted::Revoked)))).await;
+        let state = self.state.borrow().clone();
+        decide(&state)?;
+        let mut unrecorded = self.unrecorded.lock();
+        if !state.list.has_record(&shown.key) && unrecorded.len() < MAX_UNRECORDED {
+            unrecorded.insert(shown.key.clone(), shown.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns whether the list permits something. If it does not, this waits briefly for a newer list that does.
+    pub async fn permits(&self, is_permitted: impl Fn(&AccessList) -> bool) -> bool {
+        self.wait_for(|state| is_permitted(&state.list)).await
+    }
+
+    /// Completes when a peer that was admitted must be disconnected.
+    ///
+    /// A metadata server is disconnected only if it was revoked, not if its record is missing. Metadata servers are the
+    /// source of newer lists, and a server that is catching up applies old lists that may not contain its leader.
+    pub async fn revoked(&self, shown: &ShownCertificate) {
+        let is_final = |why| why == NotAdmitted::Revoked || shown.key.role != Role::Metadata;
+        self.until(|list| list.admit(shown).is_err_and(is_final)).await;
+    }
+
+    /// Completes when the list in force meets a condition.
+    pub async fn until(&self, condition: impl Fn(&AccessList) -> bool) {
+        // The sender is a part of `self`, so the channel stays open.
+        let _ = self.state.subscribe().wait_for(|state| condition(&state.list)).await;
+    }
+
+    /// Returns the certificates that were admitted without a record. The metadata leader records them.
+    pub fn unrecorded(&self) -> Vec<ShownCertificate> {
+        self.unrecorded.lock().values().cloned().collect()
+    }
+
+    async fn wait_for(&self, condition: impl Fn(&State) -> bool) -> bool {
+        if condition(&self.state.borrow()) {
+            return true;
+        }
+        let mut states = self.state.subscribe();
+        tokio::time::timeout(NEWER_LIST_WAIT, states.wait_for(condition)).await.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_proto::clock::Timestamp;
+    use cairn_proto::ids::{ClusterId, KeyId};
+    use cairn_proto::protocol::access_list::{AccessEntry, KeyRecord, RecordPolicy};
+
+    fn shown(role: Role, key: usize, is_delegated: bool) -> ShownCertificate {
+        let key = NamedKey { role, name: "a".into(), key: KeyId(key as u128) };
+        ShownCertificate { cluster: ClusterId(1), key, valid_from_s: 0, is_delegated }
+    }
+
+    fn list_of(recorded: &[&ShownCertificate]) -> Arc<AccessList> {
+        let record = |key| AccessEntry::Key(KeyRecord { key, is_revoked: false, since: Timestamp::default() });
+        let entries = recorded.iter().map(|shown| record(shown.key.clone())).collect();
+        Arc::new(AccessList::new(1, RecordPolicy::Required, entries))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_may_arrive_shortly_before_its_record() {
+        let peer = shown(Role::Mount, 1, true);
+        let refused = Err(Closed::Refused(NotAdmitted::Unrecorded));
+        for (delay, expected) in [(NEWER_LIST_WAIT / 2, Ok(())), (NEWER_LIST_WAIT * 2, refused)] {
+            let gate = Gate::default();
+            gate.install(list_of(&[]));
+            let record = async {
+                tokio::time::sleep(delay).await;
+                gate.install(list_of(&[&peer]));
+            };
+            assert_eq!(tokio::join!(gate.admit(&peer), record).0, expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_metadata_servers_are_admitted_before_the_leader_has_answered() {
+        let gate = Gate::default();
+        gate.set_awaits_leader(true);
+        assert_eq!(gate.admit(&shown(Role::Metadata, 1, false)).await, Ok(()));
+        assert_eq!(gate.admit(&shown(Role::Mount, 1, false)).await, Err(Closed::NoList));
+        gate.set_awaits_leader(false);
+        assert_eq!(gate.admit(&shown(Role::Mount, 1, false)).await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_whose_record_disappears_is_disconnected_unless_it_is_a_metadata_server() {
+        let gate = Gate::default();
+        gate.install(list_of(&[]));
+        for (role, is_disconnected) in [(Role::Mount, true), (Role::Chunk, true), (Role::Metadata, false)] {
+            let revoked = tokio::time::timeout(Duration::from_secs(60), gate.revoked(&shown(role, 1, true))).await;
+            assert_eq!(revoked.is_ok(), is_disconnected, "{role:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn unrecorded_keys_are_remembered_up_to_a_limit_and_until_they_are_recorded() {
+        let gate = Gate::default();
+        for key in 0..=MAX_UNRECORDED {
+            gate.admit(&shown(Role::Mount, key, false)).await.unwrap();
+        }
+        assert_eq!(gate.unrecorded().len(), MAX_UNRECORDED);
+        let (first, last) = (shown(Role::Mount, 0, false), shown(Role::Mount, MAX_UNRECORDED, false));
+        gate.install(list_of(&[&first]));
+        gate.admit(&last).await.unwrap();
+        assert!(gate.unrecorded().contains(&last) && !gate.unrecorded().contains(&first));
+    }
+}

@@ -1,0 +1,185 @@
+//! The identity of the running process. The identity files are reloaded when they change, so a renewed certificate or a
+//! new CA takes effect without a restart.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, UnixTime};
+
+use super::credentials::{Credentials, Current};
+use super::ends::{self, CertificateEnds};
+use super::handshake::is_signed_by;
+use super::{Gate, IdentityError, KnownCertificates, PeerCertificates, Renewable};
+use crate::transport::PeerIdentity;
+use cairn_proto::clock::Clock;
+use cairn_proto::protocol::join_token::AuthorityPin;
+use cairn_runtime::config::IdentityFiles;
+
+/// The interval at which the files are polled for changes.
+const LOOK_AGAIN: Duration = Duration::from_secs(60);
+
+/// The identity of this process. Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    peer: PeerIdentity,
+    current: Arc<Current>,
+    peers: Arc<PeerCertificates>,
+    gate: Arc<Gate>,
+    files: IdentityFiles,
+    renewed: Option<PathBuf>,
+    /// The state of the files when they were last read. The lock is held while the files are being read.
+    stamps: Arc<Mutex<Vec<Stamp>>>,
+}
+
+/// The modification time and length of a file, or `None` if the file does not exist.
+type Stamp = Option<(SystemTime, u64)>;
+
+impl Identity {
+    /// Loads and checks the three files of a configuration.
+    pub fn load(files: &IdentityFiles) -> Result<Self, IdentityError> {
+        Self::load_with(files, None)
+    }
+
+    /// Like `load`, but prefers the renewed certificate (`client::keep_renewed`) if it exists and expires later.
+    pub fn load_renewed(files: &IdentityFiles, renewed: &Path) -> Result<Self, IdentityError> {
+        Self::load_with(files, Some(renewed))
+    }
+
+    fn load_with(files: &IdentityFiles, renewed: Option<&Path>) -> Result<Self, IdentityError> {
+        let stamps = Arc::new(Mutex::new(stamps(files, renewed)));
+        let credentials = Credentials::load(files, renewed)?;
+        Ok(Self {
+            peer: credentials.peer.clone(),
+            current: Current::new(credentials),
+            peers: Arc::default(),
+            gate: Arc::default(),
+            files: files.clone(),
+            renewed: renewed.map(Path::to_owned),
+            stamps,
+        })
+    }
+
+    /// Starts the tasks that reload changed files and warn before the certificate expires. Each process must call this
+    /// once, inside its tokio runtime.
+    pub fn watch(&self, clock: Arc<dyn Clock>) {
+        let current = self.current.clone();
+        tokio::spawn(ends::watch(move || current.get().ends.clone(), clock));
+        tokio::spawn(self.clone().follow(LOOK_AGAIN));
+    }
+
+    /// Calls [`Self::refresh`] at this interval.
+    pub async fn follow(self, pause: Duration) {
+        loop {
+            tokio::time::sleep(pause).await;
+            self.refresh();
+        }
+    }
+
+    /// Reloads the files if they have changed. If they are unusable, the current credentials stay in use, because the
+    /// files may be only partly copied.
+    pub fn refresh(&self) {
+        let mut seen = self.stamps.lock();
+        let stamps = stamps(&self.files, self.renewed.as_deref());
+        if stamps == *seen {
+            return;
+        }
+        *seen = stamps;
+        match Credentials::load(&self.files, self.renewed.as_deref()) {
+            Ok(new) if new.peer != self.peer => {
+                let file = self.files.certificate.display();
+                tracing::error!(
+                    "{file} now contains a certificate for {:?}: restart this process if it should use \
+                     that identity",
+                    new.peer.name
+                );
+            }
+            Ok(new) if new.is_like(&self.current.get()) => {}
+            Ok(new) => {
+                tracing::info!(authorities = new.trusted.len(), "loaded the changed certificates");
+                self.current.set(new);
+            }
+            Err(error) => tracing::error!("the previous certificates stay in use: {error}"),
+        }
+    }
+
+    /// Returns the information that is needed to renew the certificate.
+    pub fn renewable(&self) -> Option<Renewable> {
+        Renewable::of(&self.current.get().chain[0])
+    }
+
+    /// Returns the cluster, role and name of this process.
+    pub fn peer(&self) -> &PeerIdentity {
+        &self.peer
+    }
+
+    /// Returns the validity periods of the certificates of this identity's peers.
+    pub fn peers(&self) -> &Arc<PeerCertificates> {
+        &self.peers
+    }
+
+    /// Returns the gate that decides which peers this identity's server and transport admit.
+    pub fn gate(&self) -> &Arc<Gate> {
+        &self.gate
+    }
+
+    /// Returns the validity periods of this process's certificate and of the CA that signed it.
+    pub fn ends(&self) -> CertificateEnds {
+        self.current.get().ends.clone()
+    }
+
+    /// Returns all certificates that this process knows.
+    pub fn known(&self) -> KnownCertificates {
+        KnownCertificates { current: self.current.clone(), peers: self.peers.clone(), gate: self.gate.clone() }
+    }
+
+    /// Returns the certificates of the trusted CAs.
+    pub fn trusted(&self) -> Vec<CertificateDer<'static>> {
+        self.current.get().trusted.clone()
+    }
+
+    /// Returns the trusted CAs in the format of a `ca.pem` file.
+    pub fn trusted_pem(&self) -> String {
+        let mut base64 = data_encoding::BASE64.specification();
+        (base64.wrap.width, base64.wrap.separator) = (64, "\n".to_owned());
+        let base64 = base64.encoding().expect("this is the line format of PEM");
+        let pem = |der: &CertificateDer<'_>| {
+            format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", base64.encode(der))
+        };
+        self.current.get().trusted.iter().map(pem).collect()
+    }
+
+    /// Returns the pin of the first trusted CA with which a joining machine can verify this server. During a CA
+    /// rotation, this remains the old CA for as long as possible, because the old CA also verifies the other servers.
+    pub fn pin(&self) -> Option<AuthorityPin> {
+        let current = self.current.get();
+        let shown = &current.handshake.own_for_guests.cert;
+        current.trusted.iter().find(|authority| is_signed_by(shown, authority, UnixTime::now())).map(AuthorityPin::of)
+    }
+
+    /// Returns whether a certificate, given with its chain, was signed by a trusted CA and is currently valid.
+    pub fn trusts(&self, certificate_pem: &str) -> bool {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate_pem.as_bytes()).map_while(Result::ok).collect();
+        self.current.get().trusted.iter().any(|authority| is_signed_by(&chain, authority, UnixTime::now()))
+    }
+
+    pub(super) fn current(&self) -> &Arc<Current> {
+        &self.current
+    }
+
+    /// Derives a secret from the private key, for the single purpose that `context` names. The secret stays the same
+    /// across restarts, and only a holder of the key can compute it.
+    pub(crate) fn derived_secret(&self, context: &'static str) -> [u8; 32] {
+        blake3::derive_key(context, self.current.get().key.secret_der())
+    }
+}
+
+fn stamps(files: &IdentityFiles, renewed: Option<&Path>) -> Vec<Stamp> {
+    let stamp = |file: &Path| {
+        let metadata = std::fs::metadata(file).ok()?;
+        Some((metadata.modified().ok()?, metadata.len()))
+    };
+    [&*files.ca, &files.certificate, &files.key].into_iter().chain(renewed).map(stamp).collect()
+}

@@ -1,0 +1,7 @@
+//! Connections between Cairn programs: certificates, the QUIC and local transports, and finding the metadata leader.
+
+pub mod exit_status;
+pub mod identity;
+pub mod membership;
+pub mod short_circuit;
+pub mod transport;

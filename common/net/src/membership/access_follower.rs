@@ -1,0 +1,181 @@
+//! Keeps the access list of a process up to date. The leader holds a request open until the list changes, so a
+//! revocation arrives within one round trip.
+//!
+//! Other metadata servers return a list only if theirs is newer. This is how a process that was disconnected learns
+//! about a new leader whose key it does not know yet.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
+use crate::identity::{AccessList, Gate, Identity};
+use crate::transport::{Transport, TransportError, request};
+use cairn_proto::ids::{ClusterId, RequestId};
+use cairn_proto::protocol::access_list::{AccessEntry, AccessVersion, RecordPolicy};
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
+use cairn_proto::protocol::{Role, Service, ServiceError};
+
+/// How long the leader holds a request while nothing changes, in milliseconds.
+const POLL_MS: u32 = 10_000;
+/// The time that a server has for its response, in addition to the time for which it holds the request.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay after a round in which no leader returned a list.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Follows the cluster's access list until the task is aborted or the runtime ends.
+///
+/// Servers keep a copy of the list in `file`. Chunk servers and clients admit only metadata servers until the leader
+/// has responded. Call this before serving requests.
+pub fn follow_access_list(
+    identity: &Identity,
+    transport: Arc<dyn Transport>,
+    servers: impl Fn() -> Vec<SocketAddr> + Send + 'static,
+    file: Option<PathBuf>,
+) -> JoinHandle<()> {
+    let (gate, cluster, role) = (identity.gate().clone(), identity.peer().cluster, identity.peer().role);
+    if let Some(file) = file.as_ref().filter(|file| file.exists()) {
+        match AccessList::read(cluster, file) {
+            Ok(list) => gate.install(Arc::new(list)),
+            Err(error) => tracing::warn!("{error}; fetching the list from the metadata leader"),
+        }
+    }
+    gate.set_awaits_leader(role != Role::Metadata);
+    let mut follower = Follower { gate: gate.clone(), transport, role, leader: None };
+    let stored = gate.list().version();
+    tokio::spawn(async move {
+        let following = async move {
+            loop {
+                let servers = servers();
+                follower.round(servers).await;
+            }
+        };
+        tokio::join!(following, keep_in_file(gate, cluster, file, stored));
+    })
+}
+
+async fn keep_in_file(gate: Arc<Gate>, cluster: ClusterId, file: Option<PathBuf>, mut written: AccessVersion) {
+    let Some(file) = file else { return };
+    loop {
+        gate.until(|list| list.version() != written).await;
+        let (list, file) = (gate.list(), file.clone());
+        written = list.version();
+        if let Ok(Err(error)) = cairn_runtime::blocking::run(move || list.write(cluster, &file)).await {
+            tracing::warn!(%error, "cannot store the access list");
+        }
+    }
+}
+
+struct Follower {
+    gate: Arc<Gate>,
+    transport: Arc<dyn Transport>,
+    role: Role,
+    /// The server that last responded as the leader.
+    leader: Option<SocketAddr>,
+}
+
+/// The result of asking one server.
+enum Asked {
+    /// The list in force is the leader's.
+    Current,
+    /// The server cannot provide a list. It may or may not be the leader.
+    TooOld,
+    /// Another server must be asked, preferably the one at the given address.
+    Elsewhere(Option<SocketAddr>),
+}
+
+impl Follower {
+    /// Asks the servers in turn until the leader responds or all of them have been tried.
+    async fn round(&mut self, servers: Vec<SocketAddr>) {
+        // A new leader is asked not to hold the request, so that the gate opens at once.
+        let known_leader = self.leader.take();
+        let mut waiting: VecDeque<SocketAddr> = known_leader.into_iter().chain(servers).collect();
+        let (mut asked, mut old_servers) = (Vec::new(), Vec::new());
+        while let Some(server) = waiting.pop_front() {
+            if asked.contains(&server) {
+                continue;
+            }
+            asked.push(server);
+            match self.ask(server, if known_leader == Some(server) { POLL_MS } else { 0 }).await {
+                Asked::Current => {
+                    self.leader = Some(server);
+                    return self.gate.set_awaits_leader(false);
+                }
+                Asked::TooOld => old_servers.push(server),
+                Asked::Elsewhere(Some(leader)) => waiting.push_front(leader),
+                Asked::Elsewhere(None) => {}
+            }
+        }
+        for server in old_servers {
+            if self.role != Role::Chunk || self.ask_for_revocations(server).await {
+                self.gate.set_awaits_leader(false);
+                break;
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+
+    async fn ask(&self, server: SocketAddr, wait_ms: u32) -> Asked {
+        let known = self.gate.list().version();
+        let (mut entries, mut reading) = (Vec::new(), None);
+        loop {
+            let message = JoiningRequest::AccessList { known, from: entries.len() as u64, wait_ms };
+            let timeout = TIMEOUT + Duration::from_millis(wait_ms.into());
+            let id = RequestId::random();
+            let page =
+                match request(&*self.transport, server, Service::Joining, id, timeout, &message, Vec::new()).await {
+                    Ok((JoiningReply::AccessList(Some(page)), _)) => page,
+                    Ok((JoiningReply::AccessList(None), _)) => return Asked::Current,
+                    Err(TransportError::TooOld { .. }) => return Asked::TooOld,
+                    Err(TransportError::Refused { error: ServiceError::NotLeader { leader }, .. }) => {
+                        return Asked::Elsewhere(leader);
+                    }
+                    Ok(_) | Err(_) => return Asked::Elsewhere(None),
+                };
+            if *reading.get_or_insert(page.version) != page.version {
+                (entries, reading) = (Vec::new(), None);
+                continue;
+            }
+            entries.extend(page.entries);
+            if page.more {
+                continue;
+            }
+            let in_force = self.gate.list().version();
+            if page.version.lineage < in_force.lineage {
+                return Asked::Elsewhere(None);
+            }
+            // Only the leader may lower the version, which happens after a backup is restored.
+            if page.is_current || page.version.changes > in_force.changes {
+                let list = AccessList::new(page.version.changes, page.policy, entries);
+                self.gate.install(Arc::new(list.with_lineage(page.version.lineage)));
+            }
+            return if page.is_current { Asked::Current } else { Asked::Elsewhere(None) };
+        }
+    }
+
+    /// Fetches the revocations from a server of an earlier release. Returns true if the list in force now contains
+    /// everything that such a cluster can provide.
+    async fn ask_for_revocations(&self, server: SocketAddr) -> bool {
+        let (id, message) = (RequestId::random(), ChunkControlRequest::Revocations);
+        let list =
+            match request(&*self.transport, server, Service::ChunkControl, id, TIMEOUT, &message, Vec::new()).await {
+                Ok((ChunkControlReply::Revocations { count, revoked }, _)) => {
+                    let entries = revoked.into_iter().map(AccessEntry::Revocation).collect();
+                    AccessList::new(count, RecordPolicy::RevocationsOnly, entries)
+                }
+                // A cluster with a server of release 0.1.0 is at feature level 1, which has no revocations.
+                Err(TransportError::TooOld { .. }) => AccessList::default(),
+                Ok(_) | Err(_) => return false,
+            };
+        // Earlier releases do not report their lineage.
+        let list = list.with_lineage(self.gate.list().version().lineage);
+        if list.version() != self.gate.list().version() {
+            self.gate.install(Arc::new(list));
+        }
+        true
+    }
+}

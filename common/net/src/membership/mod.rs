@@ -1,0 +1,12 @@
+//! What every program does to remain a member of the cluster: it tracks the metadata servers and their leader, renews
+//! its certificate, and keeps its copies of the access list and the partition table up to date.
+
+mod access_follower;
+mod known_servers;
+pub mod leader_route;
+mod renewal;
+pub mod table_cache;
+
+pub use access_follower::follow_access_list;
+pub use known_servers::KnownServers;
+pub use renewal::{RENEWED, keep_renewed};

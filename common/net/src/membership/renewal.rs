@@ -1,0 +1,122 @@
+//! Renews certificates automatically. Once half of a certificate's lifetime has passed, the process requests a new
+//! certificate for the same key from the metadata servers. The process starts using the new certificate as soon as it
+//! has been written to its file ([`Identity::watch`]).
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
+use crate::identity::{Identity, Renewable};
+use crate::transport::{Transport, request};
+use cairn_proto::clock::Clock;
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
+use cairn_runtime::durable_file;
+
+/// The file name of a server's renewed certificate. The file is in the data directory, because a server may not write
+/// anywhere else.
+pub const RENEWED: &str = "certificate.pem";
+/// The delay after the first attempt, which doubles after each further attempt. Retries are needed because only the
+/// leader can renew a certificate, and there may be no leader yet.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+/// The maximum delay between two attempts. The wall clock is also checked at least this often, because it can jump.
+const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
+/// The timeout of a request to one server.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Starts a task that renews the certificate of this process and writes it to `file`, where [`Identity::load_renewed`]
+/// finds it. The task runs until the runtime shuts down.
+pub fn keep_renewed(
+    identity: &Identity,
+    transport: Arc<dyn Transport>,
+    servers: impl Fn() -> Vec<SocketAddr> + Send + 'static,
+    file: PathBuf,
+    clock: Arc<dyn Clock>,
+) -> Option<JoinHandle<()>> {
+    let identity = identity.clone();
+    identity.renewable()?;
+    Some(tokio::spawn(async move {
+        let mut pause = FIRST_PAUSE;
+        loop {
+            if let Some(own) = identity.renewable().filter(|own| clock.wall().seconds >= own.due_s()) {
+                let servers = servers();
+                match renew(&*transport, &servers, &own).await {
+                    Ok(certificate) => match durable_file::write(&file, certificate.as_bytes()) {
+                        Ok(()) => {
+                            tracing::info!(file = %file.display(), "renewed the certificate");
+                            pause = LONGEST_PAUSE;
+                        }
+                        Err(error) => tracing::warn!(%error, "cannot save the renewed certificate"),
+                    },
+                    Err(reason) => tracing::info!(%reason, "the certificate was not renewed"),
+                }
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }))
+}
+
+async fn renew(transport: &dyn Transport, servers: &[SocketAddr], own: &Renewable) -> Result<String, String> {
+    let message = JoiningRequest::Renew { public_key: own.public_key().to_vec() };
+    let mut reason = "no metadata server is known".to_owned();
+    for server in servers {
+        let id = RequestId::random();
+        match request(transport, *server, Service::Joining, id, TIMEOUT, &message, Vec::new()).await {
+            Ok((JoiningReply::Renewed { certificate }, _)) if own.is_followed_by(&certificate) => {
+                return Ok(certificate);
+            }
+            Ok(_) => {
+                reason = format!("{server} cannot extend the certificate; its joining authority may be about to expire")
+            }
+            Err(error) => reason = error.to_string(),
+        }
+    }
+    Err(reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+    use parking_lot::Mutex;
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::identity::{ClusterAuthority, Validity};
+    use crate::transport::{Answer, Call, TransportError};
+    use cairn_proto::clock::SystemClock;
+    use cairn_proto::ids::ClusterId;
+    use cairn_proto::protocol::{Role, ServiceError};
+
+    /// A transport that records the time of each request and responds that there is no leader.
+    #[derive(Default)]
+    struct NoLeader(Mutex<Vec<Instant>>);
+
+    #[async_trait]
+    impl Transport for NoLeader {
+        async fn call(&self, address: SocketAddr, _: Call) -> Result<Answer, TransportError> {
+            self.0.lock().push(Instant::now());
+            Err(TransportError::Refused { address, error: ServiceError::NotLeader { leader: None } })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_renewal_that_fails_is_repeated_soon_and_then_less_often() {
+        let (authority, directory) =
+            (ClusterAuthority::generate(ClusterId::random()).unwrap(), tempfile::tempdir().unwrap());
+        let files = authority.issue_into(directory.path(), Role::Chunk, "c").unwrap();
+        let due = authority.issue_for(Role::Chunk, "c", Validity { from_s: -900_000, until_s: 90_000 }).unwrap();
+        due.write(&files.certificate, &files.key).unwrap();
+        let (identity, server) = (Identity::load(&files).unwrap(), Arc::new(NoLeader::default()));
+        let servers = || vec![SocketAddr::from(([127, 0, 0, 1], 1))];
+        keep_renewed(&identity, server.clone(), servers, files.certificate, Arc::new(SystemClock));
+        tokio::time::sleep(LONGEST_PAUSE * 5).await;
+        let pauses: Vec<Duration> = server.0.lock().windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert_eq!(pauses[..2], [FIRST_PAUSE, FIRST_PAUSE * 2]);
+        assert_eq!(pauses[pauses.len() - 2..], [LONGEST_PAUSE; 2]);
+    }
+}

@@ -1,0 +1,102 @@
+//! A block in a chunk server's segment file. Every read verifies the data against the block hash, because the server
+//! may have punched a hole there since, or the data may have become corrupt.
+
+use std::io::IoSliceMut;
+use std::num::NonZeroU64;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use blake3::hazmat::ChainingValue;
+use rustix::fs::Advice;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
+
+use super::message::{Record, Replica};
+use cairn_proto::block::BlockId;
+use cairn_proto::block_tree::{CHAINING_VALUE_BYTES, covering_groups, group_is_whole, root_of, stored_group_count};
+use cairn_proto::limits::VERIFY_GROUP_BYTES;
+
+/// A block that the client can read without contacting the chunk server.
+#[derive(Debug)]
+pub struct LocalBlock {
+    block: BlockId,
+    bytes: u32,
+    replica: Replica,
+    file: Arc<OwnedFd>,
+    bytes_at: u64,
+    /// The hashes of the block's verification groups. The list is empty if the block has only one group, and None if
+    /// the stored hashes are damaged.
+    groups: Option<Vec<ChainingValue>>,
+    is_expected: AtomicBool,
+}
+
+impl LocalBlock {
+    /// Opens the block of length `bytes` at the position that `record` gives in `file`. Blocks on I/O.
+    pub(super) fn open(block: BlockId, bytes: u32, replica: Replica, record: &Record, file: Arc<OwnedFd>) -> Self {
+        let mut groups = vec![[0; CHAINING_VALUE_BYTES]; stored_group_count(bytes) as usize];
+        let is_read = read_all(&file, record.groups_at, groups.as_flattened_mut(), ReadWriteFlags::empty());
+        let is_whole = is_read && record.bytes == bytes && (groups.is_empty() || root_of(&groups, bytes) == block.hash);
+        let (groups, is_expected) = (is_whole.then_some(groups), AtomicBool::new(false));
+        Self { block, bytes, replica, file, bytes_at: record.bytes_at, groups, is_expected }
+    }
+
+    /// Returns the replica that is being read.
+    pub fn replica(&self) -> Replica {
+        self.replica
+    }
+
+    /// Fills `target` with the block's data, starting at `offset`. Returns false if the data is unavailable or fails
+    /// verification. Waits for the disk only if `may_wait` is true.
+    pub fn read(&self, offset: u32, target: &mut [u8], may_wait: bool) -> bool {
+        let flags = if may_wait { ReadWriteFlags::empty() } else { ReadWriteFlags::NOWAIT };
+        let Some(range) = covering_groups(self.bytes, offset, target.len() as u32) else { return target.is_empty() };
+        let at = self.bytes_at + u64::from(range.start);
+        if range.start == offset && range.len() == target.len() {
+            return read_all(&self.file, at, target, flags) && self.is_whole(offset, target);
+        }
+        let mut bytes = vec![0; range.len()];
+        let start = (offset - range.start) as usize;
+        let is_read = read_all(&self.file, at, &mut bytes, flags) && self.is_whole(range.start, &bytes);
+        match bytes.get(start..start + target.len()) {
+            Some(wanted) if is_read => target.copy_from_slice(wanted),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns whether [`Self::expect`] has been called.
+    pub fn is_expected(&self) -> bool {
+        self.is_expected.load(Ordering::Relaxed)
+    }
+
+    /// Advises the kernel that the whole block will be read soon. Only the first call has an effect, and it blocks for
+    /// the duration of the system call.
+    pub fn expect(&self) {
+        if !self.is_expected.swap(true, Ordering::Relaxed) {
+            // If the advice fails, reads are slower but still correct.
+            let length = NonZeroU64::new(self.bytes.into());
+            let _ = rustix::fs::fadvise(&*self.file, self.bytes_at, length, Advice::WillNeed);
+        }
+    }
+
+    /// Returns whether `bytes`, which consists of complete groups starting at `offset`, matches the block's hashes.
+    fn is_whole(&self, offset: u32, bytes: &[u8]) -> bool {
+        let Some(hashes) = &self.groups else { return false };
+        let mut groups = (offset..).step_by(VERIFY_GROUP_BYTES).zip(bytes.chunks(VERIFY_GROUP_BYTES));
+        groups.all(|(offset, group)| group_is_whole(&self.block.hash, hashes, offset, group))
+    }
+}
+
+/// Fills `target` from the file. Returns false if that fails.
+fn read_all(file: &OwnedFd, at: u64, target: &mut [u8], flags: ReadWriteFlags) -> bool {
+    let mut done = 0;
+    while done < target.len() {
+        match preadv2(file, &mut [IoSliceMut::new(&mut target[done..])], at + done as u64, flags) {
+            Ok(0) => return false,
+            Ok(read) => done += read,
+            Err(Errno::INTR) => {}
+            Err(_) => return false,
+        }
+    }
+    true
+}

@@ -1,0 +1,69 @@
+//! The chunk server side of short-circuit reads. It uses one thread per client, because a machine has few clients and a
+//! thread blocks on nothing slower than the disk's index.
+
+use std::io;
+use std::net::{Shutdown, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::message::{Record, Wanted, receive, send};
+use crate::transport::local::{LocalServer, PendingConnections, Socket};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::DiskId;
+
+/// The maximum number of local clients that are served at once. Further clients read over the network.
+const MOUNTS_MAX: usize = 64;
+/// The server disconnects a client that does not accept a response within this time.
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Locates blocks in a chunk server's storage.
+pub trait Shelf: Send + Sync + 'static {
+    /// Returns the location of an intact replica of the block on this disk, and its file opened for reading. Blocks on
+    /// I/O of the index.
+    fn find(&self, disk: DiskId, block: &BlockId) -> Option<(Record, OwnedFd)>;
+}
+
+/// Passes the files of `shelf` to clients on this machine, on behalf of the chunk server with the address `server`.
+/// Must be called inside a tokio runtime.
+///
+/// # Errors
+/// Fails if a system call fails, for example because another process has bound the socket's name.
+pub fn serve(server: SocketAddr, pending: Arc<PendingConnections>, shelf: Arc<dyn Shelf>) -> io::Result<LocalServer> {
+    LocalServer::listen((server, Socket::Files), MOUNTS_MAX, pending, move |mount, _| serve_mount(mount, shelf.clone()))
+}
+
+/// Shuts a connection down when it is dropped, which also ends the connection's thread.
+struct Open(Arc<UnixStream>);
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        // The call fails only if the connection is already closed.
+        let _ = self.0.shutdown(Shutdown::Both);
+    }
+}
+
+async fn serve_mount(mount: tokio::net::UnixStream, shelf: Arc<dyn Shelf>) -> io::Result<()> {
+    let mount = Arc::new(mount.into_std()?);
+    mount.set_nonblocking(false)?;
+    mount.set_write_timeout(Some(SEND_TIMEOUT))?;
+    let _open = Open(mount.clone());
+    let (result, ended) = oneshot::channel();
+    thread::Builder::new()
+        .name("local-mount".to_owned())
+        .spawn(move || drop(result.send(answer_all(&mount, &*shelf))))?;
+    ended.await.map_err(io::Error::other)?
+}
+
+fn answer_all(mount: &UnixStream, shelf: &dyn Shelf) -> io::Result<()> {
+    while let Some((Wanted { disk, block }, _)) = receive(mount)? {
+        let found = shelf.find(disk, &block);
+        let (record, file) = found.unzip();
+        send(mount.as_fd(), &record, file.as_ref().map(AsFd::as_fd))?;
+    }
+    Ok(())
+}

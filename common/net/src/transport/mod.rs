@@ -1,0 +1,245 @@
+//! Requests and responses between processes. The simulation provides its own implementation of the [`Transport`] trait.
+//! [`quic`] is the network implementation, and [`local`] is a faster path for data between processes on one machine.
+//! Block data follows the message as a raw payload.
+
+mod answering;
+pub mod frame;
+pub mod local;
+pub mod patience;
+pub mod quic;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::identity::{Gate, ShownCertificate};
+use cairn_proto::codec;
+use cairn_proto::ids::{ClusterId, RequestId};
+use cairn_proto::protocol::{Role, Service, ServiceError, Versioned, WireVersion};
+
+/// An outgoing request.
+#[derive(Clone, Debug)]
+pub struct Call {
+    /// The service that the request is addressed to.
+    pub service: Service,
+    /// The ID that traces the request back to the FUSE call that caused it.
+    pub request: RequestId,
+    /// The timeout, which is extended while data is being transferred ([`patience`]). The server may also abandon the
+    /// request after this time.
+    pub timeout: Duration,
+    /// The encoded message.
+    pub header: Bytes,
+    /// The raw payload. The buffers are sent in order.
+    pub payload: Vec<Bytes>,
+    /// The wire version that introduced the message. The transport does not send it to older peers, which could not
+    /// decode it.
+    pub version: WireVersion,
+}
+
+/// A request that a server has received.
+#[derive(Clone, Debug)]
+pub struct Incoming {
+    /// The service that the request is addressed to. The transport has checked that the peer's role may use it.
+    pub service: Service,
+    /// The ID that traces the request back to the FUSE call that caused it.
+    pub request: RequestId,
+    /// The caller's timeout.
+    pub timeout: Duration,
+    /// The caller's address, or None if it is unknown.
+    pub from: Option<SocketAddr>,
+    /// The certificate of the connection. A guest and a simulated peer have none.
+    pub certificate: Option<Arc<ShownCertificate>>,
+    /// The encoded message.
+    pub header: Bytes,
+    /// The raw payload.
+    pub payload: Bytes,
+}
+
+/// A response.
+#[derive(Clone, Debug, Default)]
+pub struct Answer {
+    /// The encoded message.
+    pub header: Bytes,
+    /// The raw payload, as a list of buffers. A received response has at most one buffer.
+    pub payload: Vec<Bytes>,
+}
+
+/// The identity of a connection's peer, taken from its certificate.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PeerIdentity {
+    /// The peer's cluster. It is always this process's cluster, because the handshake would have failed otherwise.
+    pub cluster: ClusterId,
+    /// Its role.
+    pub role: Role,
+    /// Its name.
+    pub name: String,
+}
+
+/// The certificate that a server has presented, together with the access list that admitted it.
+#[derive(Clone, Debug)]
+pub struct AdmittedServer {
+    gate: Arc<Gate>,
+    certificate: Arc<ShownCertificate>,
+}
+
+impl AdmittedServer {
+    /// Returns whether the certificate has been revoked since it was admitted, or its key record has been removed.
+    pub fn is_revoked(&self) -> bool {
+        self.gate.list().admit(&self.certificate).is_err()
+    }
+}
+
+/// The reason why a call failed. Unless the error is `Refused` or `TooOld`, the server may have executed the request.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum TransportError {
+    /// No connection could be established, because no server is listening or the network is down.
+    #[error("cannot reach {address}: {reason}")]
+    Unreachable {
+        /// The server's address.
+        address: SocketAddr,
+        /// The cause.
+        reason: String,
+    },
+    /// One side's certificate is missing, or belongs to another cluster or the wrong role.
+    #[error("{address} refuses this certificate, or presents a wrong one: {reason}")]
+    Identity {
+        /// The server's address.
+        address: SocketAddr,
+        /// The cause and the remedy.
+        reason: String,
+    },
+    /// The connection failed or the timeout expired while the caller was waiting for the response.
+    #[error("no answer from {address}: {reason}")]
+    NoAnswer {
+        /// The server's address.
+        address: SocketAddr,
+        /// The cause.
+        reason: String,
+    },
+    /// The response is not a valid frame or message.
+    #[error("invalid answer from {address}: {reason}")]
+    Invalid {
+        /// The server's address.
+        address: SocketAddr,
+        /// The cause.
+        reason: String,
+    },
+    /// The server supports no wire version that includes this message, so the message was not sent.
+    #[error("{address} uses wire version {speaks}, but this request needs {needs}: update the program there first")]
+    TooOld {
+        /// The server's address.
+        address: SocketAddr,
+        /// The newest version that both sides support.
+        speaks: WireVersion,
+        /// The version that introduced the message.
+        needs: WireVersion,
+    },
+    /// The server responded with an error.
+    #[error("{address}: {error}")]
+    Refused {
+        /// The server's address.
+        address: SocketAddr,
+        /// The error.
+        error: ServiceError,
+    },
+}
+
+/// Sends requests.
+#[async_trait]
+pub trait Transport: Send + Sync + 'static {
+    /// Sends one request and waits for its response, subject to `call.timeout`.
+    async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError>;
+
+    /// Returns the round-trip time to a server, or None if it is unknown.
+    fn round_trip(&self, _server: SocketAddr) -> Option<Duration> {
+        None
+    }
+
+    /// Returns the shortest round-trip time to a server in the last few seconds. This reflects the network latency,
+    /// whereas load inflates the other samples.
+    fn shortest_round_trip(&self, server: SocketAddr) -> Option<Duration> {
+        self.round_trip(server)
+    }
+
+    /// Returns the total time during which data has been transferred between this process and `server`, or any server
+    /// if `server` is None. Returns zero if the transport does not measure this.
+    fn moving(&self, _server: Option<SocketAddr>) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Returns the server of the newest connection to this address. Returns None if there has been no connection, or if
+    /// the transport does not use certificates.
+    fn admitted(&self, _server: SocketAddr) -> Option<AdmittedServer> {
+        None
+    }
+}
+
+/// Handles requests. If the future is dropped, it must not leave partial work that a retry would not repair.
+#[async_trait]
+pub trait RequestHandler: Send + Sync + 'static {
+    /// Handles one request.
+    async fn handle(&self, peer: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError>;
+
+    /// Returns the maximum payload size of the response. The server reserves that much memory before it calls `handle`.
+    fn answer_bytes(&self, _incoming: &Incoming) -> usize {
+        0
+    }
+
+    /// Returns whether peers without a certificate are admitted, as [`Role::Guest`].
+    fn admits_guests(&self) -> bool {
+        false
+    }
+}
+
+impl Answer {
+    /// Creates a response without a payload.
+    pub fn message<T: Serialize>(message: &T) -> Result<Self, ServiceError> {
+        Self::with_payload(message, Vec::new())
+    }
+
+    /// Creates a response with a payload.
+    pub fn with_payload<T: Serialize>(message: &T, payload: Vec<Bytes>) -> Result<Self, ServiceError> {
+        let header = codec::encode(message).map_err(|e| ServiceError::Internal { reason: e.to_string() })?;
+        Ok(Self { header: header.into(), payload })
+    }
+}
+
+impl Incoming {
+    /// Decodes the message.
+    pub fn message<T: DeserializeOwned>(&self) -> Result<T, ServiceError> {
+        codec::decode(&self.header).map_err(|e| ServiceError::Invalid { reason: e.to_string() })
+    }
+}
+
+/// Encodes and sends one typed request, then waits for the response and decodes it. Returns the message and the raw
+/// payload.
+pub async fn request<Q, R>(
+    transport: &dyn Transport,
+    address: SocketAddr,
+    service: Service,
+    request: RequestId,
+    timeout: Duration,
+    message: &Q,
+    payload: Vec<Bytes>,
+) -> Result<(R, Bytes), TransportError>
+where
+    Q: Serialize + Versioned + Sync,
+    R: DeserializeOwned,
+{
+    let invalid = |reason: String| TransportError::Invalid { address, reason };
+    let header = codec::encode(message).map_err(|e| invalid(e.to_string()))?.into();
+    let version = message.wire_version();
+    let answer = transport.call(address, Call { service, request, timeout, header, payload, version }).await?;
+    let reply = codec::decode(&answer.header).map_err(|e| invalid(e.to_string()))?;
+    let payload = match answer.payload.len() {
+        0 => Bytes::new(),
+        1 => answer.payload.into_iter().next().unwrap_or_default(),
+        _ => answer.payload.concat().into(),
+    };
+    Ok((reply, payload))
+}

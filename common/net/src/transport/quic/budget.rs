@@ -1,0 +1,183 @@
+//! Limits the memory that a server uses for incoming requests and for responses that peers have not received yet. Each
+//! peer has its own budget and waits when that is exhausted, so a peer with many partially sent requests does not block
+//! other peers. The server does not read a waiting request, and flow control limits the peer to one receive window per
+//! connection.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use quinn::{Connection, VarInt};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::transport::PeerIdentity;
+use cairn_proto::protocol::Role;
+
+/// Messages up to this size are not counted. A connection can have only a limited number of them, and counting them
+/// could let requests that wait for other requests block the arrival of those requests.
+const SMALL_BYTES: usize = 16 << 10;
+/// The unit in which memory is counted.
+const UNIT_BYTES: usize = 1 << 10;
+/// The budget of one peer in each direction, which is enough for six requests of the maximum size.
+const PEER_BYTES: usize = 128 << 20;
+/// The total budget in each direction is the machine's memory divided by this number, clamped to `ALL_BYTES`.
+const PART_OF_MEMORY: u64 = 8;
+const ALL_BYTES: (u64, u64) = (256 << 20, 4 << 30);
+/// The maximum number of connections of one peer from one address. Several processes may use the same certificate.
+const PEER_CONNECTIONS: usize = 256;
+/// The number of those connections that get the full receive window. The others get `NARROW_WINDOW_BYTES`.
+const WIDE_CONNECTIONS: usize = 6;
+const NARROW_WINDOW_BYTES: u32 = 1 << 20;
+/// The maximum number of connections of all peers together.
+const ALL_CONNECTIONS: usize = 50_000;
+
+/// The owner of a budget, which is one certificate on one machine.
+type Sharer = (Role, String, IpAddr);
+
+/// The budgets of a server.
+pub(super) struct Budgets {
+    room: Room,
+    connections: AtomicUsize,
+    accounts: Mutex<HashMap<Sharer, Arc<Account>>>,
+}
+
+/// The resources that one `Sharer` uses.
+struct Account {
+    room: Room,
+    connections: AtomicUsize,
+}
+
+struct Room {
+    requests: Arc<Semaphore>,
+    answers: Arc<Semaphore>,
+}
+
+/// One connection's registration with its peer's account. Dropping it removes the registration.
+pub(super) struct Member {
+    budgets: Arc<Budgets>,
+    sharer: Sharer,
+    account: Arc<Account>,
+}
+
+/// A memory reservation, which is released when it is dropped.
+pub(super) struct Taken {
+    _permits: Option<[OwnedSemaphorePermit; 2]>,
+}
+
+impl Room {
+    fn new(bytes: usize) -> Self {
+        let semaphore = || Arc::new(Semaphore::new(bytes / UNIT_BYTES));
+        Self { requests: semaphore(), answers: semaphore() }
+    }
+}
+
+impl Budgets {
+    pub(super) fn new() -> Arc<Self> {
+        let memory = rustix::system::sysinfo();
+        let memory = memory.totalram as u64 * u64::from(memory.mem_unit.max(1));
+        let all = (memory / PART_OF_MEMORY).clamp(ALL_BYTES.0, ALL_BYTES.1);
+        Arc::new(Self { room: Room::new(all as usize), connections: AtomicUsize::new(0), accounts: Mutex::default() })
+    }
+
+    /// Registers a connection. Returns None if there are too many connections.
+    pub(super) fn join(self: &Arc<Self>, peer: &PeerIdentity, connection: &Connection) -> Option<Member> {
+        let member = self.admit((peer.role, peer.name.clone(), connection.remote_address().ip()))?;
+        if member.account.connections.load(Ordering::Relaxed) > WIDE_CONNECTIONS {
+            connection.set_receive_window(VarInt::from_u32(NARROW_WINDOW_BYTES));
+        }
+        Some(member)
+    }
+
+    fn admit(self: &Arc<Self>, sharer: Sharer) -> Option<Member> {
+        let mut accounts = self.accounts.lock();
+        if self.connections.load(Ordering::Relaxed) >= ALL_CONNECTIONS {
+            return None;
+        }
+        let new = || Arc::new(Account { room: Room::new(PEER_BYTES), connections: AtomicUsize::new(0) });
+        let account = accounts.entry(sharer.clone()).or_insert_with(new).clone();
+        if account.connections.load(Ordering::Relaxed) >= PEER_CONNECTIONS {
+            return None;
+        }
+        account.connections.fetch_add(1, Ordering::Relaxed);
+        self.connections.fetch_add(1, Ordering::Relaxed);
+        Some(Member { budgets: self.clone(), sharer, account })
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        let mut accounts = self.budgets.accounts.lock();
+        self.budgets.connections.fetch_sub(1, Ordering::Relaxed);
+        if self.account.connections.fetch_sub(1, Ordering::Relaxed) == 1 {
+            accounts.remove(&self.sharer);
+        }
+    }
+}
+
+impl Member {
+    /// Waits until memory for a request is available, and reserves it.
+    pub(super) async fn request(&self, bytes: usize) -> Taken {
+        take(&self.account.room.requests, &self.budgets.room.requests, bytes).await
+    }
+
+    /// Waits until memory for a response is available, and reserves it.
+    pub(super) async fn answer(&self, bytes: usize) -> Taken {
+        take(&self.account.room.answers, &self.budgets.room.answers, bytes).await
+    }
+}
+
+/// Reserves memory from the peer's budget first and then from the total budget. A peer that has exhausted its own
+/// budget therefore does not delay other peers in the queue for the total budget.
+async fn take(own: &Arc<Semaphore>, common: &Arc<Semaphore>, bytes: usize) -> Taken {
+    if bytes <= SMALL_BYTES {
+        return Taken { _permits: None };
+    }
+    let units = bytes.min(PEER_BYTES).div_ceil(UNIT_BYTES) as u32;
+    // This fails only if a semaphore is closed, and these are never closed.
+    let own = own.clone().acquire_many_owned(units).await;
+    let common = common.clone().acquire_many_owned(units).await;
+    Taken { _permits: own.ok().zip(common.ok()).map(|(own, common)| [own, common]) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn sharer(name: &str) -> Sharer {
+        (Role::Mount, name.to_owned(), IpAddr::from([192, 0, 2, 1]))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_uses_its_room_up_waits_and_nobody_else_does() {
+        let budgets = Budgets::new();
+        let (greedy, again) = (budgets.admit(sharer("greedy")).unwrap(), budgets.admit(sharer("greedy")).unwrap());
+        let modest = budgets.admit(sharer("modest")).unwrap();
+        let largest = 16 << 20;
+        let mut held = Vec::new();
+        for _ in 0..PEER_BYTES / largest {
+            held.push(greedy.request(largest).await);
+        }
+        let soon = Duration::from_secs(1);
+        assert!(tokio::time::timeout(soon, again.request(largest)).await.is_err(), "over another connection, too");
+        assert!(tokio::time::timeout(soon, again.request(SMALL_BYTES)).await.is_ok(), "small ones always");
+        assert!(tokio::time::timeout(soon, modest.request(largest)).await.is_ok(), "another peer");
+        assert!(tokio::time::timeout(soon, again.answer(largest)).await.is_ok(), "the other direction");
+        held.pop();
+        assert!(tokio::time::timeout(soon, again.request(largest)).await.is_ok());
+    }
+
+    #[test]
+    fn connections_are_limited_and_forgotten() {
+        let budgets = Budgets::new();
+        let mut members: Vec<_> = (0..PEER_CONNECTIONS).map(|_| budgets.admit(sharer("one")).unwrap()).collect();
+        assert!(budgets.admit(sharer("one")).is_none() && budgets.admit(sharer("other")).is_some());
+        members.pop();
+        assert!(budgets.admit(sharer("one")).is_some());
+        drop(members);
+        assert!(budgets.accounts.lock().is_empty() && budgets.connections.load(Ordering::Relaxed) == 0);
+    }
+}

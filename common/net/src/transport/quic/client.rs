@@ -1,0 +1,218 @@
+//! The client side of the QUIC transport. Each call uses one stream of a pooled connection. The timeout covers the
+//! whole call, including connection setup. A call is retried once, and only if the connection turns out to be dead
+//! before the first byte is sent.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use quinn::crypto::rustls::QuicClientConfig;
+use quinn::{ClientConfig, ReadError, RecvStream, SendStream, WriteError};
+
+use super::admission::Admission;
+use super::lane::Lane;
+use super::link::{Link, LinkMaker, unsent};
+use super::observed::Observed;
+use super::pool::{Key, Pool};
+use super::reset_key::reset_key;
+use super::socket::granted_buffer_bytes;
+use super::stream::{FrameReader, ReadFrameError, WriteFrameError, write_request};
+use super::tuning::Tuning;
+use super::{QuicError, STREAM_NOT_ACCEPTED};
+use crate::identity::{Identity, client_config};
+use crate::transport::answering::{outcome, payload_bytes, received};
+use crate::transport::frame::RequestFrame;
+use crate::transport::patience::Patience;
+use crate::transport::{AdmittedServer, Answer, Call, Transport, TransportError};
+use cairn_proto::ids::ClusterId;
+use cairn_proto::protocol::Role;
+use cairn_runtime::telemetry::metric_names as names;
+
+/// Sends requests over QUIC. Must be used inside a tokio runtime. Dropping it closes its connections.
+pub struct QuicTransport {
+    pool: Arc<Pool>,
+    bulk_connections: u8,
+    turn: AtomicUsize,
+    observed: Arc<Observed>,
+}
+
+impl QuicTransport {
+    /// Creates a transport that authenticates with this identity.
+    pub fn new(identity: &Identity) -> Result<Self, QuicError> {
+        Self::with_tuning(identity, Tuning::default())
+    }
+
+    /// Like `new`, but with the given network parameters.
+    pub fn with_tuning(identity: &Identity, tuning: Tuning) -> Result<Self, QuicError> {
+        Self::build(identity.peer().cluster, client_config(identity)?, tuning, Admission::of(identity))
+    }
+
+    /// Creates a transport with the caller's own TLS configuration. The tests of guarantee P8 use this to connect as a
+    /// peer from outside the cluster.
+    pub fn with_tls(cluster: ClusterId, tls: rustls::ClientConfig, tuning: Tuning) -> Result<Self, QuicError> {
+        Self::build(cluster, tls, tuning, Admission::default())
+    }
+
+    fn build(
+        cluster: ClusterId,
+        tls: rustls::ClientConfig,
+        tuning: Tuning,
+        admission: Admission,
+    ) -> Result<Self, QuicError> {
+        let address = (Ipv4Addr::LOCALHOST, 0).into();
+        let granted = granted_buffer_bytes(&tuning).map_err(|source| QuicError::Socket { address, source })?;
+        let tuning = tuning.settled(granted);
+        let crypto = QuicClientConfig::try_from(tls).map_err(|e| QuicError::Tls { reason: e.to_string() })?;
+        let crypto = Arc::new(crypto);
+        // The configuration depends only on whether the peer's address is a loopback address.
+        let config = |peer: Ipv4Addr| {
+            let mut config = ClientConfig::new(crypto.clone());
+            config.transport_config(Arc::new(tuning.transport(peer.into(), true)));
+            config
+        };
+        let observed = Arc::new(Observed::default());
+        let maker = LinkMaker {
+            endpoint: tuning.endpoint(reset_key(rand::random())),
+            loopback: config(Ipv4Addr::LOCALHOST),
+            network: config(Ipv4Addr::UNSPECIFIED),
+            tuning: tuning.clone(),
+            admission,
+            observed: observed.clone(),
+        };
+        Ok(Self {
+            pool: Pool::new(cluster, maker),
+            bulk_connections: tuning.bulk_connections,
+            turn: AtomicUsize::new(0),
+            observed,
+        })
+    }
+
+    /// Closes all connections. Calls in progress fail, and later calls connect again.
+    pub fn close(&self) {
+        self.pool.close();
+    }
+
+    async fn attempt(&self, key: Key, call: &Call, sent: &AtomicBool) -> Result<Answer, TransportError> {
+        let mut second = false;
+        loop {
+            let link = self.pool.link(key).await?;
+            if link.version() < call.version {
+                let (address, speaks, needs) = (key.address, link.version(), call.version);
+                return Err(TransportError::TooOld { address, speaks, needs });
+            }
+            let in_use = link.begin_request();
+            match in_use.connection().open_bi().await {
+                Ok((send, recv)) => {
+                    sent.store(true, Ordering::Relaxed);
+                    return exchange(&link, key.address, call, send, recv).await;
+                }
+                Err(error) => {
+                    let error = unsent(key.address, &error);
+                    if second || matches!(error, TransportError::Identity { .. }) {
+                        return Err(error);
+                    }
+                    second = true;
+                }
+            }
+        }
+    }
+}
+
+impl Drop for QuicTransport {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+#[async_trait]
+impl Transport for QuicTransport {
+    async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+        let started = Instant::now();
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let key = Key {
+            address,
+            // Metadata servers provide the `Admin` service.
+            role: call.service.server_role().unwrap_or(Role::Metadata),
+            lane: Lane::of(call.service, payload_bytes(&call.payload), self.bulk_connections, turn),
+        };
+        let sent = AtomicBool::new(false);
+        let patience = Patience::new(self, Some(address), call.timeout);
+        let result = match patience.wait(self.attempt(key, &call, &sent)).await {
+            Some(result) => result,
+            None => {
+                let within = format!("within {} ms", call.timeout.as_millis());
+                Err(if sent.load(Ordering::Relaxed) {
+                    TransportError::NoAnswer { address, reason: format!("none arrived {within}") }
+                } else {
+                    TransportError::Unreachable { address, reason: format!("no connection {within}") }
+                })
+            }
+        };
+        names::record_call(call.service, outcome(&result), started.elapsed());
+        result
+    }
+
+    fn round_trip(&self, server: SocketAddr) -> Option<Duration> {
+        self.observed.round_trip(server)
+    }
+
+    fn shortest_round_trip(&self, server: SocketAddr) -> Option<Duration> {
+        self.observed.shortest_round_trip(server)
+    }
+
+    fn moving(&self, server: Option<SocketAddr>) -> Duration {
+        self.observed.moving.read(server)
+    }
+
+    fn admitted(&self, server: SocketAddr) -> Option<AdmittedServer> {
+        self.observed.admitted.lock().get(&server).cloned()
+    }
+}
+
+/// Sends the request and reads the response. Once this function is called, the server may have executed the request.
+async fn exchange(
+    link: &Link,
+    address: SocketAddr,
+    call: &Call,
+    mut send: SendStream,
+    recv: RecvStream,
+) -> Result<Answer, TransportError> {
+    let invalid = |reason: String| TransportError::Invalid { address, reason };
+    let frame = RequestFrame {
+        service: call.service,
+        header_bytes: call.header.len(),
+        payload_bytes: payload_bytes(&call.payload),
+        timeout: call.timeout,
+        request: call.request,
+    };
+    match write_request(&mut send, &frame, &call.header, &call.payload).await {
+        Ok(()) => {}
+        // The server has stopped reading the request. Its response gives the reason.
+        Err(WriteFrameError::Stream(WriteError::Stopped(_))) => {}
+        Err(WriteFrameError::Stream(WriteError::ConnectionLost(error))) => return Err(link.sent(&error)),
+        Err(error) => return Err(invalid(format!("the request cannot be sent: {error}"))),
+    }
+    // The caller enforces the timeout.
+    let mut reader = FrameReader::new(recv, Duration::MAX);
+    let answer = async {
+        let frame = reader.answer().await?;
+        let (header, payload) = reader.body(frame.header_bytes, frame.payload_bytes).await?;
+        Ok((frame.status, header, payload))
+    };
+    let (status, header, payload) = answer.await.map_err(|error| match error {
+        ReadFrameError::Stream(ReadError::ConnectionLost(error)) => link.sent(&error),
+        ReadFrameError::Stream(ReadError::Reset(code)) if code == STREAM_NOT_ACCEPTED => TransportError::Unreachable {
+            address,
+            reason: "it is shutting down and did not process the request".to_owned(),
+        },
+        ReadFrameError::Stream(ReadError::Reset(_)) => TransportError::NoAnswer {
+            address,
+            reason: "it abandoned the request (too late, or not a valid frame)".to_owned(),
+        },
+        ReadFrameError::Stream(error) => invalid(error.to_string()),
+        ReadFrameError::Frame(error) => invalid(error.to_string()),
+    })?;
+    received(address, status, header, payload)
+}

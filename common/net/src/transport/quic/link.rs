@@ -1,0 +1,264 @@
+//! A link is one connection to one server, together with its socket. A background task closes the connection if the
+//! server's port is unreachable or the connection has been idle for some time. The task also migrates the connection
+//! when this machine's address changes.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig, TokioRuntime};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::admission::{Admission, shown_by};
+use super::negotiated;
+use super::observed::Observed;
+use super::refusal::{Refusal, explain};
+use super::socket::{TunedSocket, address_towards};
+use super::tuning::Tuning;
+use super::{CLOSE_DONE, CLOSE_UNREACHABLE};
+use crate::identity::{Closed, ShownCertificate};
+use crate::transport::TransportError;
+use cairn_proto::protocol::WireVersion;
+use cairn_runtime::telemetry::metric_names as names;
+
+/// The configuration and shared state from which a transport creates its links.
+pub(super) struct LinkMaker {
+    pub(super) tuning: Tuning,
+    pub(super) endpoint: EndpointConfig,
+    pub(super) loopback: ClientConfig,
+    pub(super) network: ClientConfig,
+    pub(super) admission: Admission,
+    pub(super) observed: Arc<Observed>,
+}
+
+/// A connection counts as transferring data if it sends and receives at least this many bytes in total between two
+/// polls. Keep-alive packets alone stay below this threshold.
+const MOVING_BYTES: u64 = 16 << 10;
+
+/// The local endpoint and source address of a connection.
+struct Path {
+    endpoint: Endpoint,
+    tuning: Tuning,
+    closed_port: Arc<Notify>,
+    from: Option<IpAddr>,
+    observed: Arc<Observed>,
+}
+
+impl Path {
+    /// Migrates the connection if the source address of the route to the server has changed, for example from Wi-Fi to
+    /// Ethernet. The connection and its requests continue.
+    fn follow(&mut self, server: SocketAddr) {
+        // An error means that there is currently no route to the server.
+        let Ok(from) = address_towards(server) else { return };
+        if self.from.replace(from).is_none_or(|before| before == from) {
+            return;
+        }
+        let socket = TunedSocket::connect(server, &self.tuning, self.closed_port.clone());
+        match socket.and_then(|socket| self.endpoint.rebind_abstract(socket)) {
+            Ok(()) => tracing::info!(%server, %from, "this machine's address has changed; the connection continues \
+                 from the new address"),
+            Err(error) => tracing::warn!(%server, %from, %error, "cannot move the connection to this machine's new \
+                 address"),
+        }
+    }
+}
+
+/// An established connection.
+pub(super) struct Link {
+    address: SocketAddr,
+    connection: Connection,
+    version: WireVersion,
+    unreachable: AtomicBool,
+    born: Instant,
+    /// The time at which the last request ended, in milliseconds since `born`.
+    used_ms: AtomicU64,
+    requests_in_progress: AtomicUsize,
+}
+
+/// Keeps a link from being closed as unused while a request is in progress.
+pub(super) struct LinkInUse<'a>(&'a Link);
+
+impl LinkInUse<'_> {
+    /// Returns the connection, on which the caller opens streams.
+    pub(super) fn connection(&self) -> &Connection {
+        &self.0.connection
+    }
+}
+
+impl Drop for LinkInUse<'_> {
+    fn drop(&mut self) {
+        // The cast cannot overflow, because a u64 of milliseconds covers 584 million years.
+        self.0.used_ms.store(self.0.born.elapsed().as_millis() as u64, Ordering::Relaxed);
+        self.0.requests_in_progress.fetch_sub(1, Ordering::Release);
+    }
+}
+
+impl LinkMaker {
+    /// Connects to a server within the connect timeout. `server_name` specifies the cluster and the role that the
+    /// server must have.
+    pub(super) async fn connect(
+        &self,
+        address: SocketAddr,
+        server_name: &str,
+        lane: &'static str,
+    ) -> Result<Arc<Link>, TransportError> {
+        let unreachable = |reason: String| TransportError::Unreachable { address, reason };
+        let closed_port = Arc::new(Notify::new());
+        let socket = TunedSocket::connect(address, &self.tuning, closed_port.clone())
+            .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
+        let endpoint = Endpoint::new_with_abstract_socket(self.endpoint.clone(), None, socket, Arc::new(TokioRuntime))
+            .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
+        let config = if address.ip().is_loopback() { &self.loopback } else { &self.network };
+        let connecting = endpoint
+            .connect_with(config.clone(), address, server_name)
+            .map_err(|e| unreachable(format!("cannot start a connection: {e}")))?;
+        let connection = tokio::select! {
+            result = tokio::time::timeout(self.tuning.connect_timeout, connecting) => match result {
+                Ok(Ok(connection)) => connection,
+                Ok(Err(error)) => return Err(unsent(address, &error)),
+                Err(_) => return Err(unreachable(format!("no answer to a handshake within {} ms; is the server \
+                     running, and does the firewall allow UDP?", self.tuning.connect_timeout.as_millis()))),
+            },
+            () = closed_port.notified() => return Err(unreachable(NOBODY.to_owned())),
+        };
+        let server = self.admit(address, &connection).await?;
+        self.observed.admitted.lock().insert(address, self.admission.server(&server));
+        let link = Arc::new(Link {
+            address,
+            version: negotiated(&connection),
+            connection,
+            unreachable: AtomicBool::new(false),
+            born: Instant::now(),
+            used_ms: AtomicU64::new(0),
+            requests_in_progress: AtomicUsize::new(0),
+        });
+        let (tuning, from, observed) = (self.tuning.clone(), address_towards(address).ok(), self.observed.clone());
+        let path = Path { endpoint, tuning, closed_port, from, observed };
+        tokio::spawn(link.clone().watch(path, lane, self.admission.clone(), server));
+        Ok(link)
+    }
+
+    /// Rejects a server that the access list does not admit, before anything is sent to it.
+    async fn admit(&self, address: SocketAddr, connection: &Connection) -> Result<ShownCertificate, TransportError> {
+        let identity = |reason: String| TransportError::Identity { address, reason };
+        let shown = shown_by(connection).map_err(|error| identity(error.to_string()))?;
+        let shown = shown.ok_or_else(|| identity("it presented no certificate".to_owned()))?;
+        // Report such a server as unreachable. The caller's own certificate is valid, so it should use the other
+        // servers.
+        let reason = match self.admission.admit(connection, &shown).await {
+            Ok(()) => return Ok(shown),
+            Err(Closed::Refused(why)) => format!("the certificate of {} is refused: {why}", shown.key.name),
+            Err(why @ Closed::NoList) => why.to_string(),
+        };
+        Err(TransportError::Unreachable { address, reason })
+    }
+}
+
+const NOBODY: &str = "nothing is listening there (port unreachable); is the server running?";
+
+/// Returns the error for a request that was not sent.
+pub(super) fn unsent(address: SocketAddr, error: &ConnectionError) -> TransportError {
+    match explain(error) {
+        Refusal::Identity(reason) => TransportError::Identity { address, reason },
+        Refusal::Broken(reason) => TransportError::Unreachable { address, reason },
+    }
+}
+
+impl Link {
+    /// Begins a request, which lasts until the result is dropped.
+    pub(super) fn begin_request(&self) -> LinkInUse<'_> {
+        self.requests_in_progress.fetch_add(1, Ordering::Relaxed);
+        LinkInUse(self)
+    }
+
+    /// Returns the newest wire version that both ends support.
+    pub(super) fn version(&self) -> WireVersion {
+        self.version
+    }
+
+    /// Returns whether the connection is still open, as far as this side knows.
+    pub(super) fn is_open(&self) -> bool {
+        self.connection.close_reason().is_none()
+    }
+
+    /// Returns the error for a request that may have reached the server.
+    pub(super) fn sent(&self, error: &ConnectionError) -> TransportError {
+        let address = self.address;
+        match explain(error) {
+            Refusal::Identity(reason) => TransportError::Identity { address, reason },
+            Refusal::Broken(_) if self.unreachable.load(Ordering::Relaxed) => {
+                TransportError::NoAnswer { address, reason: NOBODY.to_owned() }
+            }
+            Refusal::Broken(reason) => TransportError::NoAnswer { address, reason },
+        }
+    }
+
+    /// Returns the error if the connection was closed because a certificate was rejected.
+    pub(super) fn identity_error(&self) -> Option<TransportError> {
+        match explain(&self.connection.close_reason()?) {
+            Refusal::Identity(reason) => Some(TransportError::Identity { address: self.address, reason }),
+            Refusal::Broken(_) => None,
+        }
+    }
+
+    pub(super) fn close(&self) {
+        self.connection.close(CLOSE_DONE, b"done");
+    }
+
+    async fn watch(
+        self: Arc<Self>,
+        mut path: Path,
+        lane: &'static str,
+        admission: Admission,
+        server: ShownCertificate,
+    ) {
+        metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).increment(1.0);
+        let (unused, closed_port) = (path.tuning.unused_timeout, path.closed_port.clone());
+        let mut check = tokio::time::interval(unused / 4);
+        let mut look = tokio::time::interval(path.tuning.keep_alive);
+        let mut moved_bytes = 0;
+        let mut revoked = std::pin::pin!(admission.close_when_revoked(&self.connection, Some(&server)));
+        loop {
+            tokio::select! {
+                () = &mut revoked => {
+                    tracing::warn!(server = %self.address, lane, "connection closed: the server's certificate was revoked");
+                    break;
+                }
+                reason = self.connection.closed() => {
+                    let path = self.connection.stats().path;
+                    tracing::debug!(
+                        server = %self.address, lane, %reason, rtt_us = path.rtt.as_micros(), mtu = path.current_mtu,
+                        sent = path.sent_packets, lost = path.lost_packets, congestion = path.congestion_events,
+                        window = path.cwnd, "connection ended"
+                    );
+                    break;
+                }
+                () = closed_port.notified() => {
+                    self.unreachable.store(true, Ordering::Relaxed);
+                    self.connection.close(CLOSE_UNREACHABLE, b"port unreachable");
+                }
+                _ = look.tick() => {
+                    let stats = self.connection.stats();
+                    let bytes = stats.udp_tx.bytes + stats.udp_rx.bytes;
+                    if bytes.saturating_sub(std::mem::replace(&mut moved_bytes, bytes)) >= MOVING_BYTES {
+                        path.observed.moving.note(self.address, path.tuning.keep_alive);
+                    }
+                    path.observed.note_round_trip(self.address, stats.path.rtt);
+                    if !self.address.ip().is_loopback() {
+                        path.follow(self.address);
+                    }
+                }
+                _ = check.tick() => {
+                    let is_idle = self.requests_in_progress.load(Ordering::Acquire) == 0;
+                    let used = Duration::from_millis(self.used_ms.load(Ordering::Relaxed));
+                    if is_idle && self.born.elapsed().saturating_sub(used) > unused {
+                        self.close();
+                    }
+                }
+            }
+        }
+        metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).decrement(1.0);
+    }
+}

@@ -1,0 +1,81 @@
+//! The network transport: QUIC over UDP, with mutual TLS 1.3 authentication. Each request uses one bidirectional
+//! stream.
+//!
+//! [`QuicTransport`] sends requests, and [`QuicServer`] serves them. Raft, metadata and bulk data traffic to the same
+//! server use separate connections ([`lane::Lane`]), because each connection has a single lock and a single driver
+//! task. The transport retries a request only if none of it was sent, since only the caller knows whether a request is
+//! safe to repeat. The transport keeps no persistent state.
+
+mod admission;
+mod budget;
+mod client;
+mod congestion;
+#[cfg(test)]
+mod half_sent;
+mod lane;
+mod link;
+mod observed;
+mod pool;
+mod refusal;
+mod reset_key;
+mod server;
+mod socket;
+mod stream;
+mod tuning;
+
+pub use client::QuicTransport;
+pub use server::{QuicServer, QuicServerHandle};
+pub use tuning::Tuning;
+
+use quinn::crypto::rustls::HandshakeData;
+use quinn::{Connection, VarInt};
+
+use crate::identity::IdentityError;
+use cairn_proto::protocol::WireVersion;
+
+/// An error in setting up an endpoint.
+#[derive(Debug, thiserror::Error)]
+pub enum QuicError {
+    /// The UDP socket could not be opened.
+    #[error(
+        "cannot open UDP socket {address}: {source}; check that the address belongs to this machine and is not \
+             in use"
+    )]
+    Socket {
+        /// The address of the socket.
+        address: std::net::SocketAddr,
+        /// The cause.
+        source: std::io::Error,
+    },
+    /// A certificate or a key is unusable.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The TLS configuration cannot be used with QUIC.
+    #[error("TLS cannot be used for QUIC: {reason}")]
+    Tls {
+        /// The cause.
+        reason: String,
+    },
+}
+
+/// The close code for a connection that is no longer needed.
+const CLOSE_DONE: VarInt = VarInt::from_u32(0);
+/// The close code for a connection whose peer's port is unreachable. Only the local side sees it.
+const CLOSE_UNREACHABLE: VarInt = VarInt::from_u32(1);
+/// The close code for a peer whose certificate has no valid identity or is not recorded in the cluster.
+const CLOSE_NOBODY: VarInt = VarInt::from_u32(2);
+/// The close code for a peer whose certificate was revoked.
+const CLOSE_REVOKED: VarInt = VarInt::from_u32(3);
+/// The close code for a connection that exceeds a connection limit.
+const CLOSE_TOO_MANY: VarInt = VarInt::from_u32(4);
+/// The stream error code for a request that the server did not process because it is shutting down.
+const STREAM_NOT_ACCEPTED: VarInt = VarInt::from_u32(16);
+/// The stream error code for an invalid frame, or for a response that would arrive too late.
+const STREAM_GIVEN_UP: VarInt = VarInt::from_u32(17);
+
+/// Returns the wire version that the handshake negotiated. The handshake fails if there is no common version.
+fn negotiated(connection: &Connection) -> WireVersion {
+    let handshake = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
+    let name = handshake.and_then(|data| data.protocol);
+    name.and_then(|name| WireVersion::from_alpn(&name)).unwrap_or_default()
+}

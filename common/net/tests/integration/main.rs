@@ -1,0 +1,10 @@
+//! The transports and certificates, tested through their public interfaces.
+
+mod access_list;
+mod authorities;
+mod quic_failure;
+mod quic_identity;
+mod quic_transport;
+mod quic_versions;
+mod support;
+mod telemetry;

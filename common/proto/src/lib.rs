@@ -1,0 +1,22 @@
+//! The types that all Cairn programs must agree on: IDs, block hashes, messages, their encoding, limits, and the rules
+//! that both the client and the servers apply. This crate does not use the network or the disk.
+
+pub mod block;
+pub mod block_tree;
+pub mod clock;
+pub mod codec;
+pub mod extent;
+pub mod grant_rules;
+pub mod ids;
+pub mod limits;
+pub mod lock_spans;
+pub mod mode;
+pub mod name;
+pub mod name_rules;
+pub mod partition_table;
+pub mod pools;
+pub mod posix_acl;
+pub mod printable;
+pub mod protocol;
+pub mod rooted_ids;
+pub mod tunables;

@@ -1,0 +1,117 @@
+//! The wire format of the access list: the cluster's records of keys, revocations and grants, which metadata servers
+//! distribute to all other programs. It was added in `cairn/3`. [`cairn_net::identity::AccessList`] contains the rules that
+//! apply these records.
+
+use serde::{Deserialize, Serialize};
+
+use super::Role;
+use super::access::Grant;
+use crate::clock::Timestamp;
+use crate::ids::KeyId;
+use crate::protocol::revocation::Revocation;
+
+/// A key, with the role and the name that its certificate gives it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct NamedKey {
+    /// The role.
+    pub role: Role,
+    /// The name.
+    pub name: String,
+    /// The hash of the public key.
+    pub key: KeyId,
+}
+
+/// What the cluster has recorded about a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRecord {
+    /// The key.
+    pub key: NamedKey,
+    /// A revoked key is never admitted again.
+    pub is_revoked: bool,
+    /// When the key was recorded.
+    pub since: Timestamp,
+}
+
+/// Whether a certificate signed by the joining CA needs a [`KeyRecord`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecordPolicy {
+    /// The list has only revocations, because the cluster or its leader is too old to provide more.
+    #[default]
+    RevocationsOnly,
+    /// The cluster is below feature level 6 and cannot record keys.
+    NotRecorded,
+    /// Machines may have joined before feature level 6. The first key that appears under a name is recorded.
+    FirstUse,
+    /// A key without a record is refused.
+    Required,
+}
+
+/// One item of the list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessEntry {
+    /// A name was revoked.
+    Revocation(Revocation),
+    /// A key is admitted or revoked.
+    Key(KeyRecord),
+    /// The grant of the clients with this name. None means that they may not access anything.
+    Grant(String, Option<Grant>),
+    /// A chunk server with this name is registered and has not been removed.
+    ChunkServer(String),
+}
+
+impl AccessEntry {
+    /// Returns the role and the name that the entry is about.
+    pub fn holder(&self) -> (Role, &str) {
+        match self {
+            Self::Revocation(revocation) => (revocation.role, &revocation.name),
+            Self::Key(record) => (record.key.role, &record.key.name),
+            Self::Grant(name, _) => (Role::Mount, name),
+            Self::ChunkServer(name) => (Role::Chunk, name),
+        }
+    }
+}
+
+/// Identifies the content of a list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessVersion {
+    /// A counter that increases with each restore or recovery of the metadata servers. A Raft group with a lower
+    /// lineage has been superseded.
+    pub lineage: u64,
+    /// From feature level 6 on, this counter increases with each change to a key, a revocation or a grant.
+    pub changes: u64,
+    /// A hash of the policy and the entries.
+    pub digest: u64,
+}
+
+/// A page of the access list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessPage {
+    /// The version of the whole list. A reader starts again when it differs between two pages.
+    pub version: AccessVersion,
+    /// The server has confirmed that it is the leader, so the list is current.
+    pub is_current: bool,
+    /// The policy for keys without a record.
+    pub policy: RecordPolicy,
+    /// The entries of this page.
+    pub entries: Vec<AccessEntry>,
+    /// Further pages follow.
+    pub more: bool,
+}
+
+/// A page of the access list for an administrator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identities {
+    /// The entries.
+    pub page: AccessPage,
+    /// Names that are in use but may be missing from the list. Only the first page has them.
+    pub other_names: Vec<(Role, String)>,
+}
+
+/// What the status report says about the list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessStatus {
+    /// The policy for keys without a record.
+    pub policy: RecordPolicy,
+    /// The servers of the cluster whose certificates were revoked and have not been replaced.
+    pub revoked_servers: Vec<(Role, String)>,
+}

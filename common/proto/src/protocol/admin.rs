@@ -1,0 +1,622 @@
+//! The `Admin` service, which `cairnctl` uses. Any metadata server accepts these requests. If a request needs the
+//! leader, other servers redirect the caller with `NotLeader`.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::folder_replicas::ReplicasReport;
+use crate::block::BlockId;
+use crate::clock::Timestamp;
+use crate::ids::{
+    BackupId, ChunkNodeId, ClusterId, DiskId, Incarnation, InodeId, MetadataNodeId, SessionId, TableEpoch, TokenId,
+};
+use crate::name::Name;
+use crate::protocol::access::{GrantStatus, SessionOrigin};
+use crate::protocol::access_list::{AccessStatus, Identities, NamedKey};
+use crate::protocol::availability::Availability;
+use crate::protocol::backups::{BackupHead, BackupPage, BackupStatus};
+use crate::protocol::block_report::{CheckedPage, SpaceReport};
+use crate::protocol::certificates::CertificateStatus;
+use crate::protocol::chunk_control::DiskReport;
+use crate::protocol::join_token::JoinToken;
+use crate::protocol::joining::TokenStatus;
+use crate::protocol::locks::{HeldLock, LockRequest};
+use crate::protocol::programs::{DataRoom, Member, Program};
+use crate::protocol::redundancy::Redundancy;
+use crate::protocol::repair::RepairOutlook;
+use crate::protocol::revocation::Revocation;
+use crate::protocol::slow_disks::SlowDisk;
+use crate::protocol::weights::{Weighed, WeightStatus};
+use crate::protocol::write_reserve::ReserveStatus;
+use crate::protocol::{Role, Versioned, WireVersion};
+
+/// A request from an administrator. The response is an [`AdminReply`] or a `ServiceError`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdminRequest {
+    /// Returns the state of the whole cluster (leader only). Response: `Status`.
+    Status,
+    /// Returns the state of the receiving server, which need not be the leader. Response: `Local`.
+    Local,
+    /// Replaces a lost metadata server with a formatted, empty one (leader only). The new server becomes a learner,
+    /// receives a snapshot, and then takes over the lost server's vote. Response: `Done`.
+    ReplaceMetadata {
+        /// The lost member.
+        lost: MetadataNodeId,
+        /// The new member. Its ID must never have been used.
+        new: MetadataMember,
+    },
+    /// Allocates an unused node ID for a new metadata server (leader only). Response: `NodeId`.
+    AllocateMetadataNode,
+    /// Returns the leases that the leader has recorded (leader only). Response: `Leases`.
+    Leases(LeasesOf),
+    /// Forcibly ends a session (leader only). The leader stops renewing the session's leases and waits until they
+    /// expire, which takes at most the duration of an exclusive lease. It then releases the session's open files and
+    /// exclusive leases. Response: `Done`, or `Invalid` if there is no such session.
+    EvictSession {
+        /// The session.
+        session: SessionId,
+    },
+    /// Lists file locks (leader only). Response: `Locks`, or `Invalid` if the path does not exist.
+    Locks {
+        /// The slash-separated path of one file, from the root of the file system. None selects all files.
+        path: Option<Vec<u8>>,
+    },
+    // The following variants were added in cairn/2.
+    /// Returns the capabilities of the receiving server, which need not be the leader. Response: `Abilities`.
+    Abilities,
+    /// Returns the cluster's feature level, and optionally raises it (leader only). Response: `FeatureLevel`.
+    FeatureLevel {
+        /// Raises the level to the newest one that all metadata servers support. If members do not respond, the request
+        /// fails with `Unavailable`, which lists them.
+        raise: bool,
+    },
+    /// Returns how many replicas blocks have (leader only). Response: `Redundancy`.
+    Redundancy,
+    /// Returns the expiry times of certificates (leader only). Response: `Certificates`.
+    Certificates,
+    /// Returns the space that blocks occupy (leader only). Response: `Space`.
+    Space,
+    /// Compares a range of a disk's blocks with the blocks that files reference (leader only). Response: `Checked`.
+    Check {
+        /// The disk.
+        disk: DiskId,
+        /// The comparison starts after this block.
+        after: Option<BlockId>,
+        /// Adds the missing and damaged replicas to the repair queue.
+        repair: bool,
+    },
+    /// Finds the paths of files, from the root of the file system (leader only). Each request searches only a part of
+    /// all directory entries. Response: `Paths`.
+    Paths {
+        /// The files, at most `MAX_FINDINGS`.
+        inodes: Vec<InodeId>,
+        /// The position at which the previous response ended.
+        after: Option<NamePosition>,
+    },
+    /// Lists the disks that are much slower than the others (leader only). Response: `SlowDisks`.
+    SlowDisks,
+    /// Lists the certificate and the address of each session (leader only). Response: `Sessions`.
+    Sessions,
+    /// Revokes certificates, which also affects existing connections (leader only). Response: `Done`.
+    Revoke(Revocation),
+    /// Lists the revoked certificates (leader only). Response: `Revocations`.
+    Revocations,
+    /// Sets the grant of a client's certificate and ends that certificate's sessions (leader only). Response: `Done`.
+    Grant {
+        /// The name in the certificate.
+        certificate: String,
+        /// The slash-separated path of a directory, from the root of the file system. None denies all access.
+        folder: Option<Vec<u8>>,
+        /// The client cannot change anything.
+        read_only: bool,
+        /// The first and the last user ID that the client may act as.
+        users: (u32, u32),
+    },
+    /// Lists the grants of certificates (leader only). Response: `Grants`.
+    Grants,
+    /// Returns whether files can be written and read (leader only). Response: `Availability`.
+    Availability {
+        /// The chunk servers that the leader should assume to be down.
+        without: Vec<ChunkNodeId>,
+    },
+    /// Returns the program version and the disk space of the receiving server, which need not be the leader. Response:
+    /// `Described`.
+    Describe,
+    /// Returns the information of `Describe` for all servers and clients (leader only). Response: `Members`.
+    Members,
+    /// Sets how much of the capacity of chunk servers or disks is used for placement (leader only). Response: `Done`,
+    /// or `Invalid` with the reason why they cannot be drained.
+    SetWeight {
+        /// The servers or disks.
+        of: Vec<Weighed>,
+        /// The weight in percent. 0 moves their data to other disks.
+        percent: u32,
+    },
+    /// Lists the chunk servers and disks whose weight is reduced (leader only). Response: `Weights`.
+    Weights,
+    /// Permanently removes a drained chunk server from the cluster (leader only). Response: `Done`, or `Invalid` with
+    /// the reason why the server is still needed.
+    RemoveChunkServer {
+        /// Its name.
+        name: String,
+    },
+    /// Adds a formatted, empty metadata server to the Raft group (leader only). The server becomes a learner, catches
+    /// up, and then becomes a voter. Response: `Done`, or `Unavailable` if the server has not caught up in time, in
+    /// which case the caller should retry.
+    AddMetadata {
+        /// The new member. Its ID must never have been used.
+        new: MetadataMember,
+    },
+    /// Permanently removes a metadata server from the Raft group (leader only). If that server is the leader, it first
+    /// transfers the leadership and returns `NotLeader`. Response: `Done`, or `Invalid` if the remaining servers could
+    /// not continue without it.
+    RemoveMetadata {
+        /// The server's node ID.
+        node: MetadataNodeId,
+    },
+    /// Transfers the leadership (leader only). Response: `Done`.
+    LeadMetadata {
+        /// The member that becomes the leader.
+        node: MetadataNodeId,
+    },
+    /// Creates a token with which machines can join the cluster (leader only). Response: `Token`.
+    CreateToken {
+        /// The roles for which a joining machine gets certificates.
+        roles: Vec<Role>,
+        /// How many machines may join with it.
+        uses: u32,
+        /// How long the token is valid, in seconds.
+        valid_s: u32,
+        /// The path of the directory that joining clients can access, as in `Grant`.
+        folder: Vec<u8>,
+        /// As in `Grant`.
+        read_only: bool,
+        /// As in `Grant`.
+        users: (u32, u32),
+    },
+    /// Lists the tokens that can still be used (leader only). Response: `Tokens`.
+    Tokens,
+    /// Removes a token, so that no more machines can join with it (leader only). Response: `Done`.
+    RemoveToken {
+        /// The token.
+        token: TokenId,
+    },
+    /// Starts a backup of the metadata (leader only). Response: `BackupBegun`.
+    BeginBackup {
+        /// How long the cluster retains the blocks that the backup references, in seconds.
+        keep_s: u64,
+    },
+    /// Reads a page of a backup that this leader has started. Response: `BackupPage`.
+    ReadBackup {
+        /// The ID of the backup.
+        backup: BackupId,
+        /// The position at which the page begins. It is empty for the first page.
+        from: Bytes,
+    },
+    /// Records that the backup file is complete (leader only). Response: `Done`.
+    EndBackup {
+        /// The ID of the backup.
+        backup: BackupId,
+    },
+    /// Lists the backups whose blocks the cluster retains (leader only). Response: `Backups`.
+    Backups,
+    /// Stops retaining blocks for a backup (leader only). Response: `Done`.
+    ForgetBackup {
+        /// The ID of the backup.
+        backup: BackupId,
+    },
+    /// Sets the replication factor of the files in a directory's subtree (leader only). Existing data is converted in
+    /// the background. Response: `Done`.
+    SetReplicas {
+        /// The path of the directory.
+        folder: Vec<u8>,
+        /// The replication factor. None inherits it from the parent directory.
+        replicas: Option<u8>,
+    },
+    /// Lists the directories that have their own replication factor (leader only). Response: `Replicas`.
+    Replicas,
+    // The following variants were added in cairn/3.
+    /// Fetches a page of the access list (leader only). Response: `Identities`.
+    Identities {
+        /// The index of the first entry.
+        from: u64,
+    },
+    /// Records a key, so that its certificate is admitted (leader only). Response: `Done`.
+    AdmitKey {
+        /// The key.
+        key: NamedKey,
+        /// The key's certificate was signed by the joining CA.
+        has_joined: bool,
+    },
+    /// Stops admitting certificates signed by the joining CA on first use (leader only). Response: `Done`.
+    RequireKeyRecords,
+    /// Returns the revoked servers and the policy of the access list (leader only). Response: `AccessStatus`.
+    AccessStatus,
+    /// Returns what the repair of missing replicas is waiting for (leader only). Response: `RepairOutlook`.
+    RepairOutlook,
+    /// Stops waiting for chunk servers that are down, so that other servers take over their partitions (leader only).
+    /// Response: `RepairStarted`, or `Invalid` if a listed server is unknown or up, or if too few other servers are up.
+    StartRepair {
+        /// The names of the servers. An empty list means all servers that are down.
+        servers: Vec<String>,
+    },
+}
+
+impl Versioned for AdminRequest {
+    fn wire_version(&self) -> WireVersion {
+        match self {
+            Self::Abilities
+            | Self::FeatureLevel { .. }
+            | Self::Redundancy
+            | Self::Certificates
+            | Self::Space
+            | Self::Check { .. }
+            | Self::Paths { .. }
+            | Self::SlowDisks
+            | Self::Sessions
+            | Self::Revoke(_)
+            | Self::Revocations
+            | Self::Grant { .. }
+            | Self::Grants
+            | Self::Availability { .. }
+            | Self::Describe
+            | Self::Members
+            | Self::SetWeight { .. }
+            | Self::Weights
+            | Self::RemoveChunkServer { .. }
+            | Self::AddMetadata { .. }
+            | Self::RemoveMetadata { .. }
+            | Self::LeadMetadata { .. }
+            | Self::CreateToken { .. }
+            | Self::Tokens
+            | Self::RemoveToken { .. }
+            | Self::BeginBackup { .. }
+            | Self::ReadBackup { .. }
+            | Self::EndBackup { .. }
+            | Self::Backups
+            | Self::SetReplicas { .. }
+            | Self::Replicas
+            | Self::ForgetBackup { .. } => WireVersion::V2,
+            Self::Identities { .. }
+            | Self::AdmitKey { .. }
+            | Self::RequireKeyRecords
+            | Self::RepairOutlook
+            | Self::StartRepair { .. }
+            | Self::AccessStatus => WireVersion::V3,
+            _ => WireVersion::V1,
+        }
+    }
+}
+
+/// A position in the sequence of all directory entries of the file system.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamePosition {
+    /// The directory that contains the entry.
+    pub parent: InodeId,
+    /// The name.
+    pub name: Name,
+}
+
+/// The capabilities of a metadata server's program.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Abilities {
+    /// The responding server.
+    pub node: MetadataNodeId,
+    /// The newest feature level that the server supports.
+    pub feature_level: u32,
+    /// The version of the program, for display.
+    pub program: String,
+}
+
+/// The feature level of a cluster, and the members that prevent raising it to the newest level.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeatureLevelStatus {
+    /// The current level.
+    pub level: u32,
+    /// The newest level that the leader supports.
+    pub newest: u32,
+    /// The members that do not support the leader's newest level, each with its name and the newest level that it
+    /// supports. The level is None if the member does not respond.
+    pub older: Vec<(String, Option<u32>)>,
+}
+
+/// A report of file locks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockReport {
+    /// Up to `MAX_LOCKS_PER_REPORT` held locks, ordered by file.
+    pub held: Vec<(InodeId, HeldLock)>,
+    /// Up to `MAX_LOCKS_PER_REPORT` locks that clients are waiting for, in order of arrival.
+    pub waiting: Vec<(SessionId, LockRequest)>,
+    /// The host and mount point of each session that appears in the report.
+    pub clients: Vec<(SessionId, String)>,
+    /// The report is truncated.
+    pub more: bool,
+}
+
+/// Selects the leases to report.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeasesOf {
+    /// A summary of all sessions.
+    Cluster,
+    /// The leases on one slash-separated path, from the root of the file system. The request fails with `Invalid` if
+    /// the path does not exist.
+    Path(Vec<u8>),
+    /// The leases of one session. The request fails with `Invalid` if there is no such session.
+    Session(SessionId),
+}
+
+/// A report of the leases that the leader has recorded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseReport {
+    /// The total number of shared leases of all sessions.
+    pub leases: u64,
+    /// The number of inodes that are pinned by mutations in progress.
+    pub pinned: u64,
+    /// The number of recalls that clients have not acknowledged.
+    pub recalls: u64,
+    /// The selected sessions.
+    pub sessions: Vec<SessionLeaseStatus>,
+    /// The leases on the inode, if the request selected a path.
+    pub inode: Option<InodeLeaseStatus>,
+    /// The leases of the session, if the request selected one. At most `MAX_LEASES_PER_MESSAGE` of each kind are
+    /// listed.
+    pub held: Vec<HeldLease>,
+}
+
+/// A session and its leases.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionLeaseStatus {
+    /// The session ID.
+    pub session: SessionId,
+    /// Host and mount point.
+    pub client: String,
+    /// The milliseconds since the session's last message, or None if the current leader has received none.
+    pub silent_ms: Option<u64>,
+    /// The number of files that the session has open.
+    pub open_files: u64,
+    /// The client has adopted the current leader's lease generation.
+    pub checked_in: bool,
+    /// The remaining validity of the session's shared leases by the leader's clock, in milliseconds. 0 means that they
+    /// have expired.
+    pub valid_ms: u64,
+    /// The number of inodes on which the session has a shared lease.
+    pub shared: u64,
+    /// The number of inodes on which the session has an exclusive lease.
+    pub exclusive: u64,
+    /// The number of recalls that the client has not acknowledged.
+    pub recalls: u64,
+}
+
+/// The leases on one inode.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InodeLeaseStatus {
+    /// The inode.
+    pub inode: InodeId,
+    /// Sessions with a shared lease.
+    pub shared: Vec<SessionId>,
+    /// The session with the exclusive lease.
+    pub exclusive: Option<SessionId>,
+    /// A mutation in progress prevents new leases.
+    pub pinned: bool,
+    /// Clients are contending for the inode, so the leader temporarily grants no leases on it.
+    pub contended: bool,
+}
+
+/// A lease of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldLease {
+    /// The inode.
+    pub inode: InodeId,
+    /// True for an exclusive lease, false for a shared lease.
+    pub exclusive: bool,
+}
+
+/// A metadata server as it is recorded in the Raft group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MetadataMember {
+    /// The node ID, which is never reused.
+    pub node: MetadataNodeId,
+    /// The incarnation of the server's data directory.
+    pub incarnation: Incarnation,
+    /// Its name.
+    pub name: String,
+    /// The address that the server listens on.
+    pub address: SocketAddr,
+}
+
+/// The health of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeState {
+    /// The server is responding.
+    Up,
+    /// The server is unresponsive.
+    Down,
+    /// The server is responding, but has a failed disk or damaged blocks.
+    Degraded,
+    /// A metadata server that is catching up.
+    Learner,
+}
+
+impl NodeState {
+    /// Returns the name of the state for text and JSON output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::Down => "down",
+            Self::Degraded => "degraded",
+            Self::Learner => "learner",
+        }
+    }
+}
+
+/// The status of a metadata server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MetadataStatus {
+    /// The server.
+    pub member: MetadataMember,
+    /// Its state.
+    pub state: NodeState,
+    /// The number of log entries by which the server lags behind the leader, or None if unknown.
+    pub lag_entries: Option<u64>,
+    /// How far its wall clock is ahead of the leader's, in milliseconds; None if unknown.
+    pub clock_skew_ms: Option<i64>,
+}
+
+/// The status of a chunk server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChunkStatus {
+    /// Its node ID.
+    pub node: ChunkNodeId,
+    /// Its name.
+    pub name: String,
+    /// The address that it listens on.
+    pub address: SocketAddr,
+    /// Its failure domain.
+    pub failure_domain: String,
+    /// Its state.
+    pub state: NodeState,
+    /// The milliseconds since its last heartbeat, or None if the current leader has received none.
+    pub silent_ms: Option<u64>,
+    /// Its disks as last reported.
+    pub disks: Vec<DiskReport>,
+}
+
+/// The status of a session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionStatus {
+    /// The session ID.
+    pub session: SessionId,
+    /// Host and mount point.
+    pub client: String,
+    /// The milliseconds since the session's last message, or None if the current leader has received none.
+    pub silent_ms: Option<u64>,
+    /// The number of files that the session has open.
+    pub open_files: u64,
+}
+
+/// The state of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The leader, which is the responding server.
+    pub leader: MetadataNodeId,
+    /// The leader's Raft term.
+    pub term: u64,
+    /// The index of the last applied log entry.
+    pub applied_index: u64,
+    /// The metadata servers.
+    pub metadata: Vec<MetadataStatus>,
+    /// The chunk servers.
+    pub chunk: Vec<ChunkStatus>,
+    /// The epoch of the partition table.
+    pub table: TableEpoch,
+    /// The replication factor of the default pool.
+    pub replicas: u8,
+    /// The number of partitions that are moving to other owners.
+    pub moving_partitions: u64,
+    /// The number of blocks that have missing or damaged replicas and await repair.
+    pub under_replicated_blocks: u64,
+    /// The sessions.
+    pub sessions: Vec<SessionStatus>,
+    /// The write reserve.
+    pub write_reserve: ReserveStatus,
+    /// The current feature level.
+    pub feature_level: u32,
+}
+
+/// The state of one metadata server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalStatus {
+    /// The responding server.
+    pub member: MetadataMember,
+    /// The leader, if this server knows it.
+    pub leader: Option<MetadataNodeId>,
+    /// The server's Raft term.
+    pub term: u64,
+    /// The index of the last applied log entry.
+    pub applied_index: u64,
+    /// Its wall clock, in nanoseconds since 1970.
+    pub wall_nanos: i64,
+}
+
+/// The response to an [`AdminRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdminReply {
+    /// The state of the cluster.
+    Status(Box<ClusterStatus>),
+    /// The state of one server.
+    Local(LocalStatus),
+    /// A new node ID.
+    NodeId(MetadataNodeId),
+    /// The request succeeded and has no result.
+    Done,
+    /// A report of leases.
+    Leases(Box<LeaseReport>),
+    /// A report of file locks.
+    Locks(Box<LockReport>),
+    // The following variants were added in cairn/2.
+    /// The capabilities of the server.
+    Abilities(Abilities),
+    /// The current feature level.
+    FeatureLevel(FeatureLevelStatus),
+    /// The replica counts of blocks.
+    Redundancy(Box<Redundancy>),
+    /// The certificates of the servers, and the certificates of clients and administrators that expire soon.
+    Certificates(Vec<CertificateStatus>),
+    /// The space that blocks occupy.
+    Space(SpaceReport),
+    /// The result of checking a range of a disk's blocks.
+    Checked(Box<CheckedPage>),
+    /// Paths of files.
+    Paths {
+        /// The slash-separated paths that were found. A file may have several.
+        paths: Vec<(InodeId, Vec<u8>)>,
+        /// The position at which the next request should continue, or None if the search is complete.
+        next: Option<NamePosition>,
+    },
+    /// The slow disks, slowest first.
+    SlowDisks(Vec<SlowDisk>),
+    /// The sessions, ordered by ID.
+    Sessions(Vec<SessionOrigin>),
+    /// The revocations, each with the time at which it was made.
+    Revocations(Vec<(Revocation, Timestamp)>),
+    /// The grants, ordered by certificate name.
+    Grants(Vec<GrantStatus>),
+    /// The availability of the partitions.
+    Availability(Availability),
+    /// The description of the responding server.
+    Described {
+        /// Its program.
+        program: Program,
+        /// The space available to its data directory, or None if the server cannot determine it.
+        room: Option<DataRoom>,
+    },
+    /// All servers and clients.
+    Members(Vec<Member>),
+    /// The reduced weights of chunk servers and disks.
+    Weights(Vec<WeightStatus>),
+    /// The new token.
+    Token(Box<JoinToken>),
+    /// All tokens that can still be used.
+    Tokens(Vec<TokenStatus>),
+    /// The header of the new backup.
+    BackupBegun(Box<BackupHead>),
+    /// A page of a backup.
+    BackupPage(Box<BackupPage>),
+    /// The backups, oldest first, and the number of blocks that are retained only for them.
+    Backups(Vec<BackupStatus>, u64),
+    /// The directories that have their own replication factor.
+    Replicas(ReplicasReport),
+    // The following variants were added in cairn/3.
+    /// A page of the access list.
+    Identities(Identities),
+    /// The policy of the access list, and the revoked servers.
+    AccessStatus(AccessStatus),
+    /// What the repair of missing replicas is waiting for.
+    RepairOutlook(RepairOutlook),
+    /// The names of the chunk servers whose partitions are now being reassigned.
+    RepairStarted(Vec<String>),
+}

@@ -1,0 +1,120 @@
+//! The `Joining` service, which provides certificates and the access list to programs of every role. A machine that has
+//! a join token uses it to request its first certificates. The leader responds, and other servers redirect the caller
+//! with `NotLeader`. The service was added in `cairn/2`.
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::clock::Timestamp;
+use crate::ids::{MetadataNodeId, TokenId};
+use crate::protocol::access::Grant;
+use crate::protocol::access_list::{AccessPage, AccessVersion};
+use crate::protocol::join_token::TokenSecret;
+use crate::protocol::{Role, Versioned, WireVersion};
+
+/// A request to the `Joining` service. The response is a [`JoiningReply`] or a `ServiceError`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JoiningRequest {
+    /// Asks which programs a token is valid for. Response: `Terms`.
+    Look {
+        /// The token's secret.
+        secret: TokenSecret,
+    },
+    /// Requests a certificate for each program that the token is valid for. This consumes one use of the token.
+    /// Response: `Joined`.
+    Join {
+        /// The token's secret.
+        secret: TokenSecret,
+        /// The role of each program, its name in the cluster, and its public key.
+        programs: Vec<(Role, String, Vec<u8>)>,
+    },
+    /// Renews the certificate of this connection. Response: `Renewed`.
+    Renew {
+        /// The public key of that certificate.
+        public_key: Vec<u8>,
+    },
+    // The following variants were added in cairn/3.
+    /// Fetches a page of the access list if the list differs from the caller's. A server that is not the leader returns
+    /// a page only if its list is newer. Response: `AccessList`.
+    AccessList {
+        /// The version that the caller has.
+        known: AccessVersion,
+        /// The index of the first entry.
+        from: u64,
+        /// How long the leader waits for the list to change, in milliseconds.
+        wait_ms: u32,
+    },
+}
+
+impl Versioned for JoiningRequest {
+    fn wire_version(&self) -> WireVersion {
+        match self {
+            Self::Look { .. } | Self::Join { .. } | Self::Renew { .. } => WireVersion::V2,
+            Self::AccessList { .. } => WireVersion::V3,
+        }
+    }
+}
+
+/// The response to a [`JoiningRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JoiningReply {
+    /// The terms of the token.
+    Terms(TokenTerms),
+    /// The machine has joined the cluster.
+    Joined(Box<Joined>),
+    /// The renewed certificate.
+    Renewed {
+        /// The certificate in PEM format.
+        certificate: String,
+    },
+    // The following variants were added in cairn/3.
+    /// A page of the access list. None means that the caller's list is current.
+    AccessList(Option<AccessPage>),
+}
+
+/// The certificates and addresses that a machine needs to take part in the cluster.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Joined {
+    /// The certificates of the CAs that the cluster's members trust, in PEM format.
+    pub authorities: String,
+    /// One certificate per program, in PEM format and in the order of the request.
+    pub certificates: Vec<String>,
+    /// Addresses of all metadata servers.
+    pub metadata: Vec<SocketAddr>,
+    /// Present for a metadata server only: its node ID, which has never been used before, and the certificate and
+    /// private key of the joining CA. Metadata servers use that CA to sign the certificates of joining machines.
+    pub metadata_server: Option<(MetadataNodeId, String, String)>,
+}
+
+impl fmt::Debug for Joined {
+    /// Omits the private key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Joined").field("metadata", &self.metadata).finish_non_exhaustive()
+    }
+}
+
+/// The terms under which machines can join with a token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenTerms {
+    /// The roles that the token is valid for, without duplicates.
+    pub roles: Vec<Role>,
+    /// The number of machines that may still join with the token.
+    pub uses: u32,
+    /// The token's expiry time, according to the cluster's clock.
+    pub until: Timestamp,
+    /// The grant of a client that joins with the token.
+    pub grant: Grant,
+}
+
+/// A token that can still be used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenStatus {
+    /// The token.
+    pub token: TokenId,
+    /// The terms of the token.
+    pub terms: TokenTerms,
+    /// The slash-separated path of the granted directory, or None if the directory no longer exists.
+    pub path: Option<Vec<u8>>,
+}

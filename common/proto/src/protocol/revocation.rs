@@ -1,0 +1,27 @@
+//! Revokes certificates by name. Keys that the cluster has recorded are revoked individually, and a revocation by name
+//! covers the certificates that the cluster has never seen.
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::Role;
+
+/// How long before its issue a certificate becomes valid, in seconds. This allows for clock skew.
+pub const BACKDATING_S: i64 = 24 * 60 * 60;
+
+/// Revokes all certificates of a role and a name that were issued up to a point in time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Revocation {
+    /// The role in the certificates.
+    pub role: Role,
+    /// The name in the certificates.
+    pub name: String,
+    /// Certificates whose validity starts at or before this time are revoked. The unit is seconds since 1970.
+    pub valid_from_s: i64,
+}
+
+impl Revocation {
+    /// Creates a revocation that covers all certificates issued up to `now_s`.
+    pub fn now(role: Role, name: String, now_s: i64) -> Self {
+        Self { role, name, valid_from_s: now_s - BACKDATING_S }
+    }
+}

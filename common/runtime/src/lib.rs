@@ -1,0 +1,17 @@
+//! What every Cairn process needs from its machine: configuration files, logs, metrics, durable files and
+//! notifications to the service manager.
+
+pub mod address;
+pub mod backing_device;
+pub mod blocking;
+pub mod config;
+pub mod durable_file;
+pub mod listen_address;
+pub mod locked_storage;
+pub mod page_cache;
+pub mod persistent;
+pub mod program_version;
+pub mod service_notify;
+pub mod telemetry;
+mod unwritten_ranges;
+pub mod workers;

@@ -218,11 +218,11 @@ impl DiskSlot {
         self.returns.store(returns, Ordering::Relaxed);
     }
 
-    /// Returns whether the disk is only briefly unavailable, because it has been opening for less than `patience` or is
+    /// Returns whether the disk is only briefly unavailable, because it has been opening for less than `timeout` or is
     /// about to be reopened.
-    pub fn is_back_soon(&self, patience: Duration) -> bool {
+    pub fn is_back_soon(&self, timeout: Duration) -> bool {
         match &*self.state.read() {
-            SlotState::Opening(since) => since.elapsed() < patience,
+            SlotState::Opening(since) => since.elapsed() < timeout,
             SlotState::Open { store, .. } => store.failure().is_some() && self.returns.load(Ordering::Relaxed),
             SlotState::Failed { .. } => false,
         }
@@ -267,9 +267,9 @@ impl DiskSlot {
 
 /// Waits until all other references to a store are dropped, and then closes it so that its index can be reopened.
 fn until_unused(mut store: Arc<DiskStore>) {
-    const LOOK_AGAIN: Duration = Duration::from_millis(10);
+    const POLL_INTERVAL: Duration = Duration::from_millis(10);
     while let Err(shared) = Arc::try_unwrap(store).map(drop) {
         store = shared;
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -17,11 +17,11 @@ use crate::identity::KnownDisk;
 /// within this time.
 const GRACE: Duration = Duration::from_secs(10);
 /// The interval at which the server checks whether enough disks are open.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which progress is reported to the service manager.
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the service manager waits for further progress after each report.
-const PATIENCE: Duration = Duration::from_secs(300);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A set of disks, some of which may still be opening.
 pub struct Opening {
@@ -45,7 +45,7 @@ impl Opening {
     /// recovery progress is kept for the next start.
     pub async fn serving(&mut self, stop: impl Future<Output = ()>) -> Result<Option<Arc<DiskSet>>, JoinError> {
         let (begun, mut notice) = (Instant::now(), Notice::default());
-        let (mut look, mut notify) = (tokio::time::interval(LOOK_INTERVAL), tokio::time::interval(NOTIFY_INTERVAL));
+        let (mut look, mut notify) = (tokio::time::interval(POLL_INTERVAL), tokio::time::interval(NOTIFY_INTERVAL));
         let (disks, progress) = (self.disks.clone(), self.progress.clone());
         tokio::pin!(stop);
         loop {
@@ -53,7 +53,7 @@ impl Opening {
                 ended = self.ended() => {
                     ended?;
                     if notice.reported_bytes > 0 {
-                        service_notify::starting("Disks are open", PATIENCE);
+                        service_notify::starting("Disks are open", PROGRESS_TIMEOUT);
                     }
                     return Ok((!progress.is_stopped()).then_some(disks));
                 }
@@ -68,7 +68,7 @@ impl Opening {
                 }
                 _ = notify.tick() => {
                     if let Some(status) = notice.next(&progress) {
-                        service_notify::starting(&status, PATIENCE);
+                        service_notify::starting(&status, PROGRESS_TIMEOUT);
                     }
                 }
             }

@@ -14,21 +14,21 @@ use crate::disk_set::DiskSet;
 /// The interval at which the disks are checked.
 const TICK: Duration = Duration::from_millis(250);
 /// The delays before successive attempts to reopen a disk. The last delay is used for all further attempts.
-const PAUSES: [Duration; 4] =
+const RETRY_DELAYS: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(10), Duration::from_secs(60), Duration::from_secs(600)];
 /// A disk that has worked for this long counts as healthy again, and its delay is reset.
 const WELL_AFTER: Duration = Duration::from_secs(600);
 
 /// The history of attempts to reopen one disk.
 #[derive(Debug, Default)]
-struct Tries {
+struct Attempts {
     count: usize,
     /// The time at which the current failure was detected.
     failed_at: Option<Instant>,
     opened_at: Option<Instant>,
 }
 
-impl Tries {
+impl Attempts {
     /// Returns whether the disk should be reopened now.
     fn is_due(&mut self, has_failed: bool, now: Instant) -> bool {
         if !has_failed {
@@ -38,7 +38,7 @@ impl Tries {
             return false;
         }
         let failed_at = *self.failed_at.get_or_insert(now);
-        if now < failed_at + PAUSES[self.count.min(PAUSES.len() - 1)] {
+        if now < failed_at + RETRY_DELAYS[self.count.min(RETRY_DELAYS.len() - 1)] {
             return false;
         }
         *self = Self { count: self.count + 1, failed_at: None, opened_at: Some(now) };
@@ -48,7 +48,7 @@ impl Tries {
 
 /// Reopens failed disks until the future is dropped.
 pub async fn run(disks: Arc<DiskSet>, options: StoreOptions) {
-    let mut tries: Vec<Tries> = disks.slots().iter().map(|_| Tries::default()).collect();
+    let mut tries: Vec<Attempts> = disks.slots().iter().map(|_| Attempts::default()).collect();
     loop {
         for (number, (slot, tries)) in disks.slots().iter().zip(&mut tries).enumerate() {
             if tries.is_due(slot.can_return(), Instant::now()) {
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_disk_that_goes_on_failing_rests_longer_each_time() {
-        let (mut tries, begun) = (Tries::default(), Instant::now());
+        let (mut tries, begun) = (Attempts::default(), Instant::now());
         let mut now = begun;
         let mut pauses = Vec::new();
         for _ in 0..5 {

@@ -20,6 +20,7 @@ use cairn_proto::protocol::chunk::PutOutcome;
 use cairn_runtime::telemetry::metric_names;
 
 use super::disk::{SegmentFile, SegmentId};
+use super::free_space::FreeSpace;
 use super::health_reports::BlockHealth;
 use super::index::{Change, Position};
 use super::index_entry::IndexEntry;
@@ -27,7 +28,6 @@ use super::index_error::IndexError;
 use super::prepared::PreparedBlock;
 use super::record::{HEADER_BYTES, RECORD_ALIGN, RecordHeader, record_bytes};
 use super::recovery::Recovered;
-use super::room::Room;
 use super::shared::Shared;
 use crate::block_gc::{Replica, Step};
 
@@ -35,7 +35,7 @@ use crate::block_gc::{Replica, Step};
 const RESERVE_STEP_BYTES: u64 = 32 << 20;
 /// No space is preallocated unless more than this many bytes are free. On a nearly full disk, preallocation would make
 /// the write reserve appear to be in use.
-const ROOMY_BYTES: u64 = 8 * RESERVE_STEP_BYTES;
+const MIN_FREE_TO_PREALLOCATE_BYTES: u64 = 8 * RESERVE_STEP_BYTES;
 /// The number of zero bytes that a small batch appends, which is enough for about 60 blocks of 4 KiB.
 const BLANK_BYTES: usize = 256 << 10;
 /// The maximum size of a small batch, in bytes. Writing a larger batch takes longer than the file system's metadata
@@ -105,7 +105,7 @@ struct Write<'a> {
 }
 
 /// The state of a block on this disk.
-enum Here {
+enum BlockState {
     /// The disk has an intact replica.
     Replica(Place),
     /// The disk has a damaged replica, whose generation the new replica inherits.
@@ -141,12 +141,12 @@ impl Committer {
         let mut writes: Vec<Write<'_>> = Vec::new();
         let mut first: HashMap<BlockId, usize> = HashMap::new();
         let incoming = jobs.iter().copied().flatten().map(|block| record_bytes(block.data().len() as u32)).sum();
-        let mut room = self.shared.room();
-        if self.update_space(room, incoming) {
-            room = self.shared.room();
+        let mut free_space = self.shared.free_space();
+        if self.update_space(free_space, incoming) {
+            free_space = self.shared.free_space();
         }
-        self.is_roomy = room.for_puts(false) > ROOMY_BYTES;
-        let mut place_of = |prepared| self.place(prepared, &mut writes, &mut first, &mut room);
+        self.is_roomy = free_space.for_puts(false) > MIN_FREE_TO_PREALLOCATE_BYTES;
+        let mut place_of = |prepared| self.place(prepared, &mut writes, &mut first, &mut free_space);
         let places: Vec<Vec<Place>> = jobs.iter().map(|blocks| blocks.iter().map(&mut place_of).collect()).collect();
         let mut done = 0;
         while done < writes.len() && self.shared.health.failure().is_none() {
@@ -155,7 +155,7 @@ impl Committer {
             done += run;
         }
         // The next heartbeat must show the leader how much of the write reserve is left.
-        self.update_space(room, 0);
+        self.update_space(free_space, 0);
         let has_raised = places.iter().flatten().any(|place| matches!(place, Place::Raised(_)));
         let is_raised = has_raised && self.shared.flush_index(Duration::ZERO).is_ok();
         let outcome = |place: Place| match place {
@@ -172,8 +172,8 @@ impl Committer {
 
     /// Makes the file system update its free space when the write reserve is near. Its figure may lack recent writes,
     /// so these and the `incoming` bytes count as used. Returns whether an update was requested.
-    fn update_space(&mut self, room: Room, incoming: u64) -> bool {
-        let is_due = self.uncounted_bytes > 0 && self.uncounted_bytes + incoming > room.for_puts(false);
+    fn update_space(&mut self, free_space: FreeSpace, incoming: u64) -> bool {
+        let is_due = self.uncounted_bytes > 0 && self.uncounted_bytes + incoming > free_space.for_puts(false);
         if is_due {
             let _waiting = self.shared.disk_wait.begin();
             self.shared.segments.disk().update_space();
@@ -187,7 +187,7 @@ impl Committer {
         block: &'a PreparedBlock,
         writes: &mut Vec<Write<'a>>,
         first: &mut HashMap<BlockId, usize>,
-        room: &mut Room,
+        free_space: &mut FreeSpace,
     ) -> Place {
         if self.shared.health.failure().is_some() {
             return Place::Known(refused(PutOutcome::NoDisk));
@@ -201,19 +201,19 @@ impl Committer {
         let here = self.here(block);
         drop(waiting);
         let (generation, heals) = match here {
-            Ok(Here::Replica(place)) => return place,
-            Ok(Here::Damaged(generation)) => (generation.max(block.generation()), true),
-            Ok(Here::Nothing) => (block.generation().max(block.at_least()), false),
+            Ok(BlockState::Replica(place)) => return place,
+            Ok(BlockState::Damaged(generation)) => (generation.max(block.generation()), true),
+            Ok(BlockState::Nothing) => (block.generation().max(block.at_least()), false),
             Err(error) => {
                 self.shared.health.fail(error.to_string());
                 return Place::Known(refused(PutOutcome::NoDisk));
             }
         };
         let bytes = record_bytes(block.data().len() as u32);
-        if bytes > room.for_puts(block.may_use_reserve()) {
+        if bytes > free_space.for_puts(block.may_use_reserve()) {
             return Place::Known(refused(PutOutcome::NoSpace));
         }
-        room.take(bytes);
+        free_space.take(bytes);
         // A copy made for a segment rewrite may turn out to be unnecessary, so a put must not rely on it.
         if block.origin().is_none() {
             first.insert(name, writes.len());
@@ -223,7 +223,7 @@ impl Committer {
     }
 
     /// Looks up the block in the index, which contains only durable records.
-    fn here(&self, block: &PreparedBlock) -> Result<Here, IndexError> {
+    fn here(&self, block: &PreparedBlock) -> Result<BlockState, IndexError> {
         let index = &self.shared.index;
         let name = block.block();
         let entry = index.entry(&name)?;
@@ -231,15 +231,15 @@ impl Committer {
             let is_copied = entry.is_some_and(|entry| entry.same_record(&origin) && !entry.damaged);
             // If the block was deleted or put again in the meantime, the copy is not needed.
             return Ok(if is_copied {
-                Here::Nothing
+                BlockState::Nothing
             } else {
-                Here::Replica(Place::Known(refused(PutOutcome::NotOwner)))
+                BlockState::Replica(Place::Known(refused(PutOutcome::NotOwner)))
             });
         }
         let replica = entry.map(|entry| entry.replica(index.base().0));
         match Replica::put(replica, block.at_least()) {
-            Step::Write(generation) if replica.is_some() => return Ok(Here::Damaged(generation)),
-            Step::Write(_) | Step::Delete => return Ok(Here::Nothing),
+            Step::Write(generation) if replica.is_some() => return Ok(BlockState::Damaged(generation)),
+            Step::Write(_) | Step::Delete => return Ok(BlockState::Nothing),
             Step::Nothing | Step::Raise(_) => {}
         }
         let (held, is_unsure) = index.raise(&[(name, block.at_least())])?;
@@ -247,26 +247,26 @@ impl Committer {
             [Some(generation)] if is_unsure => Place::Raised(generation),
             [Some(generation)] => Place::Known((PutOutcome::Durable, generation)),
             // The replica was deleted after the lookup above.
-            _ => return Ok(Here::Nothing),
+            _ => return Ok(BlockState::Nothing),
         };
         metrics::counter!(metric_names::CHUNK_PUTS, "outcome" => "present").increment(1);
-        Ok(Here::Replica(place))
+        Ok(BlockState::Replica(place))
     }
 
     /// Returns how many of the writes fit into the active segment. The result is at least one, even if that write needs
     /// a new segment.
     fn run_length(&self, writes: &[Write<'_>]) -> usize {
-        let mut room = match &self.active {
+        let mut free_space = match &self.active {
             Some(active) => self.shared.options.segment_bytes.saturating_sub(active.end),
             None => self.shared.options.segment_bytes,
         };
         let mut run = 0;
         for write in writes {
             let bytes = record_bytes(write.block.data().len() as u32);
-            if bytes > room {
+            if bytes > free_space {
                 break;
             }
-            room -= bytes;
+            free_space -= bytes;
             run += 1;
         }
         run.max(1)
@@ -285,7 +285,7 @@ impl Committer {
 
     fn try_write_run(&mut self, run: &[Write<'_>]) -> Result<(), Failure> {
         let bytes: u64 = run.iter().map(|write| record_bytes(write.block.data().len() as u32)).sum();
-        self.make_room(bytes)?;
+        self.ensure_space(bytes)?;
         let Some(active) = &mut self.active else {
             return Err(Failure::Disk("no active segment".to_owned()));
         };
@@ -335,7 +335,7 @@ impl Committer {
     }
 
     /// Ensures that the active segment has space for `bytes`, and starts a new segment if it does not.
-    fn make_room(&mut self, bytes: u64) -> Result<(), Failure> {
+    fn ensure_space(&mut self, bytes: u64) -> Result<(), Failure> {
         let fits = |active: &Active| active.end == 0 || active.end + bytes <= self.shared.options.segment_bytes;
         if !self.active.as_ref().is_some_and(fits) {
             if let Some(full) = self.active.take() {

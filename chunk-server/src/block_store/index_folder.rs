@@ -43,7 +43,7 @@ impl IndexFolder {
 
     /// Tries to remove the cause of an error, after the index has been closed. Returns whether the caller should try to
     /// open the index again.
-    pub(super) fn mend(&self, error: &IndexError) -> Result<bool, IndexError> {
+    pub(super) fn repair(&self, error: &IndexError) -> Result<bool, IndexError> {
         if error.proves_damage() {
             self.set_aside(error)?;
             return Ok(true);

@@ -103,7 +103,7 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
         // Until the cluster starts collecting garbage, release 0.1.0 may still open this disk, and that release expects
         // every segment to exist.
         if shared.index.base() != Generation(0) {
-            give_back(shared, &mut reclaimer.lock(), writer, &mut pace, elapsed);
+            reclaim(shared, &mut reclaimer.lock(), writer, &mut pace, elapsed);
         }
         let budget = shared.options.scrub_bytes_per_second as f64 * elapsed.as_secs_f64();
         if budget >= 1.0 && shared.health.failure().is_none() {
@@ -113,14 +113,14 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
 }
 
 /// Reclaims the space of dead records. `elapsed` is the time since the last tick, and limits how much is rewritten.
-fn give_back(
+fn reclaim(
     shared: &Shared,
     reclaimer: &mut Reclaimer,
     writer: &WriteHandle,
     pace: &mut ReclaimPace,
     elapsed: Duration,
 ) {
-    let (now, free) = (Instant::now(), shared.room().for_puts(false));
+    let (now, free) = (Instant::now(), shared.free_space().for_puts(false));
     let live = shared.index.live_bytes();
     let amount = pace.amount(shared.occupancy.total().saturating_sub(live), live, free, now);
     let deferred = match amount {

@@ -37,7 +37,7 @@ impl Occupancy {
     }
 
     /// Records that `bytes` of a segment were reclaimed.
-    pub(super) fn give_back(&self, segment: SegmentId, bytes: u64) {
+    pub(super) fn reclaim(&self, segment: SegmentId, bytes: u64) {
         let mut by_segment = self.by_segment.lock();
         let Some(taken) = by_segment.get_mut(&segment) else { return };
         let bytes = bytes.min(*taken);
@@ -49,7 +49,7 @@ impl Occupancy {
     /// Records that a segment was removed, and returns the number of bytes that it occupied.
     pub(super) fn remove(&self, segment: SegmentId) -> u64 {
         let bytes = self.by_segment.lock().get(&segment).copied().unwrap_or_default();
-        self.give_back(segment, bytes);
+        self.reclaim(segment, bytes);
         self.by_segment.lock().remove(&segment);
         bytes
     }

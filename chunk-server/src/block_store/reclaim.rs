@@ -179,7 +179,7 @@ impl Reclaimer {
         }
         file.sync_data()?;
         if shared.segments.disk().holes_free_space() {
-            shared.occupancy.give_back(segment, returned);
+            shared.occupancy.reclaim(segment, returned);
             metrics::counter!(metric_names::CHUNK_RETURNED_BYTES).increment(returned);
         }
         Ok(())

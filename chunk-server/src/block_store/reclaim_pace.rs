@@ -13,10 +13,10 @@ const LINGER: Duration = Duration::from_secs(1);
 /// Reclamation may be deferred while the free space is more than this multiple of the dead bytes.
 const FREE_FOR_DEAD: u64 = 8;
 /// On a busy disk, the interval between two steps is this multiple of a step's duration.
-const REST: u32 = 60;
+const BUSY_INTERVAL_FACTOR: u32 = 60;
 /// The minimum interval between two steps. The file system discards freed space later, so a step's duration understates
 /// its cost.
-const LEAST_REST: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Decides how fast one disk reclaims space.
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ impl ReclaimPace {
     }
 
     pub(super) fn stepped(&mut self, begun: Instant, took: Duration) {
-        self.rests_until = Some(begun + LEAST_REST.max(took * REST));
+        self.rests_until = Some(begun + MIN_INTERVAL.max(took * BUSY_INTERVAL_FACTOR));
     }
 }
 

@@ -71,17 +71,17 @@ impl Rewriter {
         let usage = shared.index.usage();
         let active = shared.index.position().segment;
         let least = shared.options.segment_bytes / LEAST_PART;
-        let (segments, room) = (shared.occupancy.segments(), shared.room());
+        let (segments, free_space) = (shared.occupancy.segments(), shared.free_space());
         let all_dead = shared.occupancy.total().saturating_sub(shared.index.live_bytes());
-        let is_urgent = !shared.segments.disk().holes_free_space() && all_dead > room.for_puts(false);
+        let is_urgent = !shared.segments.disk().holes_free_space() && all_dead > free_space.for_puts(false);
         // The copies need space before the old segment is removed. Only one segment at a time may borrow that space
         // from the write reserve.
         let awaits_removal = segments.iter().any(|(segment, _)| *segment < active && !usage.contains_key(segment));
-        let room = room.for_puts(!awaits_removal) / 4;
+        let free_space = free_space.for_puts(!awaits_removal) / 4;
         let dead_bytes = |(segment, taken): (SegmentId, u64)| {
             let live = usage.get(&segment)?;
             let most_live = if is_urgent { taken - taken / LEAST_DEAD_PART } else { taken / 2 };
-            let is_worth_it = segment < active && taken >= least && live.bytes < most_live && live.bytes <= room;
+            let is_worth_it = segment < active && taken >= least && live.bytes < most_live && live.bytes <= free_space;
             let is_stuck = self.stuck.get(&segment) == Some(&live.records);
             (is_worth_it && !is_stuck).then(|| (taken - live.bytes, segment))
         };

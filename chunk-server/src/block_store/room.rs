@@ -9,7 +9,7 @@ const FLOOR_BYTES: u64 = 64 << 20;
 
 /// The space on a disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Room {
+pub(super) struct FreeSpace {
     /// The disk's capacity.
     pub(super) total_bytes: u64,
     /// The free space, including the write reserve.
@@ -20,7 +20,7 @@ pub(super) struct Room {
     pub(super) file_system: u64,
 }
 
-impl Room {
+impl FreeSpace {
     /// Computes the space for a store that occupies `used` bytes of a file system.
     pub(super) fn of(space: Space, used: u64, options: &StoreOptions) -> Self {
         let total_bytes = options.capacity(space.total_bytes);
@@ -51,12 +51,12 @@ mod tests {
     fn the_reserve_is_within_the_capacity_and_leaves_a_floor() {
         let options = StoreOptions { capacity_bytes: 1000, reserve_bytes: Some(100), ..StoreOptions::default() };
         let space = Space { total_bytes: 5000, free_bytes: 4000, file_system: 7 };
-        let mut room = Room::of(space, 600, &options);
-        assert_eq!((room.total_bytes, room.free_bytes), (1000, 400));
-        assert_eq!((room.for_puts(false), room.for_puts(true)), (300, 375));
-        room.take(350);
-        assert_eq!((room.for_puts(false), room.for_puts(true)), (0, 25));
-        let room = Room::of(Space { free_bytes: 90, ..space }, 600, &options);
-        assert_eq!(room.for_puts(false), 0, "the file system is full with something else");
+        let mut free_space = FreeSpace::of(space, 600, &options);
+        assert_eq!((free_space.total_bytes, free_space.free_bytes), (1000, 400));
+        assert_eq!((free_space.for_puts(false), free_space.for_puts(true)), (300, 375));
+        free_space.take(350);
+        assert_eq!((free_space.for_puts(false), free_space.for_puts(true)), (0, 25));
+        let free_space = FreeSpace::of(Space { free_bytes: 90, ..space }, 600, &options);
+        assert_eq!(free_space.for_puts(false), 0, "the file system is full with something else");
     }
 }

@@ -64,7 +64,7 @@ impl Scrub {
         let known = shared.index.position();
         if self.segment > known.segment || (self.segment == known.segment && self.offset >= known.offset) {
             if self.segment == known.segment {
-                self.look_for_lost(shared)?;
+                self.find_lost_records(shared)?;
             }
             self.go_to(SegmentId(0));
             return Ok(None);
@@ -82,7 +82,7 @@ impl Scrub {
         let scan = Scan { file: &*file, disk: shared.disk, segment: self.segment };
         let start = self.offset;
         let Some(found) = scan.next(start)? else {
-            self.look_for_lost(shared)?;
+            self.find_lost_records(shared)?;
             self.go_to(SegmentId(self.segment.0 + 1));
             return Ok(Some(0));
         };
@@ -117,7 +117,7 @@ impl Scrub {
     /// Marks indexed records of the current segment as damaged if their headers are invalid. It is called at the end of
     /// a segment, and acts only if the scrub found fewer records than the index lists. That is rare, and requires a
     /// scan of the whole index.
-    fn look_for_lost(&self, shared: &Shared) -> Result<(), ScanError> {
+    fn find_lost_records(&self, shared: &Shared) -> Result<(), ScanError> {
         let known = shared.index.usage_of(self.segment).records;
         if self.records.is_none_or(|found| found >= known) {
             return Ok(());

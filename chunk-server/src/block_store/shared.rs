@@ -9,6 +9,7 @@ use cairn_proto::ids::DiskUuid;
 use cairn_runtime::service_notify::DiskWait;
 use cairn_runtime::telemetry::metric_names;
 
+use super::free_space::FreeSpace;
 use super::health::Health;
 use super::health_reports::{BlockHealth, PendingHealthReports};
 use super::index::{Change, Index};
@@ -17,7 +18,6 @@ use super::index_error::IndexError;
 use super::index_flushes::IndexFlushes;
 use super::occupancy::Occupancy;
 use super::options::StoreOptions;
-use super::room::Room;
 use super::segments::Segments;
 use super::sync_times::SyncTimes;
 
@@ -68,17 +68,17 @@ impl Shared {
     }
 
     /// Returns the space that is still available. If the disk returns an error, no space is available.
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn free_space(&self) -> FreeSpace {
         let used = self.occupancy.total();
         match self.segments.disk().space() {
-            Ok(space) => Room::of(space, used, &self.options),
-            Err(_) => Room { total_bytes: self.options.capacity_bytes, ..Room::default() },
+            Ok(space) => FreeSpace::of(space, used, &self.options),
+            Err(_) => FreeSpace { total_bytes: self.options.capacity_bytes, ..FreeSpace::default() },
         }
     }
 
     /// Returns whether the free space outside the write reserve is smaller than one segment.
     pub(super) fn is_nearly_full(&self) -> bool {
-        self.room().for_puts(false) < self.options.segment_bytes
+        self.free_space().for_puts(false) < self.options.segment_bytes
     }
 
     /// Makes all applied index changes durable, sharing the flush with concurrent callers. See [`IndexFlushes::flush`].

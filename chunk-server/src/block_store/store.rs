@@ -45,7 +45,7 @@ const PERMIT_BYTES: usize = 4096;
 /// The maximum number of blocks that are deleted while the index's lock is held.
 const DELETES_AT_ONCE: usize = 64;
 /// The minimum interval between index flushes for deletes, so that concurrent deletes share a flush.
-const DELETE_FLUSH_PAUSE: Duration = Duration::from_millis(200);
+const DELETE_FLUSH_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum number of times that opening a disk restarts an index rebuild. The causes are a damaged index, and a
 /// lack of space for both the old and the new index.
 const MAX_REBUILDS: u32 = 3;
@@ -142,7 +142,7 @@ impl DiskStore {
                     return Ok(store);
                 }
                 Err(StoreError::Recovery(RecoveryError::Index(error)))
-                    if rebuilds < MAX_REBUILDS && folder.mend(&error)? =>
+                    if rebuilds < MAX_REBUILDS && folder.repair(&error)? =>
                 {
                     rebuilds += 1;
                 }
@@ -294,7 +294,7 @@ impl DiskStore {
     /// Makes earlier deletes durable, so that a crash cannot undo them and their space can be reclaimed. Blocks on I/O.
     pub fn make_deletes_durable(&self) -> Result<(), IndexError> {
         let has_threads = self.shared.options.threads == Threads::Own;
-        self.shared.flush_index(if has_threads { DELETE_FLUSH_PAUSE } else { Duration::ZERO })?;
+        self.shared.flush_index(if has_threads { DELETE_FLUSH_INTERVAL } else { Duration::ZERO })?;
         if !has_threads {
             self.reclaim();
         }
@@ -365,15 +365,15 @@ impl DiskStore {
 
     /// Returns the state of the disk.
     pub fn report(&self) -> StoreReport {
-        let room = self.shared.room();
+        let free_space = self.shared.free_space();
         let deferred = self.shared.deferred_bytes.load(Ordering::Relaxed);
         let Counters { blocks, damaged } = self.shared.index.counters();
         StoreReport {
-            capacity_bytes: room.total_bytes,
-            free_bytes: (room.for_puts(false) + deferred).min(room.total_bytes),
-            reserve_bytes: room.reserve_bytes,
-            room_bytes: room.free_bytes,
-            file_system: room.file_system,
+            capacity_bytes: free_space.total_bytes,
+            free_bytes: (free_space.for_puts(false) + deferred).min(free_space.total_bytes),
+            reserve_bytes: free_space.reserve_bytes,
+            room_bytes: free_space.free_bytes,
+            file_system: free_space.file_system,
             blocks,
             damaged_blocks: damaged,
             failure: self.failure().map(str::to_owned),

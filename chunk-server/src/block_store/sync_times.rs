@@ -21,7 +21,7 @@ struct Periods {
 }
 
 impl Periods {
-    fn go_on(&mut self, now: Instant) {
+    fn advance(&mut self, now: Instant) {
         let passed = self.begun.map_or(2 * PERIOD, |begun| now.saturating_duration_since(begun));
         if passed >= PERIOD {
             self.last = if passed < 2 * PERIOD { self.this } else { Default::default() };
@@ -34,7 +34,7 @@ impl SyncTimes {
     /// Records a sync that ended at `now`.
     pub(super) fn add(&self, now: Instant, took: Duration) {
         let mut periods = self.0.lock();
-        periods.go_on(now);
+        periods.advance(now);
         let (count, sum) = &mut periods.this;
         (*count, *sum) = (*count + 1, *sum + took);
     }
@@ -42,7 +42,7 @@ impl SyncTimes {
     /// Returns the average duration of recent syncs, or `None` if there were too few.
     pub(super) fn average(&self, now: Instant) -> Option<Duration> {
         let mut periods = self.0.lock();
-        periods.go_on(now);
+        periods.advance(now);
         let count = periods.last.0 + periods.this.0;
         (count >= ENOUGH).then(|| (periods.last.1 + periods.this.1) / count)
     }

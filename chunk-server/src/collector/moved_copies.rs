@@ -28,7 +28,7 @@ use crate::report::TableKeeper;
 /// The number of blocks that are examined, and confirmed with their owners, at a time.
 const PAGE: usize = 1024;
 /// The delay between two pages, which keeps the scan slow.
-const PAGE_PAUSE: Duration = Duration::from_millis(20);
+const PAGE_DELAY: Duration = Duration::from_millis(20);
 /// The interval between full scans. A new partition table triggers a scan earlier.
 const ROUND_INTERVAL: Duration = Duration::from_secs(600);
 /// The interval at which the task checks for a new partition table.
@@ -95,7 +95,7 @@ impl MovedCopies {
                     break;
                 }
                 after = last;
-                tokio::time::sleep(PAGE_PAUSE).await;
+                tokio::time::sleep(PAGE_DELAY).await;
             }
         }
     }

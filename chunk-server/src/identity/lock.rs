@@ -12,7 +12,7 @@ use super::FolderError;
 /// How long to wait for the lock. A process that was just killed may take a moment to release it.
 const WAIT: Duration = Duration::from_millis(500);
 /// The interval between attempts to take the lock.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A directory lock, which is held until this value is dropped.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl FolderLock {
         loop {
             match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
                 Ok(()) => return Ok(Self(file)),
-                Err(rustix::io::Errno::WOULDBLOCK) if began.elapsed() < WAIT => std::thread::sleep(PAUSE),
+                Err(rustix::io::Errno::WOULDBLOCK) if began.elapsed() < WAIT => std::thread::sleep(RETRY_INTERVAL),
                 Err(rustix::io::Errno::WOULDBLOCK) => {
                     return Err(FolderError::Locked { path: folder.to_path_buf() });
                 }

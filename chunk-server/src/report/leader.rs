@@ -13,7 +13,7 @@ use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlReques
 use cairn_proto::protocol::{Service, ServiceError};
 
 /// The delay before trying another server, if the last one did not name a leader.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The reason why no metadata leader accepted a request.
 #[derive(Debug, thiserror::Error)]
@@ -81,11 +81,11 @@ impl MetadataLeader {
                     false
                 }
             };
-            if began.elapsed() + RETRY_PAUSE >= bound {
+            if began.elapsed() + RETRY_DELAY >= bound {
                 return Err(LeaderError::TimedOut { waited: began.elapsed(), tried: error.to_string() });
             }
             if !follow_at_once {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }

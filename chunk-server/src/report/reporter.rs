@@ -32,9 +32,9 @@ const REPORT_BOUND: Duration = Duration::from_secs(5);
 /// How long a disk that is being opened is omitted from heartbeats. During that time, it keeps its partitions and gets
 /// no new ones. Afterwards it counts as failed, and its replicas are recreated elsewhere, as for an unresponsive
 /// server.
-const OPENING_PATIENCE: Duration = Duration::from_secs(600);
+const OPENING_TIMEOUT: Duration = Duration::from_secs(600);
 /// The delay before a rejected registration is retried. A conflicting server may have stopped by then.
-const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+const REJECTED_DELAY: Duration = Duration::from_secs(2);
 
 /// The details with which the server registers.
 #[derive(Clone, Debug)]
@@ -115,7 +115,7 @@ impl Reporter {
                 Ok(_) => tracing::error!("the metadata leader sent an unexpected response to a registration"),
                 Err(error @ LeaderError::Refused(_)) => {
                     tracing::error!(%error, "this server is not part of the cluster");
-                    tokio::time::sleep(REFUSED_PAUSE).await;
+                    tokio::time::sleep(REJECTED_DELAY).await;
                     continue;
                 }
                 Err(error) => tracing::warn!(%error, "cannot register with the cluster; retrying"),
@@ -231,7 +231,7 @@ fn gather(
     let numbered = disks.numbered();
     let most_reports = REPORTS_PER_DISK.min(REPORTS_PER_HEARTBEAT / numbered.len().max(1));
     for (disk, slot) in numbered {
-        if slot.is_back_soon(OPENING_PATIENCE) {
+        if slot.is_back_soon(OPENING_TIMEOUT) {
             continue;
         }
         let report = slot.report();

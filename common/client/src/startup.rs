@@ -30,11 +30,11 @@ use crate::serving::Serving;
 use crate::settings::MountSettings;
 
 /// The interval at which the client checks whether its session has ended.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for closing a session that turned out to be unusable.
-const FAREWELL: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The initial and the maximum delay between attempts to open a new session.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 
 /// The reason why the client cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -121,7 +121,7 @@ impl Connector {
                 Ok(root) => root,
                 Err(error) => {
                     // If this request does not arrive, the cluster ends the session when it times out.
-                    let _ = metadata.close(FAREWELL).await;
+                    let _ = metadata.close(CLOSE_TIMEOUT).await;
                     return Err(error.into());
                 }
             },
@@ -152,20 +152,20 @@ impl Connector {
             let lost = serving.core();
             if !lost.has_lost_its_session() {
                 drop(lost);
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
-            let mut pause = PAUSES.0;
+            let mut delay = RETRY_DELAYS.0;
             let (successor, leftovers) = loop {
                 match self.succeed(&lost).await {
                     Ok(successor) => break successor,
                     Err(error) => tracing::error!(
-                        %error, again_in = ?pause,
+                        %error, again_in = ?delay,
                         "no new session yet; all calls wait until the client has opened one"
                     ),
                 }
-                tokio::time::sleep(pause).await;
-                pause = (2 * pause).min(PAUSES.1);
+                tokio::time::sleep(delay).await;
+                delay = (2 * delay).min(RETRY_DELAYS.1);
             };
             serving.replace(successor.clone());
             drop(lost);

@@ -266,9 +266,9 @@ mod tests {
 
     /// A wall clock and a monotonic clock that the test advances manually.
     #[derive(Default)]
-    struct Hands(Mutex<(Timestamp, Duration)>);
+    struct ManualClocks(Mutex<(Timestamp, Duration)>);
 
-    impl Hands {
+    impl ManualClocks {
         fn at(seconds: i64) -> Arc<Self> {
             Arc::new(Self(Mutex::new((Timestamp { seconds, nanos: 0 }, Duration::from_secs(50)))))
         }
@@ -283,7 +283,7 @@ mod tests {
         }
     }
 
-    impl Clock for Hands {
+    impl Clock for ManualClocks {
         fn wall(&self) -> Timestamp {
             self.0.lock().0
         }
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn hybrid_clock_never_goes_back() {
-        let hands = Hands::at(100);
+        let hands = ManualClocks::at(100);
         let clock = HybridClock::new(hands.clone());
         let first = clock.now();
         hands.jump(-50);
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn one_wrong_clock_leads_nobody_away() {
-        let hands = Hands::at(1_000_000_000);
+        let hands = ManualClocks::at(1_000_000_000);
         let clock = HybridClock::new(hands.clone());
         // The other two clocks are a year behind, so the local clock is the wrong one.
         assert_eq!(clock.agree(&[-YEAR, -YEAR - SECOND / 2]), YEAR);
@@ -336,7 +336,7 @@ mod tests {
 
     #[test]
     fn a_jump_counts_only_when_others_confirm_it() {
-        let hands = Hands::at(1_000);
+        let hands = ManualClocks::at(1_000);
         let clock = HybridClock::new(hands.clone());
         clock.keep();
         assert!(!clock.is_confirmed());
@@ -366,7 +366,7 @@ mod tests {
 
     #[test]
     fn of_two_clocks_the_one_that_knows_less_than_the_log_is_wrong() {
-        let hands = Hands::at(0);
+        let hands = ManualClocks::at(0);
         let clock = HybridClock::new(hands.clone());
         clock.observe(Timestamp { seconds: 1_000_000_000, nanos: 0 });
         // No other member is reachable at first, which must not make the local clock authoritative.
@@ -388,7 +388,7 @@ mod tests {
             }),
         ) {
             let truth = 1_800_000_000 * SECOND;
-            let hands = Arc::new(Hands(Mutex::new((Timestamp::from_nanos(truth + own), Duration::ZERO))));
+            let hands = Arc::new(ManualClocks(Mutex::new((Timestamp::from_nanos(truth + own), Duration::ZERO))));
             let clock = HybridClock::new(hands);
             let others: Vec<i128> = wrong.into_iter().chain(right).map(|error| error - own).collect();
             clock.agree(&others);

@@ -57,7 +57,7 @@ fn swapped(number: u64, folder: u64) -> u64 {
 /// An inode number as it appears in messages.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "InodeId")]
-struct Carried(u64);
+struct WireInodeId(u64);
 
 impl Serialize for InodeId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -66,13 +66,13 @@ impl Serialize for InodeId {
             Exchange::Chosen(folder) => swapped(self.0, folder),
             Exchange::Granted(_) | Exchange::Nothing => self.0,
         };
-        Carried(carried).serialize(serializer)
+        WireInodeId(carried).serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for InodeId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Carried(number) = Carried::deserialize(deserializer)?;
+        let WireInodeId(number) = WireInodeId::deserialize(deserializer)?;
         Ok(Self(match EXCHANGE.get() {
             Exchange::Granted(folder) if number == Self::ROOT.0 => folder,
             Exchange::Chosen(folder) => swapped(number, folder),

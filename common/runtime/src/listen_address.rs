@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long to wait for the address. After that, the server exits with an error and its service manager restarts it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The machine has no such address.
 #[derive(Debug, thiserror::Error)]
@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(250);
     "this machine still does not have the address {} after {} s: write the address of one of its interfaces into \
      the configuration (`ip address` lists them), or bring that interface up",
     address.ip(),
-    PATIENCE.as_secs()
+    TIMEOUT.as_secs()
 )]
 pub struct NoSuchAddress {
     /// The address that the server should listen on.
@@ -28,7 +28,7 @@ pub struct NoSuchAddress {
 /// Waits until this machine has the given IP address, which is nearly always the case immediately. Call this before
 /// starting anything else.
 pub async fn wait_for(address: SocketAddr) -> Result<(), NoSuchAddress> {
-    wait_until(address, PATIENCE, exists).await
+    wait_until(address, TIMEOUT, exists).await
 }
 
 /// Returns whether this machine has the IP address. The check binds an arbitrary port, and leaves it to the server to
@@ -42,19 +42,19 @@ fn exists(address: SocketAddr) -> bool {
 
 async fn wait_until(
     address: SocketAddr,
-    patience: Duration,
+    timeout: Duration,
     exists: impl Fn(SocketAddr) -> bool,
 ) -> Result<(), NoSuchAddress> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     let mut is_logged = false;
     while !exists(address) {
         if !std::mem::replace(&mut is_logged, true) {
-            tracing::warn!(%address, ?patience, "this machine does not have the address yet; waiting for it");
+            tracing::warn!(%address, ?timeout, "this machine does not have the address yet; waiting for it");
         }
         if Instant::now() >= deadline {
             return Err(NoSuchAddress { address });
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(())
 }
@@ -70,10 +70,10 @@ mod tests {
         wait_for("127.0.0.1:7001".parse().unwrap()).await.unwrap();
         // This address is reserved for documentation (RFC 5737), so no machine has it.
         let nobodys = "192.0.2.1:7001".parse().unwrap();
-        let message = wait_until(nobodys, PAUSE, exists).await.unwrap_err().to_string();
+        let message = wait_until(nobodys, RETRY_INTERVAL, exists).await.unwrap_err().to_string();
         assert!(message.contains("192.0.2.1") && message.contains("configuration"), "{message}");
         let attempts = AtomicU32::new(0);
         let late = |_| attempts.fetch_add(1, Ordering::Relaxed) >= 2;
-        wait_until(nobodys, PATIENCE, late).await.unwrap();
+        wait_until(nobodys, TIMEOUT, late).await.unwrap();
     }
 }

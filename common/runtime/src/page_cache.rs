@@ -40,7 +40,7 @@ const COMPARE_BYTES: usize = 1 << 20;
 const DIRECT_ALIGN: usize = 64 << 10;
 /// The number of attempts to drop the cached pages. A page cannot be dropped while another process is reading it.
 const ATTEMPTS: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(25);
+const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// File systems whose only storage is memory: `tmpfs` and `ramfs`.
 const IN_MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
@@ -63,7 +63,7 @@ pub fn settle(file: &File) -> io::Result<()> {
     let mut differing = 0;
     for attempt in 0..ATTEMPTS {
         if attempt > 0 {
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(RETRY_DELAY);
         }
         rustix::fs::fadvise(file, 0, None, Advice::DontNeed)?;
         unwritten_ranges::clear(file)?;

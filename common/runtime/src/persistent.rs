@@ -8,13 +8,13 @@ use std::time::Duration;
 use futures::FutureExt;
 
 /// The delay before a restart, so that a recurring panic does not saturate a CPU.
-const PAUSE: Duration = Duration::from_millis(100);
+const RESTART_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs `work` until it returns, and restarts it after each panic.
 pub async fn run<F: Future<Output = ()>>(what: &'static str, mut work: impl FnMut() -> F) {
     while AssertUnwindSafe(async { work().await }).catch_unwind().await.is_err() {
         tracing::error!(what, "a background task panicked; restarting it");
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RESTART_DELAY).await;
     }
 }
 

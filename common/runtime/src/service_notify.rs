@@ -108,12 +108,12 @@ impl Probe {
         self.name
     }
 
-    pub(crate) async fn answers(&self, patience: Duration) -> bool {
-        let answered = tokio::time::timeout(patience, (self.ask)()).await.is_ok();
+    pub(crate) async fn answers(&self, timeout: Duration) -> bool {
+        let answered = tokio::time::timeout(timeout, (self.ask)()).await.is_ok();
         if !answered && !self.disks.iter().any(DiskWait::goes_on) {
             tracing::error!(
                 part = self.name,
-                ?patience,
+                ?timeout,
                 "a part of this process does not respond: it hangs, or the \
                  machine is overloaded"
             );
@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
 
-    const PAUSE: Duration = Duration::from_millis(5);
+    const INTERVAL: Duration = Duration::from_millis(5);
 
     fn hangs() -> Probe {
         Probe::new("hangs", std::future::pending)
@@ -160,7 +160,7 @@ mod tests {
     async fn notified(probes: Vec<Probe>) {
         let said = Notify::new();
         tokio::select! {
-            () = watch_with(PAUSE, probes, || said.notify_one()) => {}
+            () = watch_with(INTERVAL, probes, || said.notify_one()) => {}
             () = said.notified() => {}
         }
     }
@@ -174,8 +174,8 @@ mod tests {
         notified(vec![hangs().unless_waiting(disk.clone())]).await;
         drop(waiting);
         let probes = vec![Probe::new("works", || async {}), hangs().unless_waiting(disk)];
-        let watch = watch_with(PAUSE, probes, || panic!("a part hangs"));
-        assert!(tokio::time::timeout(PAUSE * 20, watch).await.is_err());
+        let watch = watch_with(INTERVAL, probes, || panic!("a part hangs"));
+        assert!(tokio::time::timeout(INTERVAL * 20, watch).await.is_err());
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// How long a client's report remains valid. This is a few times the reporting interval.
 const MEMORY: Duration = Duration::from_secs(70);
 /// The cap on the request count that weights a report, so that one client alone cannot pull the leader towards itself.
-const MOST_ASKED: u32 = 10_000;
+const MAX_WEIGHT: u32 = 10_000;
 
 /// The report of one client.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl Callers {
         let all = self.0.lock();
         let (mut asked, mut here, mut there) = (0, Duration::ZERO, Duration::ZERO);
         for (_, told) in all.values().filter(|(when, _)| now.duration_since(*when) < MEMORY) {
-            let weight = told.asked.min(MOST_ASKED);
+            let weight = told.asked.min(MAX_WEIGHT);
             // A client near the leader does not measure the other servers, so assume a path through the leader.
             let other = told.others.get(&other).copied().unwrap_or(between + told.leader);
             asked += weight;
@@ -93,8 +93,8 @@ mod tests {
     async fn one_mount_weighs_no_more_than_a_busy_one() {
         let callers = Callers::default();
         callers.told(SessionId(1), told(u32::MAX, 30, Some(0)));
-        callers.told(SessionId(2), told(MOST_ASKED, 0, None));
-        callers.told(SessionId(3), told(MOST_ASKED, 0, None));
+        callers.told(SessionId(2), told(MAX_WEIGHT, 0, None));
+        callers.told(SessionId(3), told(MAX_WEIGHT, 0, None));
         let (here, there) = callers.distances(other(), 30 * MILLISECOND).unwrap();
         assert!(here == 10 * MILLISECOND && there == 20 * MILLISECOND, "{here:?}, {there:?}");
     }

@@ -29,7 +29,7 @@ const UNSURE_PERIOD: Duration = Duration::from_millis(500);
 /// The timeout for reading the clock of one member.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a leader waits for the first comparison before it continues with its own clock.
-const PATIENCE: Duration = Duration::from_secs(1);
+const FIRST_COMPARISON_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether this server has compared its clock with a majority, or has stopped waiting for that comparison.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ impl Compared {
             return;
         }
         let mut compared = self.0.subscribe();
-        if tokio::time::timeout(PATIENCE, compared.wait_for(|compared| *compared)).await.is_err() {
+        if tokio::time::timeout(FIRST_COMPARISON_TIMEOUT, compared.wait_for(|compared| *compared)).await.is_err() {
             tracing::warn!("no majority has sent its time; using this server's own clock");
             self.0.send_replace(true);
         }

@@ -53,7 +53,7 @@ const MOST_LAG: u64 = 1000;
 /// The timeout for the election of the successor.
 const ELECTION: Duration = Duration::from_secs(5);
 /// The minimum interval between two automatic transfers by this server.
-const PAUSE: Duration = Duration::from_secs(30);
+const MIN_TRANSFER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Measures the share of time by which a task oversleeps.
 #[derive(Debug, Default)]
@@ -103,8 +103,8 @@ impl Handover {
                 }
                 next = now + COMPARE;
                 if let Some(successor) = self.fitter(late).await {
-                    give_away(&self.raft, &self.lease, &self.callers, term, &successor).await;
-                    rests_until = Some(now + PAUSE);
+                    transfer_leadership(&self.raft, &self.lease, &self.callers, term, &successor).await;
+                    rests_until = Some(now + MIN_TRANSFER_INTERVAL);
                 }
             }
         });
@@ -160,7 +160,13 @@ impl Handover {
     }
 }
 
-async fn give_away(raft: &RaftHandle, lease: &LeaderLease, callers: &Callers, term: u64, successor: &MetadataMember) {
+async fn transfer_leadership(
+    raft: &RaftHandle,
+    lease: &LeaderLease,
+    callers: &Callers,
+    term: u64,
+    successor: &MetadataMember,
+) {
     lease.retire(term);
     callers.clear();
     tracing::info!(to = %successor.name, term, "transferring the leadership");
@@ -201,7 +207,7 @@ pub(super) async fn hand_over(
         };
         return Err(ServiceError::Invalid { reason });
     };
-    give_away(raft, lease, callers, group.term, &successor.member).await;
+    transfer_leadership(raft, lease, callers, group.term, &successor.member).await;
     let begun = Instant::now();
     while status::of(raft, 0).leader.is_none_or(|leader| leader.node != successor.member.node) {
         if begun.elapsed() > ELECTION {

@@ -11,7 +11,7 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 use super::types::TypeConfig;
 
 /// The number of entries to examine at the end of the log. Elections append entries that contain no commands.
-const LOOKED_AT: u64 = 64;
+const EXAMINED_ENTRIES: u64 = 64;
 
 /// Passes the newest timestamp at the end of the log to the clock.
 pub(super) async fn observe(clock: &HybridClock, log: &mut impl RaftLogStorage<TypeConfig>) -> io::Result<()> {
@@ -26,7 +26,7 @@ pub(super) async fn newest(log: &mut impl RaftLogStorage<TypeConfig>) -> io::Res
     let state = log.get_log_state().await?;
     let Some(last) = state.last_log_id else { return Ok(None) };
     let first = state.last_purged_log_id.map_or(0, |purged| purged.index + 1);
-    let from = last.index.saturating_sub(LOOKED_AT - 1).max(first);
+    let from = last.index.saturating_sub(EXAMINED_ENTRIES - 1).max(first);
     if from > last.index {
         return Ok(None);
     }

@@ -18,7 +18,7 @@ use super::status::{self, GroupStatus, MemberRole, MemberStatus};
 use super::types::{Member, TypeConfig};
 
 /// The timeout of one call. The caller then retries, and the change resumes where it stopped.
-const PATIENCE: Duration = Duration::from_secs(25);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(25);
 /// A learner has caught up if it lags by no more than this many entries.
 const CAUGHT_UP_ENTRIES: u64 = 100;
 /// The time within which a healthy member responds to a new leader.
@@ -30,7 +30,7 @@ type WriteResult = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig,
 
 /// See [`super::MetadataGroup::replace_member`].
 pub(super) async fn replace(raft: &RaftHandle, lost: MetadataNodeId, new: MetadataMember) -> Result<(), ServiceError> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
     check(raft, lost, &new)?;
     learn(raft, deadline, &new).await?;
     let voters: BTreeSet<u64> = raft.metrics().membership_config.membership().voter_ids().collect();
@@ -48,7 +48,7 @@ pub(super) async fn replace(raft: &RaftHandle, lost: MetadataNodeId, new: Metada
 
 /// See [`super::MetadataGroup::add_member`].
 pub(super) async fn add(raft: &RaftHandle, new: MetadataMember) -> Result<(), ServiceError> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
     check_new(raft, &new, None)?;
     let voters = raft.voters();
     if voters.contains(&new) {
@@ -69,7 +69,7 @@ pub(super) async fn add(raft: &RaftHandle, new: MetadataMember) -> Result<(), Se
 
 /// See [`super::MetadataGroup::remove_member`].
 pub(super) async fn remove(raft: &RaftHandle, node: MetadataNodeId) -> Result<(), ServiceError> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
     check_leads(raft)?;
     let group = status::of(raft, 0);
     let Some(member) = group.members.iter().find(|member| member.member.node == node) else { return Ok(()) };
@@ -93,7 +93,7 @@ pub(super) async fn remove(raft: &RaftHandle, node: MetadataNodeId) -> Result<()
 pub(super) async fn set_address(raft: &RaftHandle, moved: MetadataMember) -> Result<(), ServiceError> {
     let nodes = BTreeMap::from([(moved.node.0, Member(moved.clone()))]);
     let change = raft.raft().change_membership(ChangeMembers::SetNodes(nodes), true);
-    finish(raft, Instant::now() + PATIENCE, "changing the address", change).await?;
+    finish(raft, Instant::now() + CHANGE_TIMEOUT, "changing the address", change).await?;
     tracing::info!(name = %moved.name, address = %moved.address, "a metadata server has a new address");
     Ok(())
 }

@@ -24,7 +24,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// The timeout of the request to the leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between two attempts.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Announces this server's address until the group has recorded it. The `configured` addresses show whether the server
 /// has really moved. A server that listens on all addresses, or behind address translation, is correctly known by an
@@ -34,7 +34,7 @@ pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured
     let mut said = None;
     loop {
         // Wait before the first attempt too, until the log has been read and this server responds to requests.
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
         let known = raft.known_member(node).map_or(address, |member| member.address);
         if known == address || address.ip().is_unspecified() || raft.has_ended() {
             return;

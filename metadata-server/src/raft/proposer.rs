@@ -65,7 +65,7 @@ impl Proposer {
     /// Proposes the action and waits until it is applied or the timeout expires.
     pub(super) async fn propose(&self, request: RequestId, action: Action) -> Result<Outcome, ServiceError> {
         let invalid = |reason: String| ServiceError::Invalid { reason };
-        let bytes = room_for(&action).map_err(|e| invalid(e.to_string()))?;
+        let bytes = entry_cost(&action).map_err(|e| invalid(e.to_string()))?;
         if bytes > MAX_ENTRY_BYTES {
             return Err(invalid(format!(
                 "the command has {bytes} bytes, but a log entry can hold at most {MAX_ENTRY_BYTES}"
@@ -84,7 +84,7 @@ impl Proposer {
 
 /// Returns how much of [`MAX_ENTRY_BYTES`] a command uses. An entry must also decode within [`MAX_HEADER_BYTES`], or
 /// members running releases up to 0.2.0 cannot apply it. A command with many small integers reaches that limit first.
-fn room_for(action: &Action) -> Result<usize, CodecError> {
+fn entry_cost(action: &Action) -> Result<usize, CodecError> {
     let decoded = codec::decoded_size(action)?.div_ceil(MAX_HEADER_BYTES / MAX_ENTRY_BYTES);
     Ok(codec::encode(action)?.len().max(decoded) + COMMAND_OVERHEAD_BYTES)
 }
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_full_entry_of_small_integers_decodes_within_the_limit_of_every_release() {
-        let entry = full_entry(|action| room_for(action).unwrap());
+        let entry = full_entry(|action| entry_cost(action).unwrap());
         assert_eq!(codec::decode::<Vec<Command>>(entry.encoded()).unwrap(), entry.commands().unwrap());
     }
 

@@ -11,7 +11,7 @@ use super::status::{GroupStatus, MemberRole};
 use super::types::TypeConfig;
 
 /// The number of election timeouts without a message after which a follower has lost contact with its leader.
-const SILENT_ELECTIONS: u32 = 3;
+const MISSED_ELECTION_TIMEOUTS: u32 = 3;
 /// A follower of a busy leader is always slightly behind. It counts as caught up if, within this time, it applies
 /// everything that was committed when the check began.
 const CATCH_UP: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub(super) fn of_leader(group: &GroupStatus, is_serving: bool) -> Result<(), Str
 
 /// Checks the readiness of a member that is not the leader.
 pub(super) async fn of_follower(raft: &RaftHandle, timings: &GroupTimings) -> Result<(), String> {
-    let timeout = timings.election_max * SILENT_ELECTIONS;
+    let timeout = timings.election_max * MISSED_ELECTION_TIMEOUTS;
     // Every request of a leader renews the vote. The leader's commit index is unknown after a restart.
     let leader_commit = move |state: &RaftState<TypeConfig>| {
         let is_recent = state.vote_last_modified().is_some_and(|heard| heard.elapsed() <= timeout);

@@ -78,7 +78,7 @@ pub async fn restore(
     if head.cluster != cluster {
         return Err(RestoreError::Cluster { backup: head.cluster, own: cluster });
     }
-    make_room(data)?;
+    prepare_directory(data)?;
     let engine = StateStore::open(data, RocksEngine::opener(Cache::new_lru_cache(CACHE_BYTES)))?.engine();
     // The access list shows whether the cluster was restored or recovered since this backup was made.
     let of_backup = lineage::of(head.position.0);
@@ -113,7 +113,7 @@ pub async fn restore(
 }
 
 /// Removes the remains of an interrupted restore, checks that the directory is empty, and writes the marker file.
-fn make_room(data: &Path) -> Result<(), RestoreError> {
+fn prepare_directory(data: &Path) -> Result<(), RestoreError> {
     let marker = data.join(RESTORING_FILE);
     if marker.exists() && matches!(node_identity::load(data), Err(IdentityError::NotFormatted { .. })) {
         for part in PARTS.map(|part| data.join(part)) {

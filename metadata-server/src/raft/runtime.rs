@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 /// The maximum number of runtime threads. They neither apply entries nor wait for a disk.
 const THREADS: usize = 4;
 /// The shutdown timeout. Tasks that have not ended by then are abandoned.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The nice value of the threads, if the process is allowed to raise its priority.
 const NICE: i32 = -10;
 
@@ -32,7 +32,7 @@ impl GroupRuntime {
         self.0.as_ref().map(|runtime| runtime.handle().clone())
     }
 
-    /// Stops all tasks and waits for them for at most [`STOP_PATIENCE`].
+    /// Stops all tasks and waits for them for at most [`STOP_TIMEOUT`].
     pub(super) async fn stop(mut self) {
         if let Some(stopping) = self.begin_stop() {
             let _ = cairn_runtime::blocking::run(|| stopping.join()).await;
@@ -42,7 +42,7 @@ impl GroupRuntime {
     /// Shuts the runtime down on a new thread, because a thread of another runtime must not wait for it.
     fn begin_stop(&mut self) -> Option<JoinHandle<()>> {
         let runtime = self.0.take()?;
-        std::thread::Builder::new().name("raft-stop".into()).spawn(|| runtime.shutdown_timeout(STOP_PATIENCE)).ok()
+        std::thread::Builder::new().name("raft-stop".into()).spawn(|| runtime.shutdown_timeout(STOP_TIMEOUT)).ok()
     }
 }
 

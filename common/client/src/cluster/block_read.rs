@@ -26,7 +26,7 @@ use cairn_runtime::telemetry::metric_names::{MOUNT_FAILOVERS, MOUNT_GET_BYTES, M
 /// The initial and the maximum delay between two rounds over the replicas.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 /// A server that has sent nothing for this long is suspected of hanging.
-const SILENCE: Duration = Duration::from_secs(1);
+const HANG_THRESHOLD: Duration = Duration::from_secs(1);
 /// Ranges of more than this many bytes are hashed on the blocking pool. Hashing this much takes about 0.1 ms.
 const HASH_INLINE_BYTES: usize = 256 << 10;
 
@@ -36,7 +36,7 @@ const FAR: (u32, Duration) = (3, Duration::from_millis(3));
 
 /// The parameters of a read.
 #[derive(Clone, Copy, Debug)]
-struct Wanted {
+struct ReadRequest {
     request: RequestId,
     block: BlockId,
     block_bytes: u32,
@@ -68,7 +68,7 @@ impl ChunkClient {
         offset: u32,
         length: u32,
     ) -> Result<VerifiedRange, ClientError> {
-        let wanted = Wanted { request, block, block_bytes, offset, length };
+        let wanted = ReadRequest { request, block, block_bytes, offset, length };
         let waited = self.shared.settings.call_timeout;
         let patience = Patience::new(&*self.shared.transport, None, waited);
         let mut back_off = BACK_OFF.0;
@@ -125,7 +125,7 @@ impl ChunkClient {
 /// parallel.
 async fn read_round(
     shared: &Arc<Shared>,
-    wanted: Wanted,
+    wanted: ReadRequest,
     table: &PartitionTable,
     patience: &Patience<'_>,
 ) -> Result<VerifiedRange, Vec<Miss>> {
@@ -177,7 +177,7 @@ async fn read_round(
 /// server is slower than usual or, if the budget for hedged reads is used up, when it sends nothing at all.
 async fn until_slow<T>(
     shared: &Shared,
-    wanted: Wanted,
+    wanted: ReadRequest,
     server: SocketAddr,
     answer: impl Future<Output = T>,
 ) -> Option<T> {
@@ -189,7 +189,7 @@ async fn until_slow<T>(
     if shared.hedges.take(wanted.length) {
         return None;
     }
-    Patience::new(&*shared.transport, Some(server), SILENCE).wait(answer).await
+    Patience::new(&*shared.transport, Some(server), HANG_THRESHOLD).wait(answer).await
 }
 
 /// Returns the owners of a block in the order in which they should be asked.
@@ -218,11 +218,11 @@ fn candidates(shared: &Shared, table: &PartitionTable, block: &BlockId) -> Vec<(
 /// Makes one attempt to read from one replica, and verifies the result.
 async fn read_replica(
     shared: &Arc<Shared>,
-    wanted: Wanted,
+    wanted: ReadRequest,
     disk: DiskId,
     location: &DiskLocation,
 ) -> Result<VerifiedRange, Miss> {
-    let Wanted { request, block, block_bytes, offset, length } = wanted;
+    let ReadRequest { request, block, block_bytes, offset, length } = wanted;
     let address = location.address;
     let say = |what: &str| format!("{} (disk {disk}): {what}", location.name);
     let (_reading, begun) = (shared.health.reading(address), Instant::now());

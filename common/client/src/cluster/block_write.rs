@@ -29,10 +29,10 @@ const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::fro
 
 /// A put fails with `NoSpace` if it has no quorum after this long and at least one disk is full. The other owners are
 /// then slow or down, and the application should not wait for them when a full disk also prevents the quorum.
-const FULL_PATIENCE: Duration = Duration::from_secs(2);
+const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout of a put that can fall back to another pool.
-const BRIEF_PATIENCE: Duration = Duration::from_secs(1);
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Blocks smaller than this are always sent directly to every owner, because forwarding them between owners would cost
 /// more in the extra round trip than it saves.
 const PASSED_ON_BYTES: usize = 64 << 10;
@@ -152,7 +152,7 @@ impl ChunkClient {
                     Round::Failed { refresh } => {
                         let possible = row.write_set().len() - put.full_disks;
                         let impossible = possible <= row.current.len() / 2;
-                        if put.full_disks > 0 && (impossible || begun.elapsed() >= FULL_PATIENCE) {
+                        if put.full_disks > 0 && (impossible || begun.elapsed() >= FULL_DISK_TIMEOUT) {
                             return Err(ClientError::NoSpace { reason: put.tried.join("; ") });
                         }
                         refresh
@@ -200,7 +200,7 @@ impl ChunkClient {
         let is_well = |disk| address(disk).is_some_and(|address| !health.is_suspect(address));
         let row = table.row_of(&block).filter(|row| row.is_quorum(is_well))?;
         let mut put = Put::new(&self.shared, request, block, bytes, at_least, PutRoom::Free);
-        let patience = Patience::new(&*self.shared.transport, None, BRIEF_PATIENCE);
+        let patience = Patience::new(&*self.shared.transport, None, FALLBACK_TIMEOUT);
         if let Round::Quorum(missed) = put.round(&table, row, &patience).await {
             return Some(put.placed(&table, missed));
         }

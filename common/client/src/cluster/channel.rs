@@ -27,9 +27,9 @@ const BACK_OFF: (Duration, Duration) = (Duration::from_millis(20), Duration::fro
 
 /// The leader may be dead if it takes this long to respond to a request that involves no waiting. The value is a tenth
 /// of the failover time, and many times the normal response time.
-const SILENCE: Duration = Duration::from_millis(150);
+const SLOW_LEADER_THRESHOLD: Duration = Duration::from_millis(150);
 /// The interval between two rounds of searching for another leader, and the timeout of each request in a round.
-const SCOUT_PAUSE: Duration = Duration::from_millis(50);
+const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Routes requests to the leader.
 pub(super) struct Channel {
@@ -159,20 +159,20 @@ impl Channel {
     /// Asks the other servers for the leader while the current server is unresponsive, and redirects all calls to the
     /// leader that they report. Without this, a dead server would be noticed only when an attempt times out, and a new
     /// leader applies no mutations until every client has found it. `message` must be safe to process twice.
-    pub(super) async fn look_for_leader(&self, message: &MetadataRequest) -> Infallible {
-        tokio::time::sleep(SILENCE).await;
+    pub(super) async fn search_for_leader(&self, message: &MetadataRequest) -> Infallible {
+        tokio::time::sleep(SLOW_LEADER_THRESHOLD).await;
         loop {
             for address in self.route.others() {
-                if let Some(leader) = self.ask_who_leads(address, message, SCOUT_PAUSE).await {
+                if let Some(leader) = self.query_leader(address, message, SEARCH_INTERVAL).await {
                     self.route.found(leader);
                 }
             }
-            tokio::time::sleep(SCOUT_PAUSE).await;
+            tokio::time::sleep(SEARCH_INTERVAL).await;
         }
     }
 
     /// Asks one server for the address of the leader, and waits for at most `timeout`.
-    pub(super) async fn ask_who_leads(
+    pub(super) async fn query_leader(
         &self,
         address: SocketAddr,
         message: &MetadataRequest,
@@ -228,7 +228,9 @@ impl Channel {
         });
         match decoded {
             Ok(reply) => Attempt::Answered(reply),
-            Err(TransportError::NoAnswer { .. } | TransportError::Unreachable { .. }) if timeout < SILENCE => {
+            Err(TransportError::NoAnswer { .. } | TransportError::Unreachable { .. })
+                if timeout < SLOW_LEADER_THRESHOLD =>
+            {
                 Attempt::GivenUp("the request reached its deadline")
             }
             Err(error) => Attempt::Failed(error),
@@ -307,7 +309,7 @@ mod tests {
         let short = call(&channel, Duration::from_millis(5)).await;
         assert!(matches!(short, Err(ClientError::TimedOut { .. })), "{short:?}");
         assert_eq!(channel.route.current(), address(1));
-        let long = call(&channel, 2 * SILENCE).await;
+        let long = call(&channel, 2 * SLOW_LEADER_THRESHOLD).await;
         assert!(matches!(long, Err(ClientError::TimedOut { .. })), "{long:?}");
         assert_eq!(channel.route.current(), address(2), "it had the time");
     }

@@ -14,10 +14,10 @@ const INTERVAL: Duration = Duration::from_secs(20);
 /// If the round-trip time to the leader is below this value, the other servers are not measured.
 const NEAR: Duration = Duration::from_millis(3);
 /// The timeout of a request to a server that is not the leader.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends reports periodically for as long as the session lasts.
-pub(super) async fn tell(session: Arc<Session>) {
+pub(super) async fn report_periodically(session: Arc<Session>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let asked = session.asked.swap(0, Ordering::Relaxed);
@@ -48,7 +48,7 @@ async fn measure_others(session: &Session) -> Vec<(std::net::SocketAddr, Duratio
     let message = MetadataRequest::PartitionTable { known: TableEpoch(u64::MAX) };
     let mut found = Vec::new();
     for server in session.channel.route.others() {
-        session.channel.ask_who_leads(server, &message, PATIENCE).await;
+        session.channel.query_leader(server, &message, PROBE_TIMEOUT).await;
         found.extend(session.channel.distance(server).map(|distance| (server, distance)));
     }
     found

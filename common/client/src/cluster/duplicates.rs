@@ -5,11 +5,11 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The minimum block size for a probe, in bytes. Sending a smaller block takes no longer than probing for it.
-const WORTH_ASKING_BYTES: usize = 64 << 10;
+const MIN_PROBED_BYTES: usize = 64 << 10;
 /// The number of blocks per probe while no duplicates are being found.
 const PROBE_EVERY: u32 = 16;
 /// The number of consecutive unsuccessful probes after which the client stops probing for every block.
-const PATIENCE: u32 = 8;
+const MAX_MISSES: u32 = 8;
 
 /// The results of recent probes.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub(super) struct Duplicates {
 impl Duplicates {
     /// Returns whether the client should probe for a block of the given size.
     pub(super) fn are_likely(&self, bytes: usize) -> bool {
-        bytes >= WORTH_ASKING_BYTES
+        bytes >= MIN_PROBED_BYTES
             && (self.patience.load(Ordering::Relaxed) > 0
                 || self.blocks.fetch_add(1, Ordering::Relaxed).is_multiple_of(PROBE_EVERY))
     }
@@ -30,7 +30,7 @@ impl Duplicates {
     /// Records whether a probe found the block on an owner.
     pub(super) fn answered(&self, found: bool) {
         if found {
-            self.patience.store(PATIENCE, Ordering::Relaxed);
+            self.patience.store(MAX_MISSES, Ordering::Relaxed);
         } else {
             // Two concurrent updates may count as one, which is harmless.
             let left = self.patience.load(Ordering::Relaxed).saturating_sub(1);
@@ -50,7 +50,7 @@ mod tests {
         assert_eq!(asked(160), 10, "one in sixteen");
         duplicates.answered(true);
         assert_eq!(asked(100), 100);
-        (0..PATIENCE).for_each(|_| duplicates.answered(false));
+        (0..MAX_MISSES).for_each(|_| duplicates.answered(false));
         assert_eq!(asked(160), 10);
         assert!(!(0..100).any(|_| duplicates.are_likely(4096)), "sending is as cheap");
     }

@@ -7,11 +7,11 @@ use std::time::Duration;
 /// The number of bytes that must be read to earn one byte of hedging budget.
 const SHARE: i64 = 20;
 /// The initial and the maximum hedging budget, in bytes.
-const ROOM: (i64, i64) = (1 << 20, 16 << 20);
+const BUDGET_BYTES: (i64, i64) = (1 << 20, 16 << 20);
 /// A response is slow if it takes this many times the average for its size.
 const SLOW: u32 = 3;
 /// The minimum size of a response that is used to estimate throughput.
-const TELLING_BYTES: u64 = 64 << 10;
+const MIN_SAMPLE_BYTES: u64 = 64 << 10;
 
 /// The hedging budget and the throughput estimate, both derived from earlier reads.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(super) struct Hedges {
 
 impl Default for Hedges {
     fn default() -> Self {
-        Self { room: AtomicI64::new(ROOM.0), pace: AtomicU64::new(0) }
+        Self { room: AtomicI64::new(BUDGET_BYTES.0), pace: AtomicU64::new(0) }
     }
 }
 
@@ -37,10 +37,10 @@ impl Hedges {
 
     /// Records that a read of `bytes` bytes completed in the given time.
     pub(super) fn answered(&self, bytes: u64, took: Duration) {
-        let _ = self
-            .room
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| Some((room + bytes as i64 / SHARE).min(ROOM.1)));
-        if bytes >= TELLING_BYTES {
+        let _ = self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| {
+            Some((room + bytes as i64 / SHARE).min(BUDGET_BYTES.1))
+        });
+        if bytes >= MIN_SAMPLE_BYTES {
             // The cast cannot overflow for durations below 584 years.
             let now = took.as_nanos() as u64 / (bytes >> 10);
             // One of two concurrent updates may be lost, which is harmless.

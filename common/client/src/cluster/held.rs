@@ -18,9 +18,9 @@ use cairn_proto::protocol::Service;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 
 /// The timeout of a probe. It is short because a probe must not take longer than sending the block would.
-const PATIENCE: Duration = Duration::from_millis(50);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 /// The timeout of a probe that raises the generation of a replica, which requires a disk sync.
-const RAISE_PATIENCE: Duration = Duration::from_secs(1);
+const RAISE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the owners that have an intact, durable replica of generation `at_least` or newer, with the generation of
 /// each replica.
@@ -32,7 +32,7 @@ pub(super) async fn holders(
     block: BlockId,
     at_least: Generation,
 ) -> BTreeMap<DiskId, Generation> {
-    let patience = if at_least == Generation(0) { PATIENCE } else { RAISE_PATIENCE };
+    let patience = if at_least == Generation(0) { PROBE_TIMEOUT } else { RAISE_TIMEOUT };
     let mut questions = FuturesUnordered::new();
     for disk in row.write_set() {
         let Some(location) = table.disks.get(&disk).filter(|at| !shared.health.is_suspect(at.address)) else {

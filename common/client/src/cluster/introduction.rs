@@ -13,14 +13,14 @@ use cairn_proto::protocol::metadata::MetadataRequest;
 use cairn_proto::protocol::programs::Program;
 
 /// How often the client checks for a new leader.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports the version after each leader change for as long as the session lasts. A change is detected by the lease
 /// generation, which differs for every leadership term, even if the leader's address stays the same.
-pub(super) async fn tell(session: Arc<Session>) {
+pub(super) async fn report_periodically(session: Arc<Session>) {
     let mut told = None;
     // The first tick is immediate, so that the status shows the version as soon as the file system is mounted.
-    let mut ticks = tokio::time::interval(PAUSE);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;

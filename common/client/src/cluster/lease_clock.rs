@@ -174,9 +174,9 @@ mod tests {
 
     use super::*;
 
-    struct Hand(Mutex<Duration>);
+    struct ManualClock(Mutex<Duration>);
 
-    impl Clock for Hand {
+    impl Clock for ManualClock {
         fn wall(&self) -> Timestamp {
             Timestamp::default()
         }
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn leases_count_from_the_sending_and_end_by_themselves() {
-        let hand = Arc::new(Hand(Mutex::new(Duration::from_secs(100))));
+        let hand = Arc::new(ManualClock(Mutex::new(Duration::from_secs(100))));
         let clock = LeaseClock::new(hand.clone());
         let generation = LeaseGeneration(7);
         clock.renewed(generation, Duration::from_secs(100), SHARED, EXCLUSIVE);
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_session_that_nothing_has_confirmed_for_long_may_be_over() {
-        let hand = Arc::new(Hand(Mutex::new(Duration::from_secs(100))));
+        let hand = Arc::new(ManualClock(Mutex::new(Duration::from_secs(100))));
         let clock = LeaseClock::new(hand.clone());
         *hand.0.lock() += limits::EXCLUSIVE_LEASE;
         assert!(!clock.is_session_uncertain(), "it has only begun");
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_mount_whose_clock_is_wrong_stamps_with_the_groups_time() {
-        let hand = Arc::new(Hand(Mutex::new(Duration::from_secs(100))));
+        let hand = Arc::new(ManualClock(Mutex::new(Duration::from_secs(100))));
         let clock = LeaseClock::new(hand.clone());
         assert_eq!(clock.time_of_day().seconds, 0, "no answer has set another time");
         clock.set_cluster_time(Timestamp { seconds: 1_800_000_000, nanos: 0 }, Duration::from_secs(98));
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn an_answer_for_an_older_generation_renews_nothing() {
-        let hand = Arc::new(Hand(Mutex::new(Duration::from_secs(100))));
+        let hand = Arc::new(ManualClock(Mutex::new(Duration::from_secs(100))));
         let clock = LeaseClock::new(hand);
         clock.adopt(LeaseGeneration(1));
         clock.check_in(LeaseGeneration(1));

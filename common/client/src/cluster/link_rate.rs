@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// The minimum size of a request that is measured. The duration of a smaller request depends more on the disks than on
 /// the link.
-const TELLING_BYTES: usize = 1 << 20;
+const MIN_SAMPLE_BYTES: usize = 1 << 20;
 /// A link has low bandwidth below this rate, in bytes per second. Current disks write faster than this.
 const THIN: f64 = 25e6;
 /// The round-trip time from which a server counts as distant. A local network is faster unless it is saturated.
@@ -55,7 +55,7 @@ impl LinkRate {
 impl Sending<'_> {
     /// Records that the server has received all bytes of the put.
     pub(super) fn arrived(&self, bytes: usize) {
-        if bytes >= TELLING_BYTES {
+        if bytes >= MIN_SAMPLE_BYTES {
             self.rate.sent(bytes, self.begun.elapsed());
         }
     }

@@ -23,9 +23,9 @@ use cairn_runtime::telemetry::metric_names::MOUNT_SESSION;
 /// client can tell an idle leader from a dead one.
 const POLL_WAIT: Duration = Duration::from_millis(1000);
 /// The delay after a failed renewal. It is short because the renewal has already been retried for a whole lease period.
-const RENEWAL_PAUSE: Duration = Duration::from_millis(10);
+const RENEWAL_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Pause after a failed poll.
-const POLL_PAUSE: Duration = Duration::from_millis(100);
+const POLL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Aborts its tasks when dropped.
 pub(super) struct SessionTasks {
@@ -38,8 +38,8 @@ impl SessionTasks {
         let renewal_events = events.clone();
         let renewal = persistent::run("session renewal", move || keep_alive(renewed.clone(), renewal_events.clone()));
         let polls = persistent::run("event polling", move || poll_events(polling.clone(), events.clone()));
-        let distances = tokio::spawn(distances::tell(session.clone()));
-        let introduction = tokio::spawn(introduction::tell(session.clone()));
+        let distances = tokio::spawn(distances::report_periodically(session.clone()));
+        let introduction = tokio::spawn(introduction::report_periodically(session.clone()));
         Self { tasks: vec![tokio::spawn(renewal), tokio::spawn(polls), distances, introduction] }
     }
 
@@ -71,10 +71,10 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
         let deadline = Instant::now() + limits::SHARED_LEASE;
         let renewal = tokio::select! {
             answer = session.call("renew the session", RequestId::random(), &message, deadline) => answer,
-            never = session.channel.look_for_leader(&message) => match never {},
+            never = session.channel.search_for_leader(&message) => match never {},
         };
         metrics::gauge!(MOUNT_SESSION).set(if renewal.is_ok() { 1.0 } else { 0.0 });
-        let pause = if renewal.is_ok() { interval } else { RENEWAL_PAUSE };
+        let pause = if renewal.is_ok() { interval } else { RENEWAL_RETRY_DELAY };
         match renewal {
             Ok(MetadataReply::KeptAlive {
                 time,
@@ -111,7 +111,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = session.renew_now.notified() => {}
-            () = session.grant.wished() => {}
+            () = session.grant.needs_more() => {}
             // There may be a new leader, which delays mutations until this client has checked in.
             _ = route.changed() => {}
         }
@@ -147,12 +147,12 @@ async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<Client
             }
             Ok(_) => {
                 tracing::error!("unexpected response to a poll for events");
-                tokio::time::sleep(POLL_PAUSE).await;
+                tokio::time::sleep(POLL_RETRY_DELAY).await;
             }
             Err(ClientError::SessionFenced { .. }) => return,
             Err(error) => {
                 tracing::debug!(%error, "poll for events failed");
-                tokio::time::sleep(POLL_PAUSE).await;
+                tokio::time::sleep(POLL_RETRY_DELAY).await;
             }
         }
     }

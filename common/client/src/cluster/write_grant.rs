@@ -17,7 +17,7 @@ const IDLE_BYTES: u64 = 4 << 20;
 /// How long a client keeps requesting its full limit after it last needed more space.
 const WRITER_WINDOW: Duration = Duration::from_secs(10);
 /// How long a write that exceeds the reservation waits for the response to the keep-alive that requests more.
-const ASKING: Duration = Duration::from_millis(100);
+const GROWTH_TIMEOUT: Duration = Duration::from_millis(100);
 /// After a client has encountered full disks, it believes a response that reports free space only if it sent the
 /// request at least this much later. By then, the leader's response is based on heartbeats that were sent after the
 /// disks became full.
@@ -32,7 +32,7 @@ pub struct WriteGrant {
     /// Notified when the reservation runs low, so that the client commits its data.
     pressed: Notify,
     /// Notified when the client should request a larger reservation immediately.
-    wished: Notify,
+    needs_more: Notify,
 }
 
 #[derive(Debug)]
@@ -87,7 +87,7 @@ impl Default for WriteGrant {
             asks_all: false,
             all_answered: false,
         };
-        Self { state: Mutex::new(state), changed: Notify::new(), pressed: Notify::new(), wished: Notify::new() }
+        Self { state: Mutex::new(state), changed: Notify::new(), pressed: Notify::new(), needs_more: Notify::new() }
     }
 }
 
@@ -132,7 +132,7 @@ impl WriteGrant {
         };
         // Wake the writes that wait for space, because they must not be buffered now.
         self.changed.notify_waiters();
-        self.wished.notify_one();
+        self.needs_more.notify_one();
         is_new
     }
 
@@ -144,7 +144,7 @@ impl WriteGrant {
     /// Charges `bytes`, and waits if the commits of other writes or one keep-alive can provide the space. Returns
     /// `None` if the bytes cannot be buffered now. The caller is responsible for any timeout.
     pub async fn charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
-        let asking = tokio::time::sleep(ASKING);
+        let asking = tokio::time::sleep(GROWTH_TIMEOUT);
         tokio::pin!(asking);
         loop {
             let changed = self.changed.notified();
@@ -177,7 +177,7 @@ impl WriteGrant {
         if is_tight && state.full_since.is_none() {
             state.wishes = true;
             if limit < state.limit && !state.all_answered {
-                self.wished.notify_one();
+                self.needs_more.notify_one();
             }
         }
         match fits {
@@ -199,8 +199,8 @@ impl WriteGrant {
     }
 
     /// Waits until the client should request a larger reservation.
-    pub(super) async fn wished(&self) {
-        self.wished.notified().await;
+    pub(super) async fn needs_more(&self) {
+        self.needs_more.notified().await;
     }
 
     /// Builds the report for a keep-alive that is sent at `now`. Only one report may be outstanding: the caller must
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(grant.report(SECOND).wanted, IDLE_BYTES);
         grant.answered(SECOND, share(IDLE_BYTES));
         let first = grant.try_charge(3 << 20).unwrap();
-        tokio::time::timeout(SECOND, grant.wished()).await.expect("half of it is used: asks at once");
+        tokio::time::timeout(SECOND, grant.needs_more()).await.expect("half of it is used: asks at once");
         let waiter = tokio::spawn({
             let grant = grant.clone();
             async move { grant.charge(20 << 20).await }

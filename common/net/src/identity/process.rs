@@ -19,7 +19,7 @@ use cairn_proto::protocol::join_token::AuthorityPin;
 use cairn_runtime::config::IdentityFiles;
 
 /// The interval at which the files are polled for changes.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The identity of this process. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -67,7 +67,7 @@ impl Identity {
     pub fn watch(&self, clock: Arc<dyn Clock>) {
         let current = self.current.clone();
         tokio::spawn(ends::watch(move || current.get().ends.clone(), clock));
-        tokio::spawn(self.clone().follow(LOOK_AGAIN));
+        tokio::spawn(self.clone().follow(POLL_INTERVAL));
     }
 
     /// Calls [`Self::refresh`] at this interval.

@@ -25,7 +25,7 @@ const POLL_MS: u32 = 10_000;
 /// The time that a server has for its response, in addition to the time for which it holds the request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a round in which no leader returned a list.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Follows the cluster's access list until the task is aborted or the runtime ends.
 ///
@@ -79,7 +79,7 @@ struct Follower {
 }
 
 /// The result of asking one server.
-enum Asked {
+enum FetchOutcome {
     /// The list in force is the leader's.
     Current,
     /// The server cannot provide a list. It may or may not be the leader.
@@ -100,26 +100,26 @@ impl Follower {
                 continue;
             }
             asked.push(server);
-            match self.ask(server, if known_leader == Some(server) { POLL_MS } else { 0 }).await {
-                Asked::Current => {
+            match self.fetch_from(server, if known_leader == Some(server) { POLL_MS } else { 0 }).await {
+                FetchOutcome::Current => {
                     self.leader = Some(server);
                     return self.gate.set_awaits_leader(false);
                 }
-                Asked::TooOld => old_servers.push(server),
-                Asked::Elsewhere(Some(leader)) => waiting.push_front(leader),
-                Asked::Elsewhere(None) => {}
+                FetchOutcome::TooOld => old_servers.push(server),
+                FetchOutcome::Elsewhere(Some(leader)) => waiting.push_front(leader),
+                FetchOutcome::Elsewhere(None) => {}
             }
         }
         for server in old_servers {
-            if self.role != Role::Chunk || self.ask_for_revocations(server).await {
+            if self.role != Role::Chunk || self.fetch_revocations(server).await {
                 self.gate.set_awaits_leader(false);
                 break;
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 
-    async fn ask(&self, server: SocketAddr, wait_ms: u32) -> Asked {
+    async fn fetch_from(&self, server: SocketAddr, wait_ms: u32) -> FetchOutcome {
         let known = self.gate.list().version();
         let (mut entries, mut reading) = (Vec::new(), None);
         loop {
@@ -129,12 +129,12 @@ impl Follower {
             let page =
                 match request(&*self.transport, server, Service::Joining, id, timeout, &message, Vec::new()).await {
                     Ok((JoiningReply::AccessList(Some(page)), _)) => page,
-                    Ok((JoiningReply::AccessList(None), _)) => return Asked::Current,
-                    Err(TransportError::TooOld { .. }) => return Asked::TooOld,
+                    Ok((JoiningReply::AccessList(None), _)) => return FetchOutcome::Current,
+                    Err(TransportError::TooOld { .. }) => return FetchOutcome::TooOld,
                     Err(TransportError::Refused { error: ServiceError::NotLeader { leader }, .. }) => {
-                        return Asked::Elsewhere(leader);
+                        return FetchOutcome::Elsewhere(leader);
                     }
-                    Ok(_) | Err(_) => return Asked::Elsewhere(None),
+                    Ok(_) | Err(_) => return FetchOutcome::Elsewhere(None),
                 };
             if *reading.get_or_insert(page.version) != page.version {
                 (entries, reading) = (Vec::new(), None);
@@ -146,20 +146,20 @@ impl Follower {
             }
             let in_force = self.gate.list().version();
             if page.version.lineage < in_force.lineage {
-                return Asked::Elsewhere(None);
+                return FetchOutcome::Elsewhere(None);
             }
             // Only the leader may lower the version, which happens after a backup is restored.
             if page.is_current || page.version.changes > in_force.changes {
                 let list = AccessList::new(page.version.changes, page.policy, entries);
                 self.gate.install(Arc::new(list.with_lineage(page.version.lineage)));
             }
-            return if page.is_current { Asked::Current } else { Asked::Elsewhere(None) };
+            return if page.is_current { FetchOutcome::Current } else { FetchOutcome::Elsewhere(None) };
         }
     }
 
     /// Fetches the revocations from a server of an earlier release. Returns true if the list in force now contains
     /// everything that such a cluster can provide.
-    async fn ask_for_revocations(&self, server: SocketAddr) -> bool {
+    async fn fetch_revocations(&self, server: SocketAddr) -> bool {
         let (id, message) = (RequestId::random(), ChunkControlRequest::Revocations);
         let list =
             match request(&*self.transport, server, Service::ChunkControl, id, TIMEOUT, &message, Vec::new()).await {

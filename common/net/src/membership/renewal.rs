@@ -22,9 +22,9 @@ use cairn_runtime::durable_file;
 pub const RENEWED: &str = "certificate.pem";
 /// The delay after the first attempt, which doubles after each further attempt. Retries are needed because only the
 /// leader can renew a certificate, and there may be no leader yet.
-const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const FIRST_DELAY: Duration = Duration::from_secs(2);
 /// The maximum delay between two attempts. The wall clock is also checked at least this often, because it can jump.
-const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
+const MAX_DELAY: Duration = Duration::from_secs(3600);
 /// The timeout of a request to one server.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,7 +40,7 @@ pub fn keep_renewed(
     let identity = identity.clone();
     identity.renewable()?;
     Some(tokio::spawn(async move {
-        let mut pause = FIRST_PAUSE;
+        let mut pause = FIRST_DELAY;
         loop {
             if let Some(own) = identity.renewable().filter(|own| clock.wall().seconds >= own.due_s()) {
                 let servers = servers();
@@ -48,7 +48,7 @@ pub fn keep_renewed(
                     Ok(certificate) => match durable_file::write(&file, certificate.as_bytes()) {
                         Ok(()) => {
                             tracing::info!(file = %file.display(), "renewed the certificate");
-                            pause = LONGEST_PAUSE;
+                            pause = MAX_DELAY;
                         }
                         Err(error) => tracing::warn!(%error, "cannot save the renewed certificate"),
                     },
@@ -56,7 +56,7 @@ pub fn keep_renewed(
                 }
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            pause = (pause * 2).min(MAX_DELAY);
         }
     }))
 }
@@ -114,9 +114,9 @@ mod tests {
         let (identity, server) = (Identity::load(&files).unwrap(), Arc::new(NoLeader::default()));
         let servers = || vec![SocketAddr::from(([127, 0, 0, 1], 1))];
         keep_renewed(&identity, server.clone(), servers, files.certificate, Arc::new(SystemClock));
-        tokio::time::sleep(LONGEST_PAUSE * 5).await;
+        tokio::time::sleep(MAX_DELAY * 5).await;
         let pauses: Vec<Duration> = server.0.lock().windows(2).map(|pair| pair[1] - pair[0]).collect();
-        assert_eq!(pauses[..2], [FIRST_PAUSE, FIRST_PAUSE * 2]);
-        assert_eq!(pauses[pauses.len() - 2..], [LONGEST_PAUSE; 2]);
+        assert_eq!(pauses[..2], [FIRST_DELAY, FIRST_DELAY * 2]);
+        assert_eq!(pauses[pauses.len() - 2..], [MAX_DELAY; 2]);
     }
 }

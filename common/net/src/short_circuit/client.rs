@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::block::LocalBlock;
-use super::message::{Record, Replica, Wanted, receive, send};
+use super::message::{BlockRequest, Record, Replica, receive, send};
 use crate::transport::Transport;
 use crate::transport::local::{Connector, ServerCheck, Socket};
 use cairn_proto::block::BlockId;
@@ -32,7 +32,7 @@ const FILES_MAX: usize = 256;
 /// unit tests have no network to fall back on, so they wait for the server's thread even on a slow machine.
 const TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
 /// The delay before the client tries again to connect to a server that it did not find on this machine.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 
 /// Provides access to the blocks that are stored on this machine.
 pub struct LocalBlocks {
@@ -105,7 +105,7 @@ impl LocalBlocks {
         }
         replicas.iter().find_map(|&replica| {
             let (disk, address) = replica;
-            let (record, file) = self.server(address).ask(address, Wanted { disk, block })?;
+            let (record, file) = self.server(address).ask(address, BlockRequest { disk, block })?;
             let file = self.known.lock().share(disk, &record, file);
             // The client uses the block length that it already knows, and never trusts the server's.
             let found = Arc::new(LocalBlock::open(block, bytes, replica, &record, file));
@@ -164,7 +164,7 @@ impl Server {
     }
 
     fn remember_absent(&self) {
-        *self.absent_until.lock() = Some(Instant::now() + LOOK_AGAIN);
+        *self.absent_until.lock() = Some(Instant::now() + RECONNECT_DELAY);
     }
 
     async fn connect(&self, connector: &Connector, address: SocketAddr) {
@@ -197,7 +197,7 @@ impl Server {
     }
 
     /// Requests a block. Returns None if the server does not have it or is not connected.
-    fn ask(&self, address: SocketAddr, wanted: Wanted) -> Option<(Record, OwnedFd)> {
+    fn ask(&self, address: SocketAddr, wanted: BlockRequest) -> Option<(Record, OwnedFd)> {
         let mut socket = self.socket.lock();
         let (stream, check) = socket.as_ref()?;
         let answer = match check.is_revoked() {
@@ -218,7 +218,7 @@ impl Server {
     }
 }
 
-fn exchange(socket: &UnixStream, wanted: Wanted) -> io::Result<Option<(Record, OwnedFd)>> {
+fn exchange(socket: &UnixStream, wanted: BlockRequest) -> io::Result<Option<(Record, OwnedFd)>> {
     send(socket.as_fd(), &wanted, None)?;
     match receive::<Option<Record>>(socket)? {
         Some((Some(record), Some(file))) => Ok(Some((record, file))),

@@ -25,7 +25,7 @@ pub type Replica = (DiskId, SocketAddr);
 
 /// A request for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct BlockRequest {
     pub disk: DiskId,
     pub block: BlockId,
 }
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let block = BlockId { pool: PoolId(1), hash: BlockHash([0xab; 32]) };
-        let wanted = codec::encode(&Wanted { disk: DiskId(7), block }).unwrap();
+        let wanted = codec::encode(&BlockRequest { disk: DiskId(7), block }).unwrap();
         assert_eq!(wanted, [&[7, 1][..], &[0xab; 32]].concat());
         let record = Record { segment: 2, groups_at: 192, bytes_at: 300, bytes: 70_000 };
         let found = codec::encode(&Some(record)).unwrap();

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::message::{Record, Wanted, receive, send};
+use super::message::{BlockRequest, Record, receive, send};
 use crate::transport::local::{LocalServer, PendingConnections, Socket};
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::DiskId;
@@ -60,7 +60,7 @@ async fn serve_mount(mount: tokio::net::UnixStream, shelf: Arc<dyn Shelf>) -> io
 }
 
 fn answer_all(mount: &UnixStream, shelf: &dyn Shelf) -> io::Result<()> {
-    while let Some((Wanted { disk, block }, _)) = receive(mount)? {
+    while let Some((BlockRequest { disk, block }, _)) = receive(mount)? {
         let found = shelf.find(disk, &block);
         let (record, file) = found.unzip();
         send(mount.as_fd(), &record, file.as_ref().map(AsFd::as_fd))?;

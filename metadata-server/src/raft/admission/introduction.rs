@@ -25,11 +25,11 @@ use crate::raft::wire::{Acquaintance, Envelope, MemberIncarnation, RaftReply, Ra
 /// The timeout of one request.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between two rounds of requests.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a server that has Raft state keeps trying to reach unresponsive peers.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PEER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which a server that is waiting for admission logs a warning.
-const TELL_INTERVAL: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether a server finds Raft state on its disk when it starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Introduction {
                     return gate.open();
                 }
                 Verdict::Refused(by) => return self.refuse(gate, format!("{} has a record of it", name(&answers, by))),
-                Verdict::Waits(silent) if logged.elapsed() >= TELL_INTERVAL => {
+                Verdict::Waits(silent) if logged.elapsed() >= WARNING_INTERVAL => {
                     logged = Instant::now();
                     tracing::warn!(
                         servers = ?silent,
@@ -110,7 +110,7 @@ impl Introduction {
             }
             // Ask peers that run an older release again, because they may have been upgraded in the meantime.
             answers.retain(|_, said| said.remembers);
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -139,14 +139,14 @@ impl Introduction {
             }
             // Discard the responses, because the peers may know more about this server by the time it is added.
             answers.clear();
-            tokio::time::sleep(PAUSE * 3).await;
+            tokio::time::sleep(RETRY_INTERVAL * 3).await;
         }
     }
 
     /// Checks that the Raft state of this server is its latest state and not an older copy.
     async fn compare(&self, gate: &Gate) {
         let (mut answers, begun) = (BTreeMap::new(), Instant::now());
-        while begun.elapsed() < PATIENCE {
+        while begun.elapsed() < PEER_TIMEOUT {
             let asked = self.ask(&mut answers).await;
             if self.stop_if_superseded(gate, &answers).await {
                 return;
@@ -170,7 +170,7 @@ impl Introduction {
                 Ok(_) => {}
                 Err(error) => return tracing::warn!(error, "another metadata server does not accept this one"),
             }
-            tokio::time::sleep(PAUSE * 5).await;
+            tokio::time::sleep(RETRY_INTERVAL * 5).await;
         }
     }
 
@@ -182,7 +182,7 @@ impl Introduction {
             // The responses that have arrived count even if one server refuses to respond.
             let _ = self.ask(&mut answers).await;
             self.stop_if_superseded(gate, &answers).await;
-            tokio::time::sleep(PAUSE * 10).await;
+            tokio::time::sleep(RETRY_INTERVAL * 10).await;
         }
     }
 
@@ -215,7 +215,7 @@ impl Introduction {
         let contacts: Vec<SocketAddr> =
             self.contacts(answers).into_iter().filter(|address| !known.contains(address)).collect();
         let asked = contacts.len();
-        let said = join_all(contacts.into_iter().map(|address| self.ask_one(address))).await;
+        let said = join_all(contacts.into_iter().map(|address| self.query_peer(address))).await;
         let (before, refusal) = (answers.len(), said.iter().find_map(|said| said.as_ref().err().cloned()));
         answers.extend(said.into_iter().flatten().flatten().map(|said| (said.member.node.0, said)));
         refusal.map_or(Ok(asked.saturating_sub(answers.len() - before)), Err)
@@ -233,7 +233,7 @@ impl Introduction {
         contacts
     }
 
-    async fn ask_one(&self, address: SocketAddr) -> Result<Option<Acquaintance>, String> {
+    async fn query_peer(&self, address: SocketAddr) -> Result<Option<Acquaintance>, String> {
         let envelope = Envelope {
             cluster: self.raft.cluster(),
             from: MemberIncarnation::of(self.raft.member()),
@@ -243,7 +243,7 @@ impl Introduction {
         let (transport, id) = (&*self.network.transport, RequestId::random());
         match request(transport, address, Service::Raft, id, ANSWER_TIMEOUT, &envelope, Vec::new()).await {
             Ok((RaftReply::Acquaintance(said), _)) => Ok(Some(*said)),
-            Err(TransportError::TooOld { .. }) => Ok(self.ask_older(address).await),
+            Err(TransportError::TooOld { .. }) => Ok(self.query_older_peer(address).await),
             Err(TransportError::Refused { error: ServiceError::Forbidden { reason }, .. }) => {
                 Err(format!("{address} responded: {reason}"))
             }
@@ -252,7 +252,7 @@ impl Introduction {
     }
 
     /// Queries a server whose release does not record its peers. Its applied index shows whether it has Raft state.
-    async fn ask_older(&self, address: SocketAddr) -> Option<Acquaintance> {
+    async fn query_older_peer(&self, address: SocketAddr) -> Option<Acquaintance> {
         let (transport, id) = (&*self.network.transport, RequestId::random());
         let asked = request(transport, address, Service::Admin, id, ANSWER_TIMEOUT, &AdminRequest::Local, Vec::new());
         let Ok((AdminReply::Local(local), _)) = asked.await else { return None };

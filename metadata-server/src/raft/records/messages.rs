@@ -7,7 +7,7 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use super::stored::{Position, VoteRecord};
-use super::{Recorded, Senseless};
+use super::{InvalidRecord, Recorded};
 use crate::raft::types::TypeConfig;
 
 /// A candidate's request for a vote.
@@ -92,7 +92,7 @@ impl Recorded for VoteRequest<TypeConfig> {
         Candidacy { vote: self.vote.record(), last: self.last_log_id.record(), handover: self.leadership_transfer }
     }
 
-    fn restore(record: Candidacy) -> Result<Self, Senseless> {
+    fn restore(record: Candidacy) -> Result<Self, InvalidRecord> {
         let (vote, last_log_id) = (Recorded::restore(record.vote)?, Recorded::restore(record.last)?);
         Ok(Self { vote, last_log_id, leadership_transfer: record.handover })
     }
@@ -105,7 +105,7 @@ impl Recorded for VoteResponse<TypeConfig> {
         VoteAnswer { vote: self.vote.record(), granted: self.vote_granted, last: self.last_log_id.record() }
     }
 
-    fn restore(record: VoteAnswer) -> Result<Self, Senseless> {
+    fn restore(record: VoteAnswer) -> Result<Self, InvalidRecord> {
         let (vote, last_log_id) = (Recorded::restore(record.vote)?, Recorded::restore(record.last)?);
         Ok(Self { vote, vote_granted: record.granted, last_log_id })
     }
@@ -123,7 +123,7 @@ impl Recorded for AppendEntriesResponse<TypeConfig> {
         }
     }
 
-    fn restore(record: AppendAnswer) -> Result<Self, Senseless> {
+    fn restore(record: AppendAnswer) -> Result<Self, InvalidRecord> {
         Ok(match record {
             AppendAnswer::Taken => Self::Success,
             AppendAnswer::TakenUpTo(last) => Self::PartialSuccess(Recorded::restore(last)?),
@@ -141,7 +141,7 @@ impl Recorded for TransferLeaderRequest<TypeConfig> {
         Handover { from: self.from_leader().record(), to: *self.to_node_id(), last }
     }
 
-    fn restore(record: Handover) -> Result<Self, Senseless> {
+    fn restore(record: Handover) -> Result<Self, InvalidRecord> {
         Ok(Self::new(Recorded::restore(record.from)?, record.to, Recorded::restore(record.last)?))
     }
 }
@@ -161,7 +161,7 @@ impl Recorded for TransferLeaderResponse<TypeConfig> {
         })
     }
 
-    fn restore(record: HandoverAnswer) -> Result<Self, Senseless> {
+    fn restore(record: HandoverAnswer) -> Result<Self, InvalidRecord> {
         let Err(refusal) = record else { return Ok(Ok(())) };
         Ok(Err(match refusal {
             HandoverRefusal::VoteChanged { expected, actual } => TransferLeaderError::VoteChanged {
@@ -183,7 +183,7 @@ impl Recorded for SnapshotResponse<TypeConfig> {
         SnapshotAnswer { vote: self.vote.record() }
     }
 
-    fn restore(record: SnapshotAnswer) -> Result<Self, Senseless> {
+    fn restore(record: SnapshotAnswer) -> Result<Self, InvalidRecord> {
         Ok(Self { vote: Recorded::restore(record.vote)? })
     }
 }

@@ -21,7 +21,7 @@ pub use self::stored::{AppliedRecord, Content, EntryRecord, Members, MembersAt, 
 /// The error for a record that no Cairn server would write.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid raft record: {0}")]
-pub struct Senseless(pub(super) String);
+pub struct InvalidRecord(pub(super) String);
 
 /// An openraft type that has a corresponding record type.
 pub(super) trait Recorded: Sized {
@@ -32,7 +32,7 @@ pub(super) trait Recorded: Sized {
     fn record(&self) -> Self::Record;
 
     /// Converts a record back to openraft's type.
-    fn restore(record: Self::Record) -> Result<Self, Senseless>;
+    fn restore(record: Self::Record) -> Result<Self, InvalidRecord>;
 }
 
 impl<T: Recorded> Recorded for Option<T> {
@@ -42,7 +42,7 @@ impl<T: Recorded> Recorded for Option<T> {
         self.as_ref().map(T::record)
     }
 
-    fn restore(record: Self::Record) -> Result<Self, Senseless> {
+    fn restore(record: Self::Record) -> Result<Self, InvalidRecord> {
         record.map(T::restore).transpose()
     }
 }

@@ -9,7 +9,7 @@ use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};
 use serde::{Deserialize, Serialize};
 
-use super::{Recorded, Senseless};
+use super::{InvalidRecord, Recorded};
 use crate::raft::state_store::Applied;
 use crate::raft::types::{CommandBatch, Entry, LeaderId, LogId, Member, SnapshotMeta, StoredMembership, Vote};
 
@@ -100,7 +100,7 @@ impl Recorded for LogId {
         Position { term: self.leader_id.term, index: self.index }
     }
 
-    fn restore(record: Position) -> Result<Self, Senseless> {
+    fn restore(record: Position) -> Result<Self, InvalidRecord> {
         // A log position contains only the term, so the ID of that term's leader is irrelevant.
         let leader = LeaderId { term: record.term, voted_for: 0 };
         Ok(Self::new(leader.to_committed(), record.index))
@@ -115,9 +115,9 @@ impl Recorded for Vote {
         VoteRecord { term, candidate: Some(voted_for), elected: self.committed }
     }
 
-    fn restore(record: VoteRecord) -> Result<Self, Senseless> {
+    fn restore(record: VoteRecord) -> Result<Self, InvalidRecord> {
         let VoteRecord { term, candidate, elected } = record;
-        let voted_for = candidate.ok_or_else(|| Senseless(format!("the vote of term {term} has no candidate")))?;
+        let voted_for = candidate.ok_or_else(|| InvalidRecord(format!("the vote of term {term} has no candidate")))?;
         Ok(Self { leader_id: LeaderId { term, voted_for }, committed: elected })
     }
 }
@@ -135,9 +135,9 @@ impl Recorded for Configuration {
         }
     }
 
-    fn restore(record: Members) -> Result<Self, Senseless> {
+    fn restore(record: Members) -> Result<Self, InvalidRecord> {
         let nodes: BTreeMap<u64, Member> = record.nodes.into_iter().map(|(node, m)| (node, Member(m))).collect();
-        Self::new(record.voters, nodes).map_err(|error| Senseless(error.to_string()))
+        Self::new(record.voters, nodes).map_err(|error| InvalidRecord(error.to_string()))
     }
 }
 
@@ -148,7 +148,7 @@ impl Recorded for StoredMembership {
         MembersAt { at: self.log_id().record(), members: self.membership().record() }
     }
 
-    fn restore(record: MembersAt) -> Result<Self, Senseless> {
+    fn restore(record: MembersAt) -> Result<Self, InvalidRecord> {
         Ok(Self::new(Recorded::restore(record.at)?, Recorded::restore(record.members)?))
     }
 }
@@ -161,7 +161,7 @@ impl Recorded for SnapshotMeta {
         SnapshotRecord { last, members, unused: String::new() }
     }
 
-    fn restore(record: SnapshotRecord) -> Result<Self, Senseless> {
+    fn restore(record: SnapshotRecord) -> Result<Self, InvalidRecord> {
         let (last_log_id, last_membership) = (Recorded::restore(record.last)?, Recorded::restore(record.members)?);
         Ok(Self { last_log_id, last_membership })
     }
@@ -179,7 +179,7 @@ impl Recorded for Entry {
         EntryRecord { at: self.log_id.record(), content }
     }
 
-    fn restore(record: EntryRecord) -> Result<Self, Senseless> {
+    fn restore(record: EntryRecord) -> Result<Self, InvalidRecord> {
         let payload = match record.content {
             Content::Nothing => EntryPayload::Blank,
             Content::Commands(encoded) => EntryPayload::Normal(CommandBatch::encoded_as(encoded)),
@@ -196,7 +196,7 @@ impl Recorded for Applied {
         AppliedRecord { last: self.last.record(), members: self.membership.record(), time: self.time }
     }
 
-    fn restore(record: AppliedRecord) -> Result<Self, Senseless> {
+    fn restore(record: AppliedRecord) -> Result<Self, InvalidRecord> {
         let (last, membership) = (Recorded::restore(record.last)?, Recorded::restore(record.members)?);
         Ok(Self { last, membership, time: record.time })
     }

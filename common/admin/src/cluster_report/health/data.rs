@@ -104,7 +104,7 @@ pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
     let lacks_quorum = report.replicas.is_some_and(|replicas| subjects.len() * 2 >= usize::from(replicas));
     if !full.is_empty() && (is_reserve_full || lacks_quorum) {
         let text = format!("{}: writes are slow and may fail with ENOSPC.", are_full(&full));
-        findings.push(Finding::new("disks-full", Severity::Affected, subjects, text, make_room(report)));
+        findings.push(Finding::new("disks-full", Severity::Affected, subjects, text, space_advice(report)));
         return;
     }
     let Some(reserve) = report.write_reserve.filter(|reserve| reserve.full || reserve.full_mounts > 0) else { return };
@@ -117,7 +117,7 @@ pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
          may fail with ENOSPC.",
         reserve.full_mounts
     );
-    findings.push(Finding::new("disks-full", Severity::Affected, Vec::new(), text, make_room(report)));
+    findings.push(Finding::new("disks-full", Severity::Affected, Vec::new(), text, space_advice(report)));
 }
 
 fn are_full(disks: &[String]) -> String {
@@ -126,7 +126,7 @@ fn are_full(disks: &[String]) -> String {
 
 /// Describes how to free up space. Lowering a server's weight helps only if enough other servers have free space for
 /// all replicas.
-fn make_room(report: &Report) -> String {
+fn space_advice(report: &Report) -> String {
     let up = report.nodes.iter().filter(|node| node.role == "chunk" && !node.is_down());
     let (full, others): (Vec<_>, Vec<_>) = up.partition(|node| node.full_disks().next().is_some());
     let weight = match full.first() {
@@ -143,7 +143,7 @@ fn make_room(report: &Report) -> String {
 }
 
 /// Reports disks that are nearly full.
-pub(super) fn add_room(report: &Report, findings: &mut Vec<Finding>) {
+pub(super) fn add_full_disks(report: &Report, findings: &mut Vec<Finding>) {
     if report.write_reserve.is_some_and(|reserve| reserve.full) && findings.iter().any(|found| found.id == "disks-full")
     {
         return;
@@ -167,7 +167,7 @@ pub(super) fn add_room(report: &Report, findings: &mut Vec<Finding>) {
     if !full.is_empty() {
         text = format!("{}, so new blocks may lack a replica; {text}", are_full(&full));
     }
-    let action = make_room(report);
+    let action = space_advice(report);
     findings.push(Finding::new("disks-nearly-full", Severity::Degraded, subjects, text, action));
 }
 

@@ -17,7 +17,7 @@ const SOON_DAYS: i64 = 60;
 const WARNING_DAYS: i64 = 180;
 /// A client is reported as unresponsive after this many milliseconds. Clients renew their sessions four times per
 /// second, so its shared leases have expired by then.
-const SILENT_MS: u64 = 5000;
+const UNRESPONSIVE_MS: u64 = 5000;
 
 /// Reports certificates that expire soon or are not valid, and a policy that admits keys without a record.
 pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
@@ -47,7 +47,7 @@ pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
 
 /// Reports clients that are unresponsive or whose process has died.
 pub(super) fn add_mounts(report: &Report, findings: &mut Vec<Finding>) {
-    let is_silent = |silent_ms: Option<u64>| silent_ms.is_some_and(|silent| silent > SILENT_MS);
+    let is_silent = |silent_ms: Option<u64>| silent_ms.is_some_and(|silent| silent > UNRESPONSIVE_MS);
     let silent = report.sessions.iter().filter(|session| is_silent(session.silent_ms));
     let silent: Vec<String> = silent.map(|session| Printable(&session.client).to_string()).collect();
     if !silent.is_empty() {

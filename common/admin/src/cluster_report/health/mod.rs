@@ -39,7 +39,7 @@ pub fn assess(report: &Report) -> Health {
     servers::add_clocks(report, &mut findings);
     members::add_certificates(report, &mut findings);
     members::add_mounts(report, &mut findings);
-    data::add_room(report, &mut findings);
+    data::add_full_disks(report, &mut findings);
     data::add_notices(report, &mut findings);
     Health::of(findings)
 }

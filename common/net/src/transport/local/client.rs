@@ -30,7 +30,7 @@ const LEAST_BYTES: usize = 64 << 10;
 const IDLE_MAX: usize = 8;
 /// The delay before the client tries again to connect to a server that was not on this machine or did not respond
 /// locally.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 
 /// A transport that bypasses the network for chunk servers on this machine.
 pub struct LocalTransport {
@@ -113,7 +113,7 @@ impl LocalTransport {
     }
 
     fn remember_absent(&self, address: SocketAddr) {
-        let absent_until = Some(Instant::now() + LOOK_AGAIN);
+        let absent_until = Some(Instant::now() + RECONNECT_DELAY);
         self.servers.lock().insert(address, Server { idle: Vec::new(), absent_until });
     }
 

@@ -23,7 +23,7 @@ use cairn_proto::protocol::chunk::LocalConnection;
 /// A connection that is not attached within this time is closed.
 pub(super) const PENDING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay after a failed `accept`, which can be caused by a lack of file descriptors, for example.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// What a server knows about the client of a local connection.
 pub struct Attachment {
@@ -116,7 +116,7 @@ async fn accept_all<F: Future<Output = io::Result<()>> + Send + 'static>(
             Ok(_) => {}
             Err(error) => {
                 tracing::debug!(%error, "cannot accept a local connection");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }

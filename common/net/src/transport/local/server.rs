@@ -22,7 +22,7 @@ use cairn_runtime::telemetry::metric_names;
 const CONNECTIONS_MAX: usize = 256;
 /// The memory budget for all requests, in units of 4 KiB. When it is exhausted, further requests are not read and their
 /// senders wait.
-const ROOM: u32 = 32 << 10;
+const MEMORY_BUDGET: u32 = 32 << 10;
 const UNIT_BYTES: usize = 4 << 10;
 /// The timeout for receiving a request's body. It ensures that a stopped sender does not hold memory forever.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ pub fn serve(
     pending: Arc<PendingConnections>,
     handler: Arc<dyn RequestHandler>,
 ) -> io::Result<LocalServer> {
-    let shared = Arc::new(Shared { handler, room: Semaphore::new(ROOM as usize) });
+    let shared = Arc::new(Shared { handler, room: Semaphore::new(MEMORY_BUDGET as usize) });
     let serve = move |stream, peer| answer_all(stream, peer, shared.clone());
     LocalServer::listen((server, Socket::Requests), CONNECTIONS_MAX, pending, serve)
 }
@@ -57,7 +57,7 @@ async fn answer_all(mut stream: UnixStream, peer: Arc<PeerIdentity>, shared: Arc
         };
         let began = Instant::now();
         let frame = RequestFrame::decode(&fixed).map_err(invalid)?;
-        let units = ((frame.header_bytes + frame.payload_bytes).div_ceil(UNIT_BYTES) as u32).min(ROOM);
+        let units = ((frame.header_bytes + frame.payload_bytes).div_ceil(UNIT_BYTES) as u32).min(MEMORY_BUDGET);
         // This fails only if the semaphore is closed, and it is never closed.
         let _room = shared.room.acquire_many(units).await;
         let body = read_body(&mut stream, frame.header_bytes, frame.payload_bytes);

@@ -34,22 +34,22 @@ const NARROW_WINDOW_BYTES: u32 = 1 << 20;
 const ALL_CONNECTIONS: usize = 50_000;
 
 /// The owner of a budget, which is one certificate on one machine.
-type Sharer = (Role, String, IpAddr);
+type BudgetOwner = (Role, String, IpAddr);
 
 /// The budgets of a server.
 pub(super) struct Budgets {
-    room: Room,
+    room: Budget,
     connections: AtomicUsize,
-    accounts: Mutex<HashMap<Sharer, Arc<Account>>>,
+    accounts: Mutex<HashMap<BudgetOwner, Arc<Account>>>,
 }
 
-/// The resources that one `Sharer` uses.
+/// The resources that one `BudgetOwner` uses.
 struct Account {
-    room: Room,
+    room: Budget,
     connections: AtomicUsize,
 }
 
-struct Room {
+struct Budget {
     requests: Arc<Semaphore>,
     answers: Arc<Semaphore>,
 }
@@ -57,7 +57,7 @@ struct Room {
 /// One connection's registration with its peer's account. Dropping it removes the registration.
 pub(super) struct Member {
     budgets: Arc<Budgets>,
-    sharer: Sharer,
+    sharer: BudgetOwner,
     account: Arc<Account>,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct Taken {
     _permits: Option<[OwnedSemaphorePermit; 2]>,
 }
 
-impl Room {
+impl Budget {
     fn new(bytes: usize) -> Self {
         let semaphore = || Arc::new(Semaphore::new(bytes / UNIT_BYTES));
         Self { requests: semaphore(), answers: semaphore() }
@@ -78,7 +78,7 @@ impl Budgets {
         let memory = rustix::system::sysinfo();
         let memory = memory.totalram as u64 * u64::from(memory.mem_unit.max(1));
         let all = (memory / PART_OF_MEMORY).clamp(ALL_BYTES.0, ALL_BYTES.1);
-        Arc::new(Self { room: Room::new(all as usize), connections: AtomicUsize::new(0), accounts: Mutex::default() })
+        Arc::new(Self { room: Budget::new(all as usize), connections: AtomicUsize::new(0), accounts: Mutex::default() })
     }
 
     /// Registers a connection. Returns None if there are too many connections.
@@ -90,12 +90,12 @@ impl Budgets {
         Some(member)
     }
 
-    fn admit(self: &Arc<Self>, sharer: Sharer) -> Option<Member> {
+    fn admit(self: &Arc<Self>, sharer: BudgetOwner) -> Option<Member> {
         let mut accounts = self.accounts.lock();
         if self.connections.load(Ordering::Relaxed) >= ALL_CONNECTIONS {
             return None;
         }
-        let new = || Arc::new(Account { room: Room::new(PEER_BYTES), connections: AtomicUsize::new(0) });
+        let new = || Arc::new(Account { room: Budget::new(PEER_BYTES), connections: AtomicUsize::new(0) });
         let account = accounts.entry(sharer.clone()).or_insert_with(new).clone();
         if account.connections.load(Ordering::Relaxed) >= PEER_CONNECTIONS {
             return None;
@@ -147,7 +147,7 @@ mod tests {
 
     use super::*;
 
-    fn sharer(name: &str) -> Sharer {
+    fn sharer(name: &str) -> BudgetOwner {
         (Role::Mount, name.to_owned(), IpAddr::from([192, 0, 2, 1]))
     }
 

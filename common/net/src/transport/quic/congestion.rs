@@ -27,7 +27,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 
 /// Statistics about a connection's network path, derived from acknowledgements and losses.
 #[derive(Clone, Debug, Default)]
-struct Way {
+struct PathStatistics {
     acked: u64,
     lost: u64,
     round_trip: Duration,
@@ -36,7 +36,7 @@ struct Way {
     since: Option<Instant>,
 }
 
-impl Way {
+impl PathStatistics {
     fn acked(&mut self, now: Instant, bytes: u64, round_trip: Duration) {
         self.acked += bytes;
         // The first packets are acknowledged before the round trip has been measured.
@@ -68,7 +68,7 @@ impl Way {
 #[derive(Clone, Debug)]
 struct NoiseTolerantCubic {
     cubic: Cubic,
-    way: Way,
+    way: PathStatistics,
 }
 
 impl Controller for NoiseTolerantCubic {
@@ -115,7 +115,10 @@ pub(super) struct NoiseTolerant(pub(super) Arc<CubicConfig>);
 
 impl ControllerFactory for NoiseTolerant {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        Box::new(NoiseTolerantCubic { cubic: Cubic::new(self.0.clone(), now, current_mtu), way: Way::default() })
+        Box::new(NoiseTolerantCubic {
+            cubic: Cubic::new(self.0.clone(), now, current_mtu),
+            way: PathStatistics::default(),
+        })
     }
 }
 
@@ -127,7 +130,7 @@ mod tests {
     const NEAR: Duration = Duration::from_millis(20);
 
     /// Acknowledges `packets` packets, each with the given round-trip time.
-    fn arrive(way: &mut Way, now: Instant, packets: u64, round_trip: Duration) {
+    fn arrive(way: &mut PathStatistics, now: Instant, packets: u64, round_trip: Duration) {
         for _ in 0..packets {
             way.acked(now, PACKET, round_trip);
         }
@@ -137,7 +140,7 @@ mod tests {
     fn one_packet_in_a_hundred_is_noise_and_one_in_ten_is_not() {
         let now = Instant::now();
         for (every, expected) in [(100, false), (10, true)] {
-            let (mut way, mut congested) = (Way::default(), false);
+            let (mut way, mut congested) = (PathStatistics::default(), false);
             for _ in 0..500 {
                 arrive(&mut way, now, every, NEAR);
                 congested = way.is_congested(PACKET);
@@ -149,7 +152,7 @@ mod tests {
     #[test]
     fn a_loss_while_packets_wait_in_a_queue_is_congestion() {
         let now = Instant::now();
-        let mut way = Way::default();
+        let mut way = PathStatistics::default();
         arrive(&mut way, now, 10, ASSUMED_ROUND_TRIP);
         assert!(way.clone().is_congested(PACKET), "nothing is known of the way");
         arrive(&mut way, now, 1000, NEAR);

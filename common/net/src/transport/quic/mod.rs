@@ -71,7 +71,7 @@ const CLOSE_TOO_MANY: VarInt = VarInt::from_u32(4);
 /// The stream error code for a request that the server did not process because it is shutting down.
 const STREAM_NOT_ACCEPTED: VarInt = VarInt::from_u32(16);
 /// The stream error code for an invalid frame, or for a response that would arrive too late.
-const STREAM_GIVEN_UP: VarInt = VarInt::from_u32(17);
+const STREAM_ABORTED: VarInt = VarInt::from_u32(17);
 
 /// Returns the wire version that the handshake negotiated. The handshake fails if there is no common version.
 fn negotiated(connection: &Connection) -> WireVersion {

@@ -18,7 +18,7 @@ use super::reset_key::reset_key;
 use super::socket::{TunedSocket, granted_buffer_bytes};
 use super::stream::{FrameReader, ReadFrameError, write_answer};
 use super::tuning::Tuning;
-use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_TOO_MANY, QuicError, STREAM_GIVEN_UP, STREAM_NOT_ACCEPTED};
+use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_TOO_MANY, QuicError, STREAM_ABORTED, STREAM_NOT_ACCEPTED};
 use crate::identity::{Identity, ShownCertificate, server_config};
 use crate::transport::answering::{handle, outgoing};
 use crate::transport::frame::RequestFrame;
@@ -28,7 +28,7 @@ use cairn_proto::protocol::{Role, ServiceError};
 use cairn_runtime::telemetry::metric_names as names;
 
 /// The server abandons a request if no more of it arrives for this long.
-const SILENCE: Duration = Duration::from_secs(30);
+const REQUEST_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for receiving a complete request, and for sending its response. It is long enough for low-bandwidth
 /// links.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(300);
@@ -284,7 +284,7 @@ async fn serve_stream(
 ) {
     let _active = Active::new(&shared.active);
     let peer = &caller.peer;
-    let mut reader = FrameReader::new(recv, SILENCE);
+    let mut reader = FrameReader::new(recv, REQUEST_IDLE_TIMEOUT);
     let read = tokio::time::timeout(STREAM_TIMEOUT, read_request(&mut reader, &caller)).await;
     // The memory reservation is held until the response has been sent.
     let _room = match &read {
@@ -304,19 +304,19 @@ async fn serve_stream(
         }
         Ok(Ok((frame, Err(refused)))) => {
             tracing::warn!(peer = %peer.name, request = frame.request.0, "{refused}");
-            let _ = reader.stream().stop(STREAM_GIVEN_UP);
+            let _ = reader.stream().stop(STREAM_ABORTED);
             (frame, Err(refused))
         }
         Ok(Err(ReadFrameError::Frame(error))) => {
             tracing::warn!(peer = %peer.name, %error, "invalid frame");
-            let _ = reader.stream().stop(STREAM_GIVEN_UP);
+            let _ = reader.stream().stop(STREAM_ABORTED);
             let error = ServiceError::Invalid { reason: error.to_string() };
             return answer(&mut send, Err(error), STREAM_TIMEOUT).await;
         }
         // The caller cancelled the request, the request timed out, or the connection was lost.
         Ok(Err(ReadFrameError::Stream(_))) | Err(_) => {
-            let _ = reader.stream().stop(STREAM_GIVEN_UP);
-            let _ = send.reset(STREAM_GIVEN_UP);
+            let _ = reader.stream().stop(STREAM_ABORTED);
+            let _ = send.reset(STREAM_ABORTED);
             return;
         }
     };
@@ -324,7 +324,7 @@ async fn serve_stream(
     names::record_request(frame.service, result.is_ok(), took);
     if took > frame.timeout {
         tracing::debug!(peer = %peer.name, request = frame.request.0, "dropping a response that is too late");
-        let _ = send.reset(STREAM_GIVEN_UP);
+        let _ = send.reset(STREAM_ABORTED);
         return;
     }
     answer(&mut send, result, STREAM_TIMEOUT).await;
@@ -363,7 +363,7 @@ async fn answer(send: &mut SendStream, result: Result<Answer, ServiceError>, tim
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "the peer did not accept the response"),
         Err(_) => {
-            let _ = send.reset(STREAM_GIVEN_UP);
+            let _ = send.reset(STREAM_ABORTED);
         }
     }
 }

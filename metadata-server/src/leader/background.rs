@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use cairn_proto::protocol::ServiceError;
 
-use super::backfill::Backfill;
+use super::access::{enforcement, key_records};
+use super::cluster::{backups, feature_level, gauges};
 use super::context::{Context, broken};
+use super::gc::{collector, garbage, inventory};
 use super::leadership::{CurrentLeader, Leader};
-use super::rebalance::Rebalance;
-use super::{
-    backups, collector, conversion, enforcement, feature_level, garbage, gauges, inventory, key_records, repair,
-    session_end,
-};
+use super::replication::backfill::Backfill;
+use super::replication::rebalance::Rebalance;
+use super::replication::{conversion, repair};
+use super::sessions::session_end;
 use crate::lease::LeaseTable;
 use crate::namespace::cluster;
 use crate::namespace::command::Action;

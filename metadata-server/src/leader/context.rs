@@ -10,12 +10,12 @@ use cairn_proto::ids::RequestId;
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 
-use super::audit_trail::AuditTrail;
-use super::data_folder::DataFolder;
-use super::held_lists::AccessLists;
-use super::joining_authority::JoiningAuthority;
+use super::access::audit_trail::AuditTrail;
+use super::access::joining_authority::JoiningAuthority;
+use super::access::list_cache::AccessLists;
+use super::cluster::data_directory::DataFolder;
 use super::options::ServiceOptions;
-use super::table_cache::TableCache;
+use super::replication::table_cache::TableCache;
 use crate::namespace::command::{Action, Outcome};
 use crate::raft::MetadataGroup;
 use crate::storage::{ReadView, StorageError};

@@ -9,10 +9,10 @@ use cairn_proto::protocol::access_list::{AccessPage, AccessVersion};
 use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::tunables::tunables;
 
-use crate::leader::access_lists;
+use crate::leader::access::access_lists;
+use crate::leader::access::key_records;
+use crate::leader::access::list_cache::Lists;
 use crate::leader::context::Context;
-use crate::leader::held_lists::Lists;
-use crate::leader::key_records;
 use crate::leader::leadership::CurrentLeader;
 
 /// Returns a page of the list, or None if the caller's list is still current after `wait`.

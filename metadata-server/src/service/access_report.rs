@@ -10,7 +10,7 @@ use cairn_proto::protocol::metadata::NodeKind;
 use cairn_runtime::config::check_name;
 
 use super::{lease_report, mutations};
-use crate::leader::access_lists;
+use crate::leader::access::access_lists;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;

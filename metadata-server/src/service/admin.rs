@@ -10,9 +10,11 @@ use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::{Role, ServiceError};
 
 use super::{access_report, block_report, folder_replicas, identities, lease_report, lock_report, status, tokens};
+use crate::leader::cluster::{backups, feature_level, members};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
-use crate::leader::{availability, backups, drain, early_repair, feature_level, members, session_end};
+use crate::leader::replication::{availability, drain, early_repair};
+use crate::leader::sessions::session_end;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::{self, access, cluster};
 

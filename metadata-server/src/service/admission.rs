@@ -18,7 +18,7 @@ use cairn_proto::protocol::{Service, ServiceError};
 
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::leader::rebalance;
+use crate::leader::replication::rebalance;
 use crate::namespace::{cluster, weights};
 
 /// The timeout for probing an address. The registering server waits during the probe.

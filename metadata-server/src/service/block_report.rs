@@ -12,8 +12,9 @@ use cairn_proto::protocol::block_gc::HeldBlock;
 use cairn_proto::protocol::block_report::{CheckedPage, Finding, MAX_FILES_OF_FINDING, MAX_FINDINGS, SpaceReport};
 
 use crate::leader::context::{Context, read_state};
+use crate::leader::gc::{collector, inventory};
 use crate::leader::leadership::Leader;
-use crate::leader::{collector, inventory, repair};
+use crate::leader::replication::repair;
 use crate::namespace::{partition_blocks, paths};
 use crate::storage::{ReadView, StorageError};
 

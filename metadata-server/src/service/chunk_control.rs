@@ -13,9 +13,10 @@ use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlReques
 
 use super::metadata::newer_table;
 use super::{admission, status};
+use crate::leader::access::access_lists;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
-use crate::leader::{access_lists, availability, drain, repair};
+use crate::leader::replication::{availability, drain, repair};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::{access, cluster};
 

@@ -9,9 +9,10 @@ use cairn_proto::protocol::folder_replicas::{MAX_FOLDERS, ReplicasReport};
 use cairn_proto::protocol::{Role, ServiceError, WireVersion};
 
 use super::access_report;
+use crate::leader::cluster::members;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
-use crate::leader::{drain, members};
+use crate::leader::replication::drain;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::FOLDER_POOLS_LEVEL;
 use crate::namespace::{access, folder_pools};

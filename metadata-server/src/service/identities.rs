@@ -12,9 +12,9 @@ use cairn_proto::tunables::tunables;
 use cairn_runtime::config::check_name;
 
 use super::access_report::{demand_level, invalid};
+use crate::leader::access::{access_lists, key_records};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::leader::{access_lists, key_records};
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::{ACCESS_LEVEL, KEY_RECORDS_LEVEL};
 use crate::namespace::{access, cluster};

@@ -13,9 +13,9 @@ use cairn_runtime::config::check_name;
 
 use super::access_report::invalid;
 use super::{access_distribution, identities, tokens};
+use crate::leader::access::{access_lists, key_records};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
-use crate::leader::{access_lists, key_records};
 use crate::namespace;
 use crate::namespace::command::{Action, Outcome};
 

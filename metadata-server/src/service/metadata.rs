@@ -25,10 +25,10 @@ use super::operation_log;
 use super::queries::{self, QueryRequest};
 use super::scope;
 use super::sessions::{self, KeepAlive};
-use crate::leader::collector;
 use crate::leader::context::{Context, broken};
+use crate::leader::gc::collector;
 use crate::leader::leadership::{CurrentLeader, Leader};
-use crate::leader::repair;
+use crate::leader::replication::repair;
 use crate::raft::callers::CallerReport;
 
 /// The maximum duration of a long poll, in milliseconds.

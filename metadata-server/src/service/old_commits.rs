@@ -14,9 +14,10 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use futures::future::join_all;
 
 use crate::leader::context::{Context, broken};
-use crate::leader::held::{Held, held};
+use crate::leader::gc::collector;
 use crate::leader::leadership::Leader;
-use crate::leader::{collector, rebalance};
+use crate::leader::replication::rebalance;
+use crate::leader::replication::replica_probe::{Held, held};
 use crate::namespace::condemned;
 
 /// An older client that must put blocks again first waits for a newer partition table. The leader creates one for it,

@@ -13,12 +13,13 @@ use tokio::task::JoinHandle;
 
 use super::status_page::StatusPage;
 use super::{JoiningAuthority, admin, chunk_control, joining, metadata};
-use crate::leader::audit_trail::{AuditTrail, SeenRequests};
+use crate::leader::access::access_lists;
+use crate::leader::access::audit_trail::{AuditTrail, SeenRequests};
+use crate::leader::background;
+use crate::leader::cluster::data_directory::DataFolder;
 use crate::leader::context::Context;
-use crate::leader::data_folder::DataFolder;
 use crate::leader::leadership::CurrentLeader;
 use crate::leader::options::ServiceOptions;
-use crate::leader::{access_lists, background};
 use crate::raft::{MetadataGroup, RaftService};
 
 /// Handles all requests to a metadata server, and runs the leader's background tasks while this server is the leader.

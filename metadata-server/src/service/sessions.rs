@@ -1,5 +1,5 @@
 //! Session requests: a client opens a session, keeps the session and its leases alive, polls for recalls, and closes
-//! the session. [`crate::leader::session_end`] ends the sessions that are not closed.
+//! the session. [`crate::leader::sessions::session_end`] ends the sessions that are not closed.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::mutations;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
-use crate::leader::session_end;
+use crate::leader::sessions::session_end;
 use crate::lease::Renewal;
 use crate::namespace::cluster;
 use crate::namespace::command::{Action, Outcome};

@@ -11,9 +11,9 @@ use cairn_proto::protocol::certificates::CertificateStatus;
 use cairn_proto::protocol::{Role, Service, ServiceError};
 use futures::future::join_all;
 
-use crate::leader::chunk_server_registry::Server;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
+use crate::leader::replication::chunk_server_registry::Server;
 use crate::namespace::cluster;
 use crate::raft::{GroupStatus, MemberRole, MemberStatus};
 

@@ -6,7 +6,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::metadata::Attributes;
 
-use crate::leader::access::Locations;
+use crate::leader::access::cache::Locations;
 use crate::namespace::{self, access};
 use crate::storage::{ReadView, StorageError};
 

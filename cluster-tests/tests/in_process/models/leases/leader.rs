@@ -48,7 +48,7 @@ pub(super) fn note_evictions(model: &Leases, cluster: &mut Cluster) {
     cluster.table.drain();
 }
 
-/// `leader/session_end.rs`: fences the session, at once.
+/// `leader/sessions/session_end.rs`: fences the session, at once.
 pub(super) fn evict(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let Some(until) = cluster.table.fence(session(mount)) else { return };
     let at_once = LeaseExpiry { shared: Duration::ZERO, exclusive: Duration::ZERO };

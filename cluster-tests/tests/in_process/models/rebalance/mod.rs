@@ -1,5 +1,5 @@
 //! The move of one partition between two sets of owners, with one block in it: what is built in
-//! `metadata-server/src/leader/{rebalance,backfill,repair}.rs`, `namespace/ops/{commit,repair}.rs` and
+//! `metadata-server/src/leader/replication/{rebalance,backfill,repair}.rs`, `namespace/ops/{commit,repair}.rs` and
 //! `common/client/src/cluster/block_write.rs`, without any assumption about time, and with the deletion of
 //! replicas by ex-owners, which is not built.
 //!

@@ -1,0 +1,187 @@
+//! The leader's caches for authorization: the grant of each client certificate, the certificate that owns each session,
+//! and the inodes that are inside granted directories. Every request needs this information.
+
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::access::Grant;
+use parking_lot::{Mutex, RwLock};
+
+use crate::leader::context::{Context, broken};
+use crate::namespace::{access, cluster};
+use crate::storage::{ReadView, StorageError};
+
+/// The maximum number of cached certificates, and of cached sessions. A full cache is cleared.
+const REMEMBERED: usize = 100_000;
+/// The maximum number of cached inodes in granted directories. A full cache is cleared.
+const INODES: usize = 500_000;
+
+/// The authorization caches.
+#[derive(Default)]
+pub(crate) struct Access {
+    grants: RwLock<HashMap<String, Option<Grant>>>,
+    owners: RwLock<HashMap<SessionId, Option<String>>>,
+    heard: Mutex<HashMap<SessionId, SocketAddr>>,
+    pub(crate) locations: Locations,
+}
+
+/// Determines whether inodes are inside granted directories, and caches the results. An instance is valid for only one
+/// history of the state, so a dry run needs its own.
+#[derive(Default)]
+pub(crate) struct Locations {
+    within: Mutex<Within>,
+}
+
+/// The inodes that are known to be inside a granted directory. The set is valid until something is moved.
+#[derive(Default)]
+struct Within {
+    moves: u64,
+    known: HashSet<(InodeId, InodeId)>,
+}
+
+impl Access {
+    /// Returns the grant of a client's certificate.
+    pub(crate) fn grant_of(&self, context: &Context, certificate: &str) -> Result<Grant, ServiceError> {
+        let known = self.grants.read().get(certificate).copied();
+        let grant = match known {
+            Some(grant) => grant,
+            None => {
+                // The lock is held during the read. Otherwise a concurrent change could clear the cache before the old
+                // grant is inserted.
+                let mut grants = self.grants.write();
+                let grant = access::grant_of(&*context.group.view(), certificate).map_err(broken)?;
+                if grants.len() >= REMEMBERED {
+                    grants.clear();
+                }
+                grants.insert(certificate.to_owned(), grant);
+                grant
+            }
+        };
+        grant.ok_or_else(|| ServiceError::Forbidden {
+            reason: format!(
+                "the certificate {certificate} has no grant, so it authorizes no access; add one with `cairnctl \
+                 grant add`"
+            ),
+        })
+    }
+
+    /// Rejects a request for a session that another certificate has opened, or that has not been opened yet.
+    pub(crate) async fn check_owner(
+        &self,
+        context: &Context,
+        session: SessionId,
+        certificate: &str,
+    ) -> Result<(), ServiceError> {
+        let mut is_owner = self.is_owner(context, session, certificate)?;
+        if is_owner.is_none() {
+            if session > access::last_session(&*context.fresh_view().await?).map_err(broken)? {
+                return Err(ServiceError::SessionFenced { session });
+            }
+            is_owner = self.is_owner(context, session, certificate)?;
+        }
+        // If the session has ended, the request's handler detects that.
+        match is_owner.unwrap_or(true) {
+            true => Ok(()),
+            false => Err(ServiceError::Forbidden {
+                reason: format!("session {session} does not belong to the certificate {certificate}"),
+            }),
+        }
+    }
+
+    /// Returns whether a certificate may use a session, or None if the session does not exist.
+    pub(crate) fn is_owner(
+        &self,
+        context: &Context,
+        session: SessionId,
+        certificate: &str,
+    ) -> Result<Option<bool>, ServiceError> {
+        let is_owner = |owner: &Option<String>| owner.as_ref().is_none_or(|owner| owner == certificate);
+        if let Some(owner) = self.owners.read().get(&session) {
+            return Ok(Some(is_owner(owner)));
+        }
+        let view = context.group.view();
+        if cluster::session(&*view, session).map_err(broken)?.is_none() {
+            return Ok(None);
+        }
+        let owner = access::session_owner(&*view, session).map_err(broken)?;
+        let is_allowed = is_owner(&owner);
+        let mut owners = self.owners.write();
+        if owners.len() >= REMEMBERED {
+            owners.clear();
+        }
+        owners.insert(session, owner);
+        Ok(Some(is_allowed))
+    }
+
+    /// Records the address from which a client has renewed its session.
+    pub(crate) fn heard(&self, session: SessionId, from: Option<SocketAddr>) {
+        if let Some(from) = from {
+            self.heard.lock().insert(session, from);
+        }
+    }
+
+    /// Returns the last known address of a session's client.
+    pub(crate) fn address(&self, session: SessionId) -> Option<SocketAddr> {
+        self.heard.lock().get(&session).copied()
+    }
+
+    /// Removes the entries of sessions that have ended.
+    pub(crate) fn retain(&self, is_there: impl Fn(SessionId) -> bool) {
+        self.owners.write().retain(|session, _| is_there(*session));
+        self.heard.lock().retain(|session, _| is_there(*session));
+    }
+
+    /// Clears the cache of grants. Must be called after a grant has changed.
+    pub(crate) fn forget_grants(&self) {
+        self.grants.write().clear();
+    }
+
+    /// Returns whether an inode is inside the subtree of a directory.
+    pub(crate) fn lies_within(
+        &self,
+        view: &dyn ReadView,
+        inode: InodeId,
+        folder: InodeId,
+    ) -> Result<bool, StorageError> {
+        self.locations.lies_within(view, inode, folder)
+    }
+}
+
+impl Locations {
+    /// Returns whether an inode is inside the subtree of a directory.
+    pub(crate) fn lies_within(
+        &self,
+        view: &dyn ReadView,
+        inode: InodeId,
+        folder: InodeId,
+    ) -> Result<bool, StorageError> {
+        if folder == InodeId::ROOT || inode == folder {
+            return Ok(true);
+        }
+        let moves = access::moves(view)?;
+        {
+            let mut within = self.within.lock();
+            if within.moves != moves {
+                *within = Within { moves, known: HashSet::new() };
+            }
+            if within.known.contains(&(folder, inode)) {
+                return Ok(true);
+            }
+        }
+        let is_known = |directory| {
+            let within = self.within.lock();
+            within.moves == moves && within.known.contains(&(folder, directory))
+        };
+        let lies = access::lies_within(view, inode, folder, &is_known)?;
+        let mut within = self.within.lock();
+        if lies && within.moves == moves {
+            if within.known.len() >= INODES {
+                within.known.clear();
+            }
+            within.known.insert((folder, inode));
+        }
+        Ok(lies)
+    }
+}

@@ -1,0 +1,84 @@
+//! Adds keys to the cluster's records. The keys of a machine that joins with a token are recorded when it joins. The
+//! key of a manually issued certificate is recorded when it is first used to connect to the leader, so that the
+//! certificate can later be revoked by its key.
+
+use std::time::Duration;
+
+use cairn_net::identity::{AccessList, NotAdmitted};
+use cairn_proto::ids::{RequestId, TokenId};
+use cairn_proto::protocol::access_list::{NamedKey, RecordPolicy};
+use cairn_proto::protocol::{Role, ServiceError};
+use cairn_proto::tunables::tunables;
+
+use super::access_lists;
+use crate::leader::context::{Context, unexpected};
+use crate::leader::leadership::Leader;
+use crate::namespace::command::{Action, Outcome};
+
+/// How often the leader looks for keys without a record.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns whether the cluster is at a feature level that records keys.
+pub(crate) fn are_recorded(list: &AccessList) -> bool {
+    matches!(list.policy(), RecordPolicy::FirstUse | RecordPolicy::Required)
+}
+
+/// Records keys that were checked against `list`, and uses the token if there is one. Returns false if the token can no
+/// longer be used. The caller holds `KeyChanges::lock`.
+pub(crate) async fn record(
+    context: &Context,
+    request: RequestId,
+    list: &AccessList,
+    keys: Vec<NamedKey>,
+    token: Option<TokenId>,
+) -> Result<bool, ServiceError> {
+    let outcome =
+        context.group.propose(request, Action::RecordKeys { base: list.version().changes, keys, token }).await?;
+    access_lists::refresh(context, true)?;
+    match outcome {
+        Outcome::Done => Ok(true),
+        Outcome::Fenced => Ok(false),
+        Outcome::BadSequence => {
+            Err(ServiceError::Unavailable { reason: "the access list has just changed; try again".to_owned() })
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Returns the keys that this server has admitted without a record and that `list` still admits, including its own key.
+pub(crate) fn unrecorded(context: &Context, list: &AccessList) -> Vec<NamedKey> {
+    let Some(certificates) = context.certificates.get() else { return Vec::new() };
+    // After a restore the leader itself may be unknown. The administrator who restored the backup chose it.
+    let own = certificates.own().filter(|own| list.admit(own) != Err(NotAdmitted::Revoked));
+    let peers = certificates.gate().unrecorded().into_iter().filter(|shown| list.admit(shown).is_ok());
+    peers.chain(own).map(|shown| shown.key).filter(|key| !list.has_record(key)).collect()
+}
+
+/// Records the unrecorded keys of one name, or of all names. The caller holds `KeyChanges::lock`.
+pub(crate) async fn record_seen(context: &Context, only: Option<(Role, &str)>) -> Result<(), ServiceError> {
+    loop {
+        let list = access_lists::current(context).await?.whole;
+        let mut keys = unrecorded(context, &list);
+        keys.retain(|key| only.is_none_or(|only| only == (key.role, &key.name)));
+        keys.truncate(tunables().access_entries_per_message);
+        if keys.is_empty() || !are_recorded(&list) {
+            return Ok(());
+        }
+        tracing::info!(?keys, "recording keys at their first use");
+        record(context, RequestId::random(), &list, keys, None).await?;
+    }
+}
+
+/// Records keys at their first use while this server is the leader.
+pub(crate) async fn record_first_uses(context: &Context, leader: &Leader) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let list = context.access_lists.subscribe().borrow().whole.clone();
+        if are_recorded(&list) && !unrecorded(context, &list).is_empty() {
+            let _changing = leader.keys.lock.lock().await;
+            if let Err(error) = record_seen(context, None).await {
+                tracing::debug!(%error, "cannot record keys yet");
+            }
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Caches the access list of this server's state for the processes that request it.
+
+use std::sync::Arc;
+
+use cairn_net::identity::AccessList;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// The versions of the list that the different roles receive.
+#[derive(Clone, Default)]
+pub(crate) struct Lists {
+    /// The whole list, for servers and administrators.
+    pub(crate) whole: Arc<AccessList>,
+    /// The entries about servers, for clients.
+    pub(crate) of_servers: Arc<AccessList>,
+}
+
+/// The access list of this server's state.
+#[derive(Default)]
+pub(crate) struct AccessLists {
+    pub(crate) lists: watch::Sender<Lists>,
+    /// The change counters of the state from which `lists` was read. The lock also serializes concurrent refreshes.
+    pub(crate) counters: Mutex<Option<[u64; 3]>>,
+}
+
+impl AccessLists {
+    /// Returns a receiver that sees every new list.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Lists> {
+        self.lists.subscribe()
+    }
+}

@@ -1,0 +1,99 @@
+//! The cluster's feature level determines what the state machine may do and store. All metadata servers apply the same
+//! log, so the level is raised only when every one of them supports the new level.
+
+use std::time::Duration;
+
+use cairn_net::transport::{self, TransportError};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::admin::{Abilities, AdminReply, AdminRequest, FeatureLevelStatus};
+use cairn_proto::protocol::{Service, ServiceError};
+use futures::future::join_all;
+
+use crate::leader::context::{Context, broken};
+use crate::namespace::command::Action;
+use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, OFFERED_FEATURE_LEVEL};
+use crate::namespace::{cluster, feature_level};
+use crate::raft::MemberStatus;
+
+/// The timeout of a request to a member.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause between two attempts to raise the level of a cluster without files.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Returns the capabilities of this server's release.
+pub(crate) fn abilities(context: &Context) -> Abilities {
+    Abilities {
+        node: context.group.status().member.node,
+        feature_level: OFFERED_FEATURE_LEVEL,
+        program: env!("CARGO_PKG_VERSION").to_owned(),
+    }
+}
+
+/// Returns the current level, and the members that prevent raising it to the newest level.
+pub(crate) async fn status(context: &Context) -> Result<FeatureLevelStatus, ServiceError> {
+    let level = feature_level::in_force(&*context.fresh_view().await?).map_err(broken)?;
+    let group = context.group.status();
+    let others = group.members.iter().filter(|status| status.member.node != group.member.node);
+    let levels = join_all(others.map(|status| newest_level_of(context, status))).await;
+    let older = levels.into_iter().filter(|(_, level)| level.is_none_or(|level| level < OFFERED_FEATURE_LEVEL));
+    Ok(FeatureLevelStatus { level, newest: OFFERED_FEATURE_LEVEL, older: older.collect() })
+}
+
+/// Raises the level to the newest one that all members support.
+pub(crate) async fn raise(context: &Context, request: RequestId) -> Result<FeatureLevelStatus, ServiceError> {
+    let before = status(context).await?;
+    let mut level = before.newest;
+    for (name, newest) in &before.older {
+        let Some(newest) = newest else {
+            let reason =
+                format!("{name} has not reported which feature level it supports; start or replace it, then try again");
+            return Err(ServiceError::Unavailable { reason });
+        };
+        level = level.min(*newest);
+    }
+    if level <= before.level {
+        return Ok(before);
+    }
+    context.group.propose(request, Action::RaiseFeatureLevel { level }).await?;
+    tracing::info!(request = request.0, before = before.level, level, "raised the feature level");
+    Ok(FeatureLevelStatus { level, ..before })
+}
+
+/// Raises the level automatically if the cluster has no files, so that a new cluster starts with all features. A
+/// cluster with files waits for its administrator, who may want to roll back to an older release.
+pub(crate) async fn raise_while_empty(context: &Context) {
+    while is_behind_and_empty(context).unwrap_or(true) {
+        match raise(context, RequestId::random()).await {
+            Ok(_) => return,
+            Err(error) => tracing::debug!(
+                %error, "cannot raise the feature level yet; retrying"),
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+fn is_behind_and_empty(context: &Context) -> Result<bool, ServiceError> {
+    let view = context.group.view();
+    let record = cluster::cluster(&*view).map_err(broken)?;
+    let is_behind = record.is_some_and(|record| record.feature_level < OFFERED_FEATURE_LEVEL);
+    Ok(is_behind && cluster::has_only_the_root(&*view).map_err(broken)?)
+}
+
+/// Returns a member's name and the newest level that it supports. The level is None if the member does not respond.
+async fn newest_level_of(context: &Context, status: &MemberStatus) -> (String, Option<u32>) {
+    let answer = transport::request::<_, AdminReply>(
+        &*context.transport,
+        status.member.address,
+        Service::Admin,
+        RequestId::random(),
+        ANSWER_TIMEOUT,
+        &AdminRequest::Abilities,
+        Vec::new(),
+    );
+    let level = match answer.await {
+        Ok((AdminReply::Abilities(abilities), _)) => Some(abilities.feature_level),
+        Err(TransportError::TooOld { .. }) => Some(FIRST_FEATURE_LEVEL),
+        Ok(_) | Err(_) => None,
+    };
+    (status.member.name.clone(), level)
+}

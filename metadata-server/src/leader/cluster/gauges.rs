@@ -1,0 +1,105 @@
+//! The gauges whose values only the leader knows.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_proto::ids::{DiskId, TableEpoch};
+use cairn_runtime::telemetry::metric_names as names;
+
+use crate::leader::context::Context;
+use crate::leader::leadership::Leader;
+use crate::leader::replication::redundancy;
+use crate::leader::sessions::reserve::WriteReserve;
+use crate::namespace::cluster;
+use crate::raft::MemberRole;
+
+/// The interval at which the gauges are updated.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Updates the gauges while this server is the leader.
+pub(crate) async fn run(context: &Context, leader: &Leader) {
+    let mut counted = Partitions::default();
+    loop {
+        set(context, leader);
+        set_servers(context, leader, &mut counted);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+fn set(context: &Context, leader: &Leader) {
+    let leases = leader.leases.with(|table| table.totals().leases);
+    metrics::gauge!(names::LEASES).set(leases as f64);
+    leader.reserve.set_gauges();
+    let dead: u64 = leader.collection.space().iter().map(|disk| disk.dead_bytes).sum();
+    metrics::gauge!(names::BLOCKS_DEAD_BYTES).set(dead as f64);
+    let view = context.group.view();
+    if let Ok(sessions) = cluster::sessions(&*view) {
+        metrics::gauge!(names::SESSIONS).set(sessions.len() as f64);
+    }
+    if let Ok(inodes) = cluster::inodes(&*view) {
+        metrics::gauge!(names::NAMESPACE_INODES).set(inodes as f64);
+    }
+    if let Ok(blocks) = cluster::under_replicated_blocks(&*view) {
+        metrics::gauge!(names::REPAIR_QUEUE_BLOCKS).set(blocks as f64);
+    }
+}
+
+/// The inputs of the last partition count. There are many partitions, so they are counted again only after a change.
+#[derive(Default)]
+struct Partitions {
+    table: Option<TableEpoch>,
+    present: BTreeSet<DiskId>,
+    drained: BTreeSet<DiskId>,
+}
+
+fn set_servers(context: &Context, leader: &Leader, counted: &mut Partitions) {
+    let group = context.group.status();
+    let silent = group.members.iter().filter(|member| !group.hears(member)).count();
+    metrics::gauge!(names::METADATA_SERVERS_DOWN).set(silent as f64);
+    let voters: Vec<_> = group.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
+    // A leader that is cut off from the majority still considers itself the leader, but cannot commit anything.
+    let has_majority = voters.iter().filter(|member| group.hears(member)).count() > voters.len() / 2;
+    metrics::gauge!(names::METADATA_QUORUM).set(f64::from(u8::from(has_majority)));
+    let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
+    metrics::gauge!(names::SLOW_DISKS).set(leader.chunk_servers.slow_disks(timeout, now).len() as f64);
+    let Ok(table) = context.partition_table() else { return };
+    // A server whose first report may still arrive is not counted as down.
+    if leader.chunk_servers.is_learning(timeout, |disk| table.disks.contains_key(&disk), now) {
+        return;
+    }
+    let owners: BTreeSet<_> = table.disks.values().map(|location| location.node).collect();
+    let servers = leader.chunk_servers.servers().into_iter().filter(|server| server.silence(now) > timeout);
+    let down = servers.filter(|server| owners.contains(&server.record.node)).count();
+    metrics::gauge!(names::CHUNK_SERVERS_DOWN).set(down as f64);
+    let present = leader.chunk_servers.live_disks(timeout, now);
+    let drained = leader.chunk_servers.drained_disks();
+    if counted.table == Some(table.epoch) && counted.present == present && counted.drained == drained {
+        return;
+    }
+    let moving = table.all_rows().filter(|row| !row.next.is_empty()).count();
+    let unwritable = table.rows.iter().filter(|row| !row.is_quorum(|disk| present.contains(&disk))).count();
+    metrics::gauge!(names::MOVING_PARTITIONS).set(moving as f64);
+    metrics::gauge!(names::UNWRITABLE_PARTITIONS).set(unwritable as f64);
+    let draining = table.all_rows().filter(|row| drained.iter().any(|disk| row.owns(*disk))).count();
+    metrics::gauge!(names::DRAINING_PARTITIONS).set(draining as f64);
+    *counted = Partitions { table: Some(table.epoch), present, drained };
+}
+
+/// Resets the gauges when this server stops being the leader. The next leader sets them. `replicas` is the highest
+/// replication factor.
+pub(crate) fn clear(replicas: u8) {
+    redundancy::set_gauges(&vec![0; usize::from(replicas)]);
+    metrics::gauge!(names::METADATA_QUORUM).set(0.0);
+    metrics::gauge!(names::METADATA_SERVERS_DOWN).set(0.0);
+    metrics::gauge!(names::CHUNK_SERVERS_DOWN).set(0.0);
+    metrics::gauge!(names::SLOW_DISKS).set(0.0);
+    metrics::gauge!(names::MOVING_PARTITIONS).set(0.0);
+    metrics::gauge!(names::UNWRITABLE_PARTITIONS).set(0.0);
+    metrics::gauge!(names::DRAINING_PARTITIONS).set(0.0);
+    metrics::gauge!(names::SESSIONS).set(0.0);
+    metrics::gauge!(names::LEASES).set(0.0);
+    WriteReserve::default().set_gauges();
+    metrics::gauge!(names::NAMESPACE_INODES).set(0.0);
+    metrics::gauge!(names::REPAIR_QUEUE_BLOCKS).set(0.0);
+    metrics::gauge!(names::BLOCKS_DEAD_BYTES).set(0.0);
+}

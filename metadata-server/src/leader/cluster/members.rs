@@ -1,0 +1,85 @@
+//! Reports the release that each server and client runs. The leader queries the servers, while clients report their
+//! release on their own initiative.
+
+use std::time::Duration;
+
+use cairn_net::transport::{self, TransportError};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::programs::{DataRoom, Member, Program};
+use cairn_proto::protocol::{Role, Service, ServiceError};
+use futures::future::join_all;
+
+use crate::leader::context::{Context, broken};
+use crate::leader::leadership::Leader;
+use crate::leader::replication::chunk_server_registry::Server;
+use crate::namespace::cluster;
+use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, OFFERED_FEATURE_LEVEL};
+use crate::raft::MemberStatus;
+
+/// The timeout of a request to a server.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the description of this server's release.
+pub(crate) fn own_program() -> Program {
+    Program::own(Some(OFFERED_FEATURE_LEVEL))
+}
+
+/// Returns the capacity and free space of this server's data directory. A simulated server has no data directory.
+pub(crate) async fn own_room(context: &Context) -> Option<DataRoom> {
+    match context.data.get() {
+        Some(folder) => folder.room().await,
+        None => None,
+    }
+}
+
+/// Returns the metadata servers, chunk servers and clients, in that order.
+pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Member>, ServiceError> {
+    let group = context.group.status();
+    let metadata = join_all(group.members.iter().map(|member| metadata_server(context, member, &group.member.name)));
+    let servers = leader.chunk_servers.servers();
+    let chunk = join_all(servers.iter().map(|server| chunk_server(context, server)));
+    let (mut members, chunk) = tokio::join!(metadata, chunk);
+    members.extend(chunk);
+    let sessions = {
+        let view = context.group.view();
+        cluster::sessions(&*view).map_err(broken)?
+    };
+    members.extend(sessions.into_iter().map(|record| Member {
+        role: Role::Mount,
+        name: record.client,
+        session: Some(record.session),
+        program: leader.mount_programs.of(record.session),
+        room: None,
+    }));
+    Ok(members)
+}
+
+async fn metadata_server(context: &Context, member: &MemberStatus, own: &str) -> Member {
+    let name = member.member.name.clone();
+    let (program, room) = if name == own {
+        (Some(own_program()), own_room(context).await)
+    } else {
+        let (transport, address) = (&*context.transport, member.member.address);
+        let (id, message) = (RequestId::random(), AdminRequest::Describe);
+        match transport::request(transport, address, Service::Admin, id, ANSWER_TIMEOUT, &message, Vec::new()).await {
+            Ok((AdminReply::Described { program, room }, _)) => (Some(program), room),
+            Err(TransportError::TooOld { .. }) => (Some(Program::first_release(Some(FIRST_FEATURE_LEVEL))), None),
+            Ok(_) | Err(_) => (None, None),
+        }
+    };
+    Member { role: Role::Metadata, name, session: None, program, room }
+}
+
+async fn chunk_server(context: &Context, server: &Server) -> Member {
+    let (transport, address) = (&*context.transport, server.record.address);
+    let (id, message) = (RequestId::random(), ChunkRequest::Describe);
+    let program =
+        match transport::request(transport, address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new()).await {
+            Ok((ChunkReply::Described(program), _)) => Some(program),
+            Err(TransportError::TooOld { .. }) => Some(Program::first_release(None)),
+            Ok(_) | Err(_) => None,
+        };
+    Member { role: Role::Chunk, name: server.record.name.clone(), session: None, program, room: None }
+}

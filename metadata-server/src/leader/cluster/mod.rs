@@ -1,0 +1,8 @@
+//! Concerns of the cluster as a whole: backups, the feature level, the releases of its members, and monitoring.
+
+pub(crate) mod backups;
+pub(crate) mod data_directory;
+pub(crate) mod feature_level;
+pub(crate) mod gauges;
+pub(crate) mod members;
+pub(crate) mod second_group;

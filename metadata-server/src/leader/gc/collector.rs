@@ -1,0 +1,284 @@
+//! Deletes the blocks that no file references. The leader condemns them (marks them for deletion) in the replicated
+//! state, asks every owner to delete its replicas, and removes the records when all owners have done so. One loop
+//! changes the state, and another sends the requests to the chunk servers.
+//!
+//! The rules are in [`crate::block_gc`] and `docs/design/chunk-store-and-gc.md`. Nothing is deleted until the cluster's
+//! feature level supports block garbage collection.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{ChunkNodeId, DiskId, Generation, RequestId};
+use cairn_proto::protocol::block_gc::DeleteReplicas;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::tunables::tunables;
+use cairn_runtime::telemetry::metric_names as names;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use super::condemned_batches::{OPEN_MAX, Reach, Run};
+use crate::leader::context::{Context, broken, read_state};
+use crate::leader::leadership::Leader;
+use crate::leader::replication::chunk_server_registry::Server;
+use crate::namespace::command::{Action, Outcome};
+use crate::namespace::feature_level::BLOCK_GC_LEVEL;
+use crate::namespace::{condemned, feature_level};
+
+/// The pause between two steps.
+const STEP: Duration = Duration::from_millis(100);
+/// The interval between batches of condemned blocks. Even a small batch costs Raft commands and a sync on every chunk
+/// server.
+const CONDEMN_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between batches while there are enough blocks to fill them. It limits the deletion rate, because
+/// deletion slows down applications.
+const CONDEMN_PAUSE: Duration = Duration::from_millis(300);
+/// The pause between checks while block garbage collection is disabled.
+const IDLE: Duration = Duration::from_secs(1);
+/// The pause after a step is this multiple of the step's duration, but at least `STEP` and at most `IDLE`.
+const REST: u32 = 4;
+/// The maximum number of batches that one step closes.
+const CLOSED_PER_STEP: usize = 8;
+/// The interval at which every chunk server is sent the newest generation. A new generation is sent immediately,
+/// because puts may be waiting for it.
+const TELL_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of a request to a chunk server, which syncs its index before it responds.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failed request.
+const RETRY: Duration = Duration::from_secs(1);
+/// The leader does not wait for a chunk server that has been unresponsive for this long.
+const SILENT: Duration = Duration::from_secs(10);
+
+/// Returns whether the cluster's feature level allows deleting blocks.
+pub(crate) fn is_on(context: &Context) -> Result<bool, ServiceError> {
+    Ok(feature_level::in_force(&*context.group.view()).map_err(broken)? >= BLOCK_GC_LEVEL)
+}
+
+/// Condemns blocks and closes finished batches while this server is the leader.
+pub(crate) async fn condemn(context: &Arc<Context>, leader: &Leader) {
+    let mut condemned = Condemned::default();
+    loop {
+        let begun = context.clock.monotonic();
+        let pause = match condemn_step(context, leader, &mut condemned).await {
+            // After many recent deletions, the search for more unreferenced blocks is slow.
+            Ok(true) => STEP.max((context.clock.monotonic().saturating_sub(begun) * REST).min(IDLE)),
+            Ok(false) => IDLE,
+            Err(error) => {
+                tracing::warn!(%error, "cannot mark unreferenced blocks for deletion yet; retrying");
+                IDLE
+            }
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// The progress of condemning blocks.
+#[derive(Default)]
+struct Condemned {
+    /// The last block that was condemned because it had lost a reference.
+    cursor: Option<BlockId>,
+    /// The earliest time for the next batch.
+    next: Duration,
+}
+
+/// Performs one step. Returns whether block garbage collection is enabled.
+async fn condemn_step(
+    context: &Arc<Context>,
+    leader: &Leader,
+    condemned: &mut Condemned,
+) -> Result<bool, ServiceError> {
+    if !is_on(context)? {
+        return Ok(false);
+    }
+    leader.second_group.check()?;
+    take_in_batches(context, leader)?;
+    for _ in 0..CLOSED_PER_STEP {
+        let due = leader.collection.batches.lock().to_close(context.clock.monotonic());
+        let Some(generation) = due else { break };
+        context.propose(Action::CloseCondemned { generation }).await?;
+        leader.collection.batches.lock().closed(generation);
+    }
+    if context.clock.monotonic() < condemned.next || leader.collection.batches.lock().len() >= OPEN_MAX {
+        return Ok(true);
+    }
+    let mut blocks = leader.collection.take_discarded(tunables().blocks_per_command);
+    if blocks.len() < tunables().blocks_per_command {
+        let (shared, after, limit) = (context.clone(), condemned.cursor, tunables().blocks_per_command - blocks.len());
+        let found = read_state(move || condemned::unreferenced(&*shared.group.view(), after, limit)).await?;
+        condemned.cursor = if found.len() < limit { None } else { found.last().copied() };
+        blocks.extend(found);
+    }
+    if !blocks.is_empty() {
+        let pause = if blocks.len() < tunables().blocks_per_command { CONDEMN_INTERVAL } else { CONDEMN_PAUSE };
+        note(&context.propose(Action::CondemnBlocks { blocks }).await?);
+        leader.collection.condemned.notify_one();
+        condemned.next = context.clock.monotonic() + pause;
+    }
+    Ok(true)
+}
+
+/// Adds the blocks that a command has condemned to the metrics. Returns their generation.
+pub(crate) fn note(outcome: &Outcome) -> Option<Generation> {
+    let Outcome::Condemned { generation, blocks } = outcome else { return None };
+    metrics::counter!(names::BLOCKS_CONDEMNED).increment(u64::from(*blocks));
+    *generation
+}
+
+/// Reads new batches from the state, and loads the blocks of the batches whose deletion can start.
+fn take_in_batches(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
+    let table = context.partition_table()?;
+    let view = context.group.view();
+    let now = context.clock.monotonic();
+    let mut batches = leader.collection.batches.lock();
+    let next = batches.newest().map_or(Generation(0), |newest| Generation(newest.0 + 1));
+    for generation in condemned::open_batches(&*view, next, OPEN_MAX).map_err(broken)? {
+        batches.take_in(generation, now);
+    }
+    for generation in batches.to_load(now) {
+        let blocks = condemned::blocks_of_batch(&*view, generation).map_err(broken)?;
+        let owners = |block| table.row_of(&block).map(|row| row.write_set()).unwrap_or_default();
+        batches.load(generation, blocks.into_iter().map(|block| (block, owners(block))));
+    }
+    Ok(())
+}
+
+/// The state of this leader's exchange with one chunk server.
+#[derive(Default)]
+struct Peer {
+    /// The ID of the server's current run, once the server has reported it.
+    run: Option<Run>,
+    /// The latest time at which the server is next sent the newest generation.
+    next: Duration,
+    /// The generation that was last sent to the server.
+    told: Generation,
+    /// No request is sent to the server before this time.
+    rests_until: Duration,
+    /// The server runs a release that does not delete blocks.
+    is_old: bool,
+    /// A request to the server is in flight.
+    is_busy: bool,
+    /// The disks in the server's latest report.
+    disks: BTreeSet<DiskId>,
+}
+
+type Answer = Result<ChunkReply, TransportError>;
+
+/// Sends delete requests to the chunk servers while this server is the leader.
+pub(crate) async fn delete(context: &Arc<Context>, leader: &Leader) {
+    let mut peers: BTreeMap<ChunkNodeId, Peer> = BTreeMap::new();
+    let mut exchanges = FuturesUnordered::new();
+    loop {
+        let (now, is_on) = (context.clock.monotonic(), is_on(context).unwrap_or(false));
+        if is_on {
+            let servers = leader.chunk_servers.servers();
+            settle(leader, &servers, &peers, now);
+            // If the state cannot be read, `collect` reports that.
+            let newest = condemned::watermark(&*context.group.view()).unwrap_or_default().generation;
+            for server in servers.iter().filter(|server| is_there(server, now)) {
+                let peer = peers.entry(server.record.node).or_default();
+                if let Some((run, deletes)) = peer.next_request(leader, server, newest, now) {
+                    let (node, address) = (server.record.node, server.record.address);
+                    exchanges.push(async move { (node, run, collect(context, address, run, &deletes).await, deletes) });
+                }
+            }
+        }
+        let pause = tokio::time::sleep(if is_on { STEP } else { IDLE });
+        tokio::pin!(pause);
+        loop {
+            tokio::select! {
+                () = &mut pause => break,
+                () = leader.collection.condemned.notified() => break,
+                Some((node, run, answer, deletes)) = exchanges.next() => {
+                    let peer = peers.entry(node).or_default();
+                    peer.answered(leader, run, answer, &deletes, context.clock.monotonic());
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether the server has reported to this leader within `SILENT`.
+fn is_there(server: &Server, now: Duration) -> bool {
+    server.seen.is_some() && server.silence(now) <= SILENT
+}
+
+/// Determines which batches are done.
+fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Peer>, now: Duration) {
+    let mut runs: BTreeMap<DiskId, Run> = BTreeMap::new();
+    for server in servers.iter().filter(|server| is_there(server, now)) {
+        let run = match peers.get(&server.record.node) {
+            Some(peer) if peer.is_old => None,
+            // Until the server has reported its run, 0 is used, which matches no confirmation.
+            peer => Some(peer.and_then(|peer| peer.run).unwrap_or(0)),
+        };
+        for report in server.reports.iter().filter(|report| report.failure.is_none()) {
+            runs.extend(run.map(|run| (report.disk, run)));
+        }
+    }
+    leader.collection.batches.lock().settle(|disk| runs.get(&disk).map_or(Reach::Skipped, |run| Reach::Answers(*run)));
+}
+
+impl Peer {
+    /// Returns the next request for the server, if one is due.
+    fn next_request(
+        &mut self,
+        leader: &Leader,
+        server: &Server,
+        newest: Generation,
+        now: Duration,
+    ) -> Option<(Run, Vec<DeleteReplicas>)> {
+        if self.is_busy || now < self.rests_until {
+            return None;
+        }
+        self.disks = server.reports.iter().map(|report| report.disk).collect();
+        let deletes = match self.run {
+            Some(run) => leader.collection.batches.lock().take_deletes(&self.disks, run, now),
+            None => Vec::new(),
+        };
+        if deletes.is_empty() && now < self.next && newest <= self.told {
+            return None;
+        }
+        (self.is_busy, self.next, self.told) = (true, now + TELL_INTERVAL, newest);
+        Some((self.run.unwrap_or(0), deletes))
+    }
+
+    fn answered(&mut self, leader: &Leader, run: Run, answer: Answer, deletes: &[DeleteReplicas], now: Duration) {
+        self.is_busy = false;
+        match answer {
+            Ok(ChunkReply::Collected { run: current, done, space }) => {
+                self.is_old = false;
+                leader.collection.note_space(space, now);
+                if current == run {
+                    leader.collection.batches.lock().answered(deletes, &done, run);
+                } else {
+                    // The server is in a different run than the request assumed, and has ignored the request.
+                    leader.collection.batches.lock().restarted(&self.disks);
+                    (self.run, self.next) = (Some(current), now);
+                }
+            }
+            Err(TransportError::TooOld { .. }) => (self.is_old, self.rests_until) = (true, now + RETRY),
+            Ok(_) | Err(_) => self.rests_until = now + RETRY,
+        }
+    }
+}
+
+/// Sends one request. The chunk server has reported its run before this call. The leader then confirms that it is still
+/// the leader, and only then reads the watermark to send. A chunk server therefore never executes a request that is
+/// older than its own start.
+async fn collect(context: &Context, address: SocketAddr, run: Run, deletes: &[DeleteReplicas]) -> Answer {
+    let failed = |error: ServiceError| TransportError::Refused { address, error };
+    context.group.linearize().await.map_err(failed)?;
+    let watermark = {
+        let view = context.group.view();
+        condemned::watermark(&*view).map_err(broken).map_err(failed)?
+    };
+    let message =
+        ChunkRequest::Collect { run, newest: watermark.generation, floor: watermark.floor, deletes: deletes.to_vec() };
+    let id = RequestId::random();
+    let answer = request(&*context.transport, address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new());
+    answer.await.map(|(reply, _)| reply)
+}

@@ -1,0 +1,430 @@
+//! Compares the blocks on the chunk servers with the blocks that files reference, one disk at a time.
+//!
+//! Unreferenced blocks are condemned once they are so old that no upload can still need them. Such blocks remain when a
+//! server is disconnected during their deletion, or when a client crashes. Blocks that are missing from an owner are
+//! added to the repair queue.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::block_gc::{HeldBlock, MAX_INVENTORY_PAGE};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::tunables::tunables;
+
+use super::collector;
+use crate::leader::context::{Context, broken, read_state};
+use crate::leader::leadership::Leader;
+use crate::leader::replication::chunk_server_registry::Server;
+use crate::leader::replication::repair;
+use crate::namespace::command::Action;
+use crate::namespace::{cluster, condemned, partition_blocks};
+use crate::storage::{ReadView, StorageError};
+
+/// The pause between two pages.
+const PAGE_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause between two disks, and between two checks for a disk that is due.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// The timeout of a request for a page.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A chunk server that was unresponsive for this long may have missed deletes.
+const SILENT: Duration = Duration::from_secs(10);
+/// The maximum number of unreferenced blocks that are kept in memory. Later rounds find the others.
+const ORPHANS_MAX: usize = 262_144;
+/// The inventory adds nothing to a repair queue of this length. A later round finds the missing blocks again.
+const QUEUE_MAX: u64 = 16_384;
+/// The delay before a disk is compared again if the repair queue was too long.
+const AGAIN: Duration = Duration::from_secs(60);
+/// The delay before a disk is compared again if its server did not respond.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// Compares disks while this server is the leader.
+pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
+    let mut rounds = Rounds::default();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        // A group that the chunk servers' data does not belong to may know no file, and would condemn every block.
+        if !collector::is_on(context).unwrap_or(false) || leader.second_group.check().is_err() {
+            continue;
+        }
+        let (now, timings) = (context.clock.monotonic(), &context.options.timings);
+        let servers = leader.chunk_servers.servers();
+        rounds.note_silence(&servers, now);
+        if let Err(error) = condemn(context, leader, rounds.take_old(timings.orphan_age, now)).await {
+            tracing::warn!(
+                %error,
+                "cannot mark unreferenced blocks for deletion yet; the next round will find them again"
+            );
+        }
+        let Some((disk, address)) = rounds.next(&servers, now) else { continue };
+        let pause = match compare(context, leader, &mut rounds, disk, address).await {
+            Ok(true) => timings.inventory_interval,
+            Ok(false) => AGAIN,
+            Err(error) => {
+                tracing::debug!(
+                    %disk, %error,
+                    "cannot compare the inventory of a disk with the metadata; retrying later"
+                );
+                RETRY
+            }
+        };
+        rounds.due.insert(disk, context.clock.monotonic() + pause);
+    }
+}
+
+/// The schedule of the comparisons, and the unreferenced blocks that they have found.
+#[derive(Default)]
+struct Rounds {
+    /// The time of each disk's next comparison. A disk without an entry is due immediately.
+    due: BTreeMap<DiskId, Duration>,
+    /// The unreferenced blocks, each with the time at which it was first found and the disks that have it.
+    orphans: BTreeMap<BlockId, (Duration, Vec<DiskId>)>,
+}
+
+impl Rounds {
+    /// Makes the disks of unresponsive servers due as soon as their servers return.
+    fn note_silence(&mut self, servers: &[Server], now: Duration) {
+        for server in servers.iter().filter(|server| server.silence(now) > SILENT) {
+            for (disk, _, _) in &server.record.disks {
+                self.due.remove(disk);
+            }
+        }
+    }
+
+    /// Returns the next disk that is due.
+    fn next(&self, servers: &[Server], now: Duration) -> Option<(DiskId, SocketAddr)> {
+        let there = servers.iter().filter(|server| server.seen.is_some() && server.silence(now) <= SILENT);
+        let disks = there.flat_map(|server| {
+            let working = server.reports.iter().filter(|report| report.failure.is_none());
+            working.map(|report| (self.due.get(&report.disk), report.disk, server.record.address))
+        });
+        let (due, disk, address) = disks.min()?;
+        due.is_none_or(|due| now >= *due).then_some((disk, address))
+    }
+
+    fn note_orphans(&mut self, disk: DiskId, blocks: Vec<BlockId>, now: Duration) {
+        for block in blocks {
+            if self.orphans.len() >= ORPHANS_MAX && !self.orphans.contains_key(&block) {
+                continue;
+            }
+            let (_, disks) = self.orphans.entry(block).or_insert((now, Vec::new()));
+            if !disks.contains(&disk) {
+                disks.push(disk);
+            }
+        }
+    }
+
+    /// Removes and returns one batch of the blocks that were found at least `age` ago.
+    fn take_old(&mut self, age: Duration, now: Duration) -> BTreeMap<BlockId, Vec<DiskId>> {
+        let old = self.orphans.iter().filter(|(_, (found, _))| now >= *found + age);
+        let blocks: Vec<BlockId> = old.map(|(block, _)| *block).take(tunables().blocks_per_command).collect();
+        blocks.into_iter().filter_map(|block| Some((block, self.orphans.remove(&block)?.1))).collect()
+    }
+}
+
+/// Condemns those of the blocks that are still unreferenced. Every disk that has one deletes it, even if it is not an
+/// owner.
+async fn condemn(
+    context: &Context,
+    leader: &Leader,
+    mut orphans: BTreeMap<BlockId, Vec<DiskId>>,
+) -> Result<(), ServiceError> {
+    {
+        let view = context.group.view();
+        // If the namespace is empty, the metadata servers may have lost their data, so nothing is deleted.
+        if cluster::has_only_the_root(&*view).map_err(broken)? {
+            return Ok(());
+        }
+        let mut found = BTreeMap::new();
+        for (block, disks) in orphans {
+            if !condemned::is_referenced(&*view, &block).map_err(broken)? {
+                found.insert(block, disks);
+            }
+        }
+        orphans = found;
+    }
+    if orphans.is_empty() {
+        return Ok(());
+    }
+    let blocks = orphans.keys().copied().collect();
+    let Some(generation) = collector::note(&context.propose(Action::CondemnBlocks { blocks }).await?) else {
+        return Ok(());
+    };
+    let strays = strays(&*context.group.view(), generation, orphans).map_err(broken)?;
+    leader.collection.batches.lock().add_strays(generation, strays);
+    Ok(())
+}
+
+/// Returns, for each disk, those of its `orphans` that were condemned in this generation. The other blocks are omitted,
+/// because a commit that was applied before the command references them.
+fn strays(
+    view: &dyn ReadView,
+    generation: Generation,
+    orphans: BTreeMap<BlockId, Vec<DiskId>>,
+) -> Result<BTreeMap<DiskId, Vec<BlockId>>, StorageError> {
+    let condemned: BTreeSet<BlockId> = condemned::blocks_of_batch(view, generation)?.into_iter().collect();
+    let mut strays: BTreeMap<DiskId, Vec<BlockId>> = BTreeMap::new();
+    for (block, disks) in orphans.into_iter().filter(|(block, _)| condemned.contains(block)) {
+        disks.into_iter().for_each(|disk| strays.entry(disk).or_default().push(block));
+    }
+    Ok(strays)
+}
+
+/// Compares a whole disk, page by page. Returns whether all its missing blocks are in the repair queue.
+async fn compare(
+    context: &Arc<Context>,
+    leader: &Leader,
+    rounds: &mut Rounds,
+    disk: DiskId,
+    address: SocketAddr,
+) -> Result<bool, CompareError> {
+    let (mut after, mut missed, mut is_complete) = (None, 0, true);
+    loop {
+        // The view is taken before the page is read. A block that is committed in between is either on the disk or in
+        // the repair queue.
+        context.group.linearize().await?;
+        let (view, table, going) = (context.group.view(), context.partition_table()?, leader.collection.going());
+        let (held, end) = page(context, address, disk, after).await?;
+        let upto = if end { None } else { held.last().map(|last| last.block) };
+        let range = (after, upto);
+        let (Differences { orphans, missing }, room) = read_state(move || {
+            let room = QUEUE_MAX.saturating_sub(cluster::under_replicated_blocks(&*view)?) as usize;
+            Ok((differences(&*view, &table, disk, (&held, &going), range, room)?, room))
+        })
+        .await?;
+        rounds.note_orphans(disk, orphans, context.clock.monotonic());
+        is_complete &= missing.len() < room;
+        let damaged = missing.into_iter().map(|block| (block, disk)).collect();
+        missed += repair::record_findings(context, RequestId::random(), damaged).await?;
+        if upto.is_none() {
+            break;
+        }
+        after = upto;
+        tokio::time::sleep(PAGE_INTERVAL).await;
+    }
+    if missed > 0 {
+        tracing::warn!(%disk, blocks = missed, "a disk is missing blocks that it should store; repairing them");
+    }
+    Ok(is_complete)
+}
+
+/// The reason why the contents of a disk could not be compared.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CompareError {
+    #[error(transparent)]
+    State(#[from] ServiceError),
+    #[error(transparent)]
+    Disk(#[from] TransportError),
+    #[error("{0} sent an unexpected response to an inventory request")]
+    Other(SocketAddr),
+}
+
+pub(crate) async fn page(
+    context: &Context,
+    address: SocketAddr,
+    disk: DiskId,
+    after: Option<BlockId>,
+) -> Result<(Vec<HeldBlock>, bool), CompareError> {
+    let message = ChunkRequest::Inventory { disk, after, limit: MAX_INVENTORY_PAGE };
+    let id = RequestId::random();
+    let answer = request(&*context.transport, address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new());
+    match answer.await? {
+        (ChunkReply::Inventory { blocks, end }, _) if end || !blocks.is_empty() => Ok((blocks, end)),
+        _ => Err(CompareError::Other(address)),
+    }
+}
+
+/// The unreferenced and the missing blocks of a disk.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Differences {
+    /// The blocks that no file references and that no deletion in progress will remove.
+    pub(crate) orphans: Vec<BlockId>,
+    /// The referenced blocks that the disk owns, but that are missing or damaged on it.
+    pub(crate) missing: Vec<BlockId>,
+}
+
+/// Compares `held` with the blocks that files reference. `held` must contain all blocks on the disk that are greater
+/// than `after` and not greater than `upto`, where None means no bound. `going` contains the generations whose blocks
+/// were being deleted when the disk was queried. At most `room` missing blocks are returned.
+pub(crate) fn differences(
+    view: &dyn ReadView,
+    table: &PartitionTable,
+    disk: DiskId,
+    (held, going): (&[HeldBlock], &BTreeSet<Generation>),
+    (after, upto): (Option<BlockId>, Option<BlockId>),
+    room: usize,
+) -> Result<Differences, StorageError> {
+    let mut found = Differences::default();
+    // For each block, this records whether it is intact, whether a file references it, and its generation.
+    let mut held: BTreeMap<BlockId, (bool, bool, Generation)> =
+        held.iter().map(|held| (held.block, (!held.is_damaged, false, held.generation))).collect();
+    for (run, mut from) in owned_runs(table, disk, (after, upto)) {
+        let partitions = table.rows.len() as u32;
+        loop {
+            let page = partition_blocks::blocks_of_partitions(
+                view,
+                run.clone(),
+                partitions,
+                from,
+                tunables().referenced_blocks_page,
+            )?;
+            let is_last =
+                page.len() < tunables().referenced_blocks_page || page.last().copied() >= upto && upto.is_some();
+            for block in page.iter().take_while(|block| upto.is_none_or(|upto| **block <= upto)) {
+                let is_whole = held.get_mut(block).is_some_and(|(is_whole, is_referenced, _)| {
+                    *is_referenced = true;
+                    *is_whole
+                });
+                if !is_whole && found.missing.len() < room && condemned::wanted(view, block, disk)?.is_none() {
+                    found.missing.push(*block);
+                }
+            }
+            if is_last || found.missing.len() >= room {
+                break;
+            }
+            from = page.last().copied();
+        }
+    }
+    for (block, (_, _, generation)) in held.into_iter().filter(|(_, (_, is_referenced, _))| !is_referenced) {
+        // A condemned block can remain on the disk in two cases. A late upload may have put it again after it was
+        // condemned. Or a late repair or move may have copied it to the disk after the disk had confirmed the deletion.
+        let stays = |condemned| generation >= condemned || !going.contains(&condemned);
+        let stays = condemned::recorded(view, &block)?.is_none_or(stays);
+        if stays && !condemned::is_referenced(view, &block)? {
+            found.orphans.push(block);
+        }
+    }
+    Ok(found)
+}
+
+type Runs = Vec<(Range<u32>, Option<BlockId>)>;
+
+/// Returns the partitions that the disk owns within a range of blocks, as runs of consecutive partitions. Each run
+/// comes with the block after which its scan starts.
+fn owned_runs(table: &PartitionTable, disk: DiskId, (after, upto): (Option<BlockId>, Option<BlockId>)) -> Runs {
+    let count = table.rows.len() as u32;
+    if count == 0 {
+        return Vec::new();
+    }
+    let place = |block: BlockId| (block.pool, block.partition(count));
+    let (first, last) = (after.map(place), upto.map(place));
+    let is_within = |at| first.is_none_or(|first| first <= at) && last.is_none_or(|last| at <= last);
+    let owned =
+        table.partitions().filter(|(partition, row)| is_within((partition.pool(), *partition)) && row.owns(disk));
+    let owned: Vec<u32> = owned.map(|(partition, _)| partition.0).collect();
+    let runs = owned.chunk_by(|a, b| a + 1 == *b);
+    runs.map(|run| (run[0]..run[run.len() - 1] + 1, after.filter(|after| after.partition(count).0 == run[0]))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_proto::block::BlockHash;
+    use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+    use cairn_proto::ids::{InodeId, PoolId, TableEpoch};
+    use cairn_proto::partition_table::PartitionRow;
+    use cairn_proto::protocol::metadata::{Mutation, NewNode};
+
+    use crate::namespace::feature_level::BLOCK_GC_LEVEL;
+    use crate::namespace::tests::machine::Machine;
+
+    fn block(first: u8) -> BlockId {
+        BlockId { pool: PoolId::DEFAULT, hash: BlockHash([first; 32]) }
+    }
+
+    /// Creates a state in which a file references these blocks.
+    fn referring(blocks: &[u8]) -> Machine {
+        let mut machine = Machine::with(4, 1);
+        machine.act(Action::RaiseFeatureLevel { level: BLOCK_GC_LEVEL });
+        let session = machine.open_session();
+        let inode = machine.create(session, InodeId::ROOT, "file", NewNode::File, None).inode;
+        let extents = (0..).zip(blocks).map(|(offset, first)| {
+            let content =
+                ExtentContent::Block(BlockReference { block: block(*first), block_offset: 0, block_length: 1 });
+            NewExtent { extent: Extent { offset, length: 1, content }, missed: vec![], table: TableEpoch(0) }
+        });
+        let commit = Mutation::CommitStored {
+            inode,
+            extents: extents.collect(),
+            generations: vec![Generation(1); blocks.len()],
+            append: false,
+            minimum_size: 0,
+            mtime: None,
+            clear_suid_sgid: false,
+        };
+        machine.mutate(session, commit).unwrap();
+        machine
+    }
+
+    #[test]
+    fn pages_of_a_disk_are_compared_with_what_files_refer_to() {
+        let mut machine = referring(&[1, 2, 70, 130, 131, 200]);
+        // Partitions begin at 0, 64, 128 and 192; the disk owns the first and the third.
+        let row = |disk| PartitionRow { current: vec![DiskId(disk)], next: vec![] };
+        let rows = vec![row(1), row(2), row(1), row(2)];
+        let table = PartitionTable {
+            epoch: TableEpoch(1),
+            pool: PoolId::DEFAULT,
+            folder_pools: Default::default(),
+            replicas: 1,
+            rows,
+            disks: BTreeMap::new(),
+        };
+        let held = |first: u8, is_damaged: bool| HeldBlock {
+            block: block(first),
+            generation: Generation(1),
+            stored_bytes: 1,
+            is_damaged,
+        };
+        let compare = |machine: &Machine, held: &[HeldBlock], range, room| {
+            let going = BTreeSet::from([Generation(2)]);
+            let found = differences(&machine.base, &table, DiskId(1), (held, &going), range, room).unwrap();
+            let firsts = |blocks: Vec<BlockId>| blocks.iter().map(|block| block.hash.0[0]).collect::<Vec<_>>();
+            (firsts(found.orphans), firsts(found.missing))
+        };
+        let differences = |held: &[HeldBlock], range, room| compare(&machine, held, range, room);
+        let has = [held(1, false), held(3, false), held(70, false), held(71, false), held(130, true)];
+        let all = (None, None);
+        assert_eq!(differences(&has, all, 100), (vec![3, 71], vec![2, 130, 131]));
+        assert_eq!(differences(&has, all, 1), (vec![3, 71], vec![2]), "the repair queue has no more room");
+        assert_eq!(differences(&has[..2], (None, Some(block(3))), 100), (vec![3], vec![2]));
+        assert_eq!(differences(&has[2..], (Some(block(3)), Some(block(130))), 100), (vec![71], vec![130]));
+        assert_eq!(differences(&[], (Some(block(130)), None), 100), (vec![], vec![131]));
+        machine.act(Action::CondemnBlocks { blocks: vec![block(3), block(71)] });
+        let newer = HeldBlock { generation: Generation(2), ..held(71, false) };
+        assert_eq!(
+            compare(&machine, &[held(3, false), newer], all, 1).0,
+            [71],
+            "it was put again since, and only the other one goes"
+        );
+    }
+
+    #[test]
+    fn a_block_that_a_file_refers_to_again_is_deleted_nowhere() {
+        let mut machine = referring(&[1]);
+        machine.act(Action::CondemnBlocks { blocks: vec![block(1), block(2)] });
+        let found = BTreeMap::from([(block(1), vec![DiskId(7)]), (block(2), vec![DiskId(7), DiskId(8)])]);
+        let strays = strays(&machine.base, Generation(2), found).unwrap();
+        assert_eq!(strays, BTreeMap::from([(DiskId(7), vec![block(2)]), (DiskId(8), vec![block(2)])]));
+    }
+
+    #[test]
+    fn a_block_without_files_is_condemned_when_it_is_old_enough() {
+        let second = Duration::from_secs(1);
+        let mut rounds = Rounds::default();
+        rounds.note_orphans(DiskId(1), vec![block(1), block(2)], second);
+        rounds.note_orphans(DiskId(2), vec![block(1)], second * 5);
+        assert!(rounds.take_old(second * 10, second * 10).is_empty());
+        let old = rounds.take_old(second * 10, second * 11);
+        assert_eq!(old[&block(1)], [DiskId(1), DiskId(2)]);
+        assert_eq!(old.len(), 2);
+        assert!(rounds.take_old(second * 10, second * 99).is_empty(), "the next round finds it again if it stays");
+    }
+}

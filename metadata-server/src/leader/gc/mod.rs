@@ -1,0 +1,7 @@
+//! Garbage collection. It removes the extents of deleted files, and deletes the blocks that no file references.
+
+pub(crate) mod collection;
+pub(crate) mod collector;
+pub(crate) mod condemned_batches;
+pub(crate) mod garbage;
+pub(crate) mod inventory;

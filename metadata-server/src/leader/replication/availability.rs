@@ -1,0 +1,137 @@
+//! Reports whether files can be read and written, either now or if some chunk servers were stopped. The report uses
+//! only the partition owners and the repair queue. It never scans all blocks, so it is no slower in a full cluster.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use cairn_proto::ids::{ChunkNodeId, DiskId, PartitionId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::availability::Availability;
+
+use super::redundancy::{Seen, Sight};
+use crate::leader::context::{Context, read_state};
+use crate::leader::leadership::Leader;
+use crate::namespace::missing;
+use crate::storage::{ReadView, StorageError};
+
+/// Returns the availability of the partitions, assuming that the servers in `without` are down.
+pub(crate) async fn report(
+    context: &Arc<Context>,
+    leader: &Leader,
+    without: &[ChunkNodeId],
+) -> Result<Availability, ServiceError> {
+    let asked = context.clock.monotonic();
+    let Seen { is_complete, sight, .. } = leader.copies.see(context, &leader.chunk_servers, || asked).await?;
+    let away: BTreeSet<DiskId> = without.iter().flat_map(|node| leader.chunk_servers.disks_of(*node)).collect();
+    let (shared, all) = (context.clone(), without.is_empty());
+    let read = move || assess(&*shared.group.view(), sight, (!all).then_some(&away));
+    Ok(Availability { is_complete, ..read_state(read).await? })
+}
+
+/// Computes the availability. The disks in `away` are treated as missing, and only their partitions are counted. If
+/// `away` is None, all partitions are counted.
+fn assess(view: &dyn ReadView, sight: Sight, away: Option<&BTreeSet<DiskId>>) -> Result<Availability, StorageError> {
+    let present = sight.present.iter().filter(|disk| !away.is_some_and(|away| away.contains(disk)));
+    let sight = Sight { present: present.copied().collect(), ..sight };
+    let table = &sight.table;
+    let owners: BTreeSet<ChunkNodeId> = table.disks.values().map(|location| location.node).collect();
+    let mut found =
+        Availability { fewest_copies: sight.replicas, owners: owners.into_iter().collect(), ..Availability::default() };
+    let counts = |partition: PartitionId| {
+        let row = table.row(partition);
+        away.is_none_or(|away| away.iter().any(|disk| row.owns(*disk)))
+    };
+    for (partition, row) in table.partitions().filter(|(partition, _)| counts(*partition)) {
+        let copies = sight.copies(partition, &[]);
+        found.fewest_copies = found.fewest_copies.min(u8::try_from(copies).unwrap_or(u8::MAX));
+        found.partitions += 1;
+        // Writes that a per-directory pool cannot accept go to the default pool, so only the default pool can block
+        // writes.
+        let waits = partition.pool() == table.pool && !row.is_quorum(|disk| sight.present.contains(&disk));
+        found.unwritable_partitions += u64::from(waits);
+        found.moving_partitions += u64::from(!row.next.is_empty());
+    }
+    let partitions = table.rows.len() as u32;
+    for pool in table.pools().filter(|_| partitions > 0) {
+        let quorum = usize::from(table.replicas_of(pool)) / 2 + 1;
+        missing::in_partitions(view, pool.partitions(partitions), partitions, &mut |block, lacking| {
+            let partition = block.partition(partitions);
+            let is_short = counts(partition) && sight.copies(partition, lacking) < quorum;
+            found.short_blocks += u64::from(is_short);
+            ControlFlow::Continue(())
+        })?;
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use cairn_proto::block::{BlockHash, BlockId};
+    use cairn_proto::ids::{DiskUuid, Incarnation, PoolId, TableEpoch};
+    use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
+    use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
+
+    use super::*;
+    use crate::namespace::command::Action;
+    use crate::namespace::tests::machine::Machine;
+
+    /// Creates four servers with one disk each, numbered like the server. The second of the two partitions is moving
+    /// from disk 3 to disk 1.
+    fn sight(present: &[u32]) -> Sight {
+        let disks = |numbers: &[u32]| numbers.iter().map(|number| DiskId(*number)).collect::<Vec<_>>();
+        let at = |number: u32| DiskLocation {
+            node: ChunkNodeId(number),
+            name: format!("chunk{number}"),
+            address: ([127, 0, 0, 1], 7000).into(),
+        };
+        let rows = vec![
+            PartitionRow { current: disks(&[1, 2, 3]), next: vec![] },
+            PartitionRow { current: disks(&[2, 3, 4]), next: disks(&[1, 2, 4]) },
+        ];
+        let located: BTreeMap<_, _> = (1..=4).map(|number| (DiskId(number), at(number))).collect();
+        let table = PartitionTable {
+            epoch: TableEpoch(1),
+            pool: PoolId::DEFAULT,
+            folder_pools: Default::default(),
+            replicas: 3,
+            rows,
+            disks: located,
+        };
+        let present = disks(present).into_iter().collect();
+        Sight { table: Arc::new(table), replicas: 3, present, queued: BTreeSet::new() }
+    }
+
+    fn found(state: &Machine, present: &[u32], away: Option<&[u32]>) -> (u64, u64, u64, u8, u64) {
+        let away = away.map(|away| away.iter().map(|number| DiskId(*number)).collect());
+        let found = assess(&state.base, sight(present), away.as_ref()).unwrap();
+        assert_eq!(found.owners, [1, 2, 3, 4].map(ChunkNodeId));
+        let Availability { partitions, unwritable_partitions, moving_partitions, fewest_copies, short_blocks, .. } =
+            found;
+        (partitions, unwritable_partitions, moving_partitions, fewest_copies, short_blocks)
+    }
+
+    #[test]
+    fn what_a_server_takes_with_it_is_counted() {
+        let mut state = Machine::with(2, 3);
+        assert_eq!(found(&state, &[1, 2, 3, 4], None), (2, 0, 1, 3, 0));
+        assert_eq!(found(&state, &[1, 2, 3, 4], Some(&[1])), (2, 0, 1, 2, 0), "it has a disk of both");
+        assert_eq!(found(&state, &[1, 2, 3, 4], Some(&[4])), (1, 0, 1, 2, 0), "of the second only");
+        assert_eq!(found(&state, &[1, 2, 3], Some(&[1])), (2, 1, 1, 2, 0), "the new owners have one of three left");
+        assert_eq!(found(&state, &[1, 2, 3, 4], Some(&[1, 2])), (2, 2, 1, 1, 0));
+        assert_eq!(found(&state, &[], None), (2, 2, 1, 0, 0));
+        // A block of the first partition has its only good replica on disk 1.
+        let disks = (1..=4).map(|uuid| RegisteredDisk { uuid: DiskUuid(uuid), capacity_bytes: 1 }).collect();
+        let (name, failure_domain, address) = ("chunk".to_owned(), String::new(), ([127, 0, 0, 1], 7000).into());
+        let incarnation = Incarnation(1);
+        state.act(Action::RegisterChunkServer(Registration { incarnation, name, address, failure_domain, disks }));
+        let rows = (0..).map(PartitionId).zip(sight(&[]).table.rows.iter().cloned()).collect();
+        state.act(Action::InstallRows { base: TableEpoch(0), rows });
+        let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash([0; 32]) };
+        state.act(Action::RecordDamage { damaged: vec![(block, DiskId(2)), (block, DiskId(3))] });
+        assert_eq!(found(&state, &[1, 2, 3, 4], None), (2, 0, 1, 3, 1));
+        assert_eq!(found(&state, &[1, 2, 3, 4], Some(&[4])), (1, 0, 1, 2, 0), "no matter of this server");
+    }
+}

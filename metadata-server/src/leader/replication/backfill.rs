@@ -1,0 +1,271 @@
+//! Copies blocks to the next owners of moving partitions. The blocks to copy are those that files reference. They are
+//! found through the back-references, which are ordered by block, so that each partition is one key range.
+//!
+//! Every block of a moving partition is added to the repair queue for each new owner. Commits that are applied during
+//! the move add their blocks as well (see `namespace`). When none of these entries remains in the queue, and every
+//! client has had time to learn of the move, `next` becomes `current`.
+//!
+//! Blocks that no owner has any more do not delay the move. They stay in the queue, and [`super::repair`] searches
+//! other disks for them. A new leader restarts the backfill, which costs one check for each block that was already
+//! copied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, PartitionId};
+use cairn_proto::partition_table::{PartitionRow, PartitionTable};
+use cairn_proto::protocol::ServiceError;
+
+use super::chunk_server_registry::ChunkServerRegistry;
+use super::{rebalance, repair, repair_tasks};
+use crate::leader::context::{Context, read_state};
+use crate::leader::leadership::Leader;
+use crate::leader::options::ServiceTimings;
+use crate::namespace::command::Action;
+use crate::namespace::{cluster, missing, partition_blocks};
+use crate::storage::{ReadView, StorageError};
+
+/// No further moves are queued while unfinished moves have this many entries, so that the repair queue stays short.
+const OPEN_ENTRIES: usize = 16_384;
+/// The number of blocks that one read of the back-references returns.
+const PAGE: usize = 1024;
+/// The number of partitions that one blocking read covers.
+const PER_READ: usize = 64;
+/// The maximum number of partitions that one step handles, so that a step stays short.
+const PER_STEP: usize = 8192;
+
+/// The placement task's state for the moves in progress.
+#[derive(Default)]
+pub(crate) struct Backfill {
+    moves: BTreeMap<PartitionId, Move>,
+    /// The last move that was checked. The next step starts after it, so that every move is eventually checked.
+    looked_at: PartitionId,
+}
+
+struct Move {
+    next: Vec<DiskId>,
+    /// The time at which this leader learned of the move.
+    since: Duration,
+    /// The number of repair queue entries that were added for the move, or None until all have been added.
+    entries: Option<usize>,
+}
+
+impl Backfill {
+    /// Advances the moves. Returns whether any move is in progress.
+    pub(crate) async fn step(&mut self, context: &Arc<Context>, leader: &Leader) -> Result<bool, ServiceError> {
+        let now = context.clock.monotonic();
+        let table = context.partition_table()?;
+        self.follow(&table, now);
+        if self.moves.is_empty() {
+            return Ok(false);
+        }
+        self.enqueue(context, &table).await?;
+        leader.copies.queued(table.epoch, self.queued());
+        let spread = context.options.timings.table_spread;
+        let candidates = self.candidates(spread, now);
+        let done = self.finished(context, leader, &table, candidates).await?;
+        if !done.is_empty() {
+            let rows = done.iter().map(|partition| {
+                let current = table.row(*partition).next.clone();
+                (*partition, PartitionRow { current, next: Vec::new() })
+            });
+            if let Some(epoch) = rebalance::install(context, table.epoch, rows.collect()).await? {
+                // `done` is sorted, so a binary search works.
+                self.moves.retain(|partition, _| done.binary_search(partition).is_err());
+                leader.copies.queued(epoch, self.queued());
+                tracing::info!(partitions = done.len(), left = self.moves.len(), "finished partition moves");
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the moving partitions whose new owners have every block that is not in the repair queue.
+    pub(crate) fn queued(&self) -> BTreeSet<PartitionId> {
+        self.moves.iter().filter(|(_, m)| m.entries.is_some()).map(|(partition, _)| *partition).collect()
+    }
+
+    /// Returns the moves that every client knows about by now. They can be finished if their new owners lack no block.
+    pub(crate) fn candidates(&mut self, spread: Duration, now: Duration) -> Vec<PartitionId> {
+        let (before, behind) = (..=self.looked_at, (Excluded(self.looked_at), Unbounded));
+        let filled = |m: &Move| m.entries.is_some() && now.saturating_sub(m.since) >= spread;
+        let moves = self.moves.range(behind).chain(self.moves.range(before)).filter(|(_, m)| filled(m));
+        let mut candidates: Vec<PartitionId> = moves.map(|(partition, _)| *partition).take(PER_STEP).collect();
+        self.looked_at = candidates.last().copied().unwrap_or_default();
+        candidates.sort_unstable();
+        candidates
+    }
+
+    /// Returns the moves whose blocks are not in the repair queue yet.
+    pub(crate) fn waiting(&self) -> Vec<PartitionId> {
+        let waiting = self.moves.iter().filter(|(_, m)| m.entries.is_none());
+        waiting.map(|(partition, _)| *partition).take(PER_STEP).collect()
+    }
+
+    /// Records the number of repair queue entries that were added for a move.
+    pub(crate) fn enqueued(&mut self, partition: PartitionId, entries: usize) {
+        if let Some(known) = self.moves.get_mut(&partition) {
+            known.entries = Some(entries);
+        }
+    }
+
+    /// Updates the list of moves from the partition table.
+    pub(crate) fn follow(&mut self, table: &PartitionTable, now: Duration) {
+        self.moves.retain(|partition, known| table.row(*partition).next == known.next);
+        for (partition, row) in table.partitions() {
+            if !row.next.is_empty() {
+                self.moves.entry(partition).or_insert_with(|| Move {
+                    next: row.next.clone(),
+                    since: now,
+                    entries: None,
+                });
+            }
+        }
+    }
+
+    /// Adds the blocks of waiting moves to the repair queue, until `OPEN_ENTRIES` is reached.
+    async fn enqueue(&mut self, context: &Arc<Context>, table: &Arc<PartitionTable>) -> Result<(), ServiceError> {
+        let mut open: usize = self.moves.values().filter_map(|m| m.entries).sum();
+        let waiting = self.waiting();
+        let mut batch: Vec<(BlockId, DiskId)> = Vec::new();
+        let mut covered: Vec<(PartitionId, usize)> = Vec::new();
+        for chunk in waiting.chunks(PER_READ) {
+            if open >= OPEN_ENTRIES {
+                break;
+            }
+            let (shared, table, chunk) = (context.clone(), table.clone(), chunk.to_vec());
+            let found = read_state(move || entries_of(&*shared.group.view(), &table, &chunk)).await?;
+            for (partition, entries) in found {
+                open += entries.len();
+                covered.push((partition, entries.len()));
+                batch.extend(entries);
+            }
+        }
+        for entries in batch.chunks(repair::PER_PROPOSAL) {
+            context.propose(Action::RecordDamage { damaged: entries.to_vec() }).await?;
+        }
+        covered.into_iter().for_each(|(partition, entries)| self.enqueued(partition, entries));
+        Ok(())
+    }
+
+    /// Returns those of the given partitions whose moves can be finished, because their new owners lack no block.
+    async fn finished(
+        &self,
+        context: &Arc<Context>,
+        leader: &Leader,
+        table: &Arc<PartitionTable>,
+        partitions: Vec<PartitionId>,
+    ) -> Result<Vec<PartitionId>, ServiceError> {
+        if partitions.is_empty() {
+            return Ok(partitions);
+        }
+        // The view must include everything that was committed before this point.
+        context.group.linearize().await?;
+        let owners = Owners::now(&leader.chunk_servers, table, &context.options.timings, context.clock.monotonic());
+        let (shared, table) = (context.clone(), table.clone());
+        read_state(move || {
+            let view = shared.group.view();
+            let mut finished = partitions;
+            finished.retain(|partition| !owners.give_up_copies(table.row(*partition)));
+            if cluster::repair_queue(&*view, None, 1)?.is_empty() {
+                return Ok(finished);
+            }
+            let mut lacking = BTreeSet::new();
+            for partition in &finished {
+                if owners.lack_anything(&*view, &table, *partition)? {
+                    lacking.insert(*partition);
+                }
+            }
+            finished.retain(|partition| !lacking.contains(partition));
+            Ok(finished)
+        })
+        .await
+    }
+}
+
+/// Returns the next owners of a row that are not among its current owners.
+fn new_owners(row: &PartitionRow) -> impl Iterator<Item = DiskId> {
+    row.next.iter().copied().filter(|disk| !row.current.contains(disk))
+}
+
+type Entries = Vec<(PartitionId, Vec<(BlockId, DiskId)>)>;
+
+/// Returns the repair queue entries for each partition: every referenced block, paired with each new owner.
+pub(crate) fn entries_of(
+    view: &dyn ReadView,
+    table: &PartitionTable,
+    partitions: &[PartitionId],
+) -> Result<Entries, StorageError> {
+    let mut found = Vec::new();
+    for partition in partitions {
+        let (mut entries, mut after) = (Vec::new(), None);
+        loop {
+            let count = table.rows.len() as u32;
+            let page = partition_blocks::blocks_of_partition(view, *partition, count, after, PAGE)?;
+            for block in &page {
+                entries.extend(new_owners(table.row(*partition)).map(|disk| (*block, disk)));
+            }
+            after = page.last().copied();
+            if page.len() < PAGE {
+                break;
+            }
+        }
+        found.push((*partition, entries));
+    }
+    Ok(found)
+}
+
+/// The state of the disks, which determines whether a move can finish.
+pub(crate) struct Owners {
+    /// The disks that a move waits for, which are those on which partitions may be placed. A failed disk, or a disk of
+    /// a lost server, is excluded. It may have been the last owner of a partition, which would stay unwritable if the
+    /// move waited for that disk.
+    eligible: BTreeSet<DiskId>,
+    /// The eligible disks that their servers have recently reported as working.
+    living: BTreeSet<DiskId>,
+}
+
+impl Owners {
+    pub(crate) fn now(
+        chunk_servers: &ChunkServerRegistry,
+        table: &PartitionTable,
+        timings: &ServiceTimings,
+        now: Duration,
+    ) -> Self {
+        let is_named = |disk| table.disks.contains_key(&disk);
+        let disks =
+            chunk_servers.placement_disks(table.replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now);
+        let living = disks.iter().filter(|disk| disk.gains).map(|disk| disk.disk).collect();
+        Self { eligible: disks.into_iter().map(|disk| disk.disk).collect(), living }
+    }
+
+    /// Returns whether finishing the move would drop a live replica while one of the next owners is unresponsive. The
+    /// move then waits until that owner returns, or is considered lost and replaced. The move does not wait if the live
+    /// current owners no longer form a write quorum, because the partition is then unwritable until the move finishes.
+    pub(crate) fn give_up_copies(&self, row: &PartitionRow) -> bool {
+        let is_living = |disk: &DiskId| self.living.contains(disk);
+        let gives_up = row.current.iter().any(|disk| is_living(disk) && !row.next.contains(disk));
+        let takes_writes = row.current.iter().filter(|disk| is_living(disk)).count() > row.current.len() / 2;
+        gives_up && takes_writes && !row.next.iter().all(is_living)
+    }
+
+    /// Returns whether a new owner of the partition lacks a block that another owner has, as far as the leader knows.
+    pub(crate) fn lack_anything(
+        &self,
+        view: &dyn ReadView,
+        table: &PartitionTable,
+        partition: PartitionId,
+    ) -> Result<bool, StorageError> {
+        let (count, row) = (table.rows.len() as u32, table.row(partition));
+        let mut lacks = false;
+        missing::in_partitions(view, partition.0..partition.0 + 1, count, &mut |_, lacking| {
+            lacks = new_owners(row).any(|owner| lacking.contains(&owner))
+                && repair_tasks::holders(row, lacking, &self.eligible).count() > 0;
+            if lacks { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(lacks)
+    }
+}

@@ -1,0 +1,537 @@
+//! The leader's registry of chunk servers: their records from the replicated state, and their latest heartbeats.
+//!
+//! A server that registers under the name of another server replaces it. This happens when a server is wiped or started
+//! with another data directory. The replaced server is retired, and its disks count as gone until it registers again.
+//! `service/admission.rs` ensures that only one of the two is running.
+//!
+//! Across leader changes, only the partition table shows which servers were lost. A server without partitions therefore
+//! receives none until it has reported to the current leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
+use cairn_proto::partition_table::DiskLocation;
+use cairn_proto::protocol::chunk_control::DiskReport;
+use cairn_proto::protocol::slow_disks::SlowDisk;
+use parking_lot::Mutex;
+
+use super::slow_disks;
+use crate::namespace::cluster::ChunkServerRecord;
+use crate::placement::PlacementDisk;
+use crate::write_reserve::DiskReserve;
+
+/// All chunk servers except the retired ones.
+#[derive(Default)]
+pub(crate) struct ChunkServerRegistry {
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    servers: BTreeMap<ChunkNodeId, Server>,
+    /// The servers that were replaced by another incarnation with the same name, or whose incarnation is moving to
+    /// another address.
+    retired: BTreeSet<ChunkNodeId>,
+    /// The time at which the set of servers or their disks last changed.
+    changed: Duration,
+}
+
+/// A chunk server.
+#[derive(Clone)]
+pub(crate) struct Server {
+    /// The server's registration.
+    pub(crate) record: ChunkServerRecord,
+    /// The time of the server's last report to this leader.
+    pub(crate) seen: Option<Duration>,
+    /// The time of the server's last registration with this leader.
+    registered: Option<Duration>,
+    /// The time at which this leader added the server. It stands in for the last message of a server that has sent
+    /// none.
+    pub(crate) since: Duration,
+    /// An administrator has ended the wait for the server's return. The server's next message clears this flag.
+    is_given_up: bool,
+    /// The latest report for each of the server's disks.
+    pub(crate) reports: Vec<DiskReport>,
+    /// The sync latency of each of the server's disks, in microseconds.
+    sync_micros: Vec<(DiskId, u32)>,
+}
+
+impl Server {
+    /// Returns the time of the server's last message to this leader.
+    fn heard(&self) -> Option<Duration> {
+        self.seen.max(self.registered)
+    }
+
+    /// Returns the time that has passed since the server's last message.
+    pub(crate) fn silence(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.heard().unwrap_or(self.since))
+    }
+
+    /// Returns how much longer the server keeps its partitions if it stays unresponsive, or None if the wait is over.
+    pub(crate) fn wait_left(&self, lost: Duration, now: Duration) -> Option<Duration> {
+        lost.checked_sub(self.silence(now)).filter(|_| !self.is_given_up)
+    }
+
+    /// Returns whether the server has reported within `timeout` that the disk works.
+    fn vouches_for(&self, disk: DiskId, timeout: Duration, now: Duration) -> bool {
+        let works = |report: &DiskReport| report.disk == disk && report.failure.is_none();
+        self.seen.is_some() && self.silence(now) <= timeout && self.reports.iter().any(works)
+    }
+
+    /// Returns the disks that the server has not reported as failed, each with its capacity.
+    pub(crate) fn working(&self) -> impl Iterator<Item = (DiskId, u64)> {
+        let failed = |disk: DiskId| self.reports.iter().any(|report| report.disk == disk && report.failure.is_some());
+        self.record
+            .disks
+            .iter()
+            .filter(move |(disk, _, _)| !failed(*disk))
+            .map(|(disk, _, capacity)| (*disk, *capacity))
+    }
+}
+
+impl State {
+    /// Retires all other servers with the same name as this server, which is known to be running.
+    fn retire_others(&mut self, node: ChunkNodeId) {
+        let Some(name) = self.servers.get(&node).map(|server| server.record.name.clone()) else { return };
+        let others = self.servers.extract_if(.., |other, server| *other != node && server.record.name == name);
+        self.retired.extend(others.map(|(other, _)| other));
+    }
+
+    /// Returns one server for each name: the server with the most recent message, or otherwise the newest server.
+    fn present(&self) -> impl Iterator<Item = &Server> {
+        let mut newest: BTreeMap<&str, &Server> = BTreeMap::new();
+        for server in self.servers.values() {
+            let known = newest.entry(&server.record.name).or_insert(server);
+            if known.heard() <= server.heard() {
+                *known = server;
+            }
+        }
+        let nodes: BTreeMap<ChunkNodeId, &Server> =
+            newest.into_values().map(|server| (server.record.node, server)).collect();
+        nodes.into_values()
+    }
+}
+
+impl ChunkServerRegistry {
+    /// Updates the registry from the records in the replicated state. Returns whether disks were added, removed or
+    /// changed.
+    pub(crate) fn update(&self, mut records: Vec<ChunkServerRecord>, now: Duration) -> bool {
+        let mut state = self.state.lock();
+        records.retain(|record| !state.retired.contains(&record.node));
+        let mut servers = BTreeMap::new();
+        let mut changed = false;
+        for record in records {
+            let known = state.servers.remove(&record.node);
+            changed |= known.as_ref().is_none_or(|known| {
+                let (old, new) = (&known.record, &record);
+                (&old.disks, &old.failure_domain, &old.weights) != (&new.disks, &new.failure_domain, &new.weights)
+            });
+            let server = match known {
+                Some(known) => Server { record, ..known },
+                None => Server {
+                    record,
+                    seen: None,
+                    registered: None,
+                    since: now,
+                    is_given_up: false,
+                    reports: Vec::new(),
+                    sync_micros: Vec::new(),
+                },
+            };
+            servers.insert(server.record.node, server);
+        }
+        changed |= !state.servers.is_empty();
+        state.servers = servers;
+        if changed {
+            state.changed = now;
+        }
+        changed
+    }
+
+    /// Retires a server. Its disks count as gone until it registers again.
+    pub(crate) fn retire(&self, node: ChunkNodeId) {
+        let mut state = self.state.lock();
+        state.servers.remove(&node);
+        state.retired.insert(node);
+    }
+
+    /// Ends the wait for a server that has been unresponsive for longer than `timeout`. Placement treats the server as
+    /// lost until it reports again. Returns false if the server is unknown or has responded within `timeout`.
+    pub(crate) fn give_up(&self, node: ChunkNodeId, timeout: Duration, now: Duration) -> bool {
+        let mut state = self.state.lock();
+        let Some(server) = state.servers.get_mut(&node).filter(|server| server.silence(now) > timeout) else {
+            return false;
+        };
+        server.is_given_up = true;
+        true
+    }
+
+    /// Allows the next update to add a registering server, even if it was retired.
+    pub(crate) fn readmit(&self, node: ChunkNodeId) {
+        self.state.lock().retired.remove(&node);
+    }
+
+    /// Records that a server has registered. The server is running, and its disks may have changed since its last
+    /// start.
+    pub(crate) fn registered(&self, node: ChunkNodeId, now: Duration) {
+        let mut state = self.state.lock();
+        if let Some(server) = state.servers.get_mut(&node) {
+            server.registered = Some(now);
+            server.seen = None;
+            server.is_given_up = false;
+            server.reports.clear();
+        }
+        state.retire_others(node);
+    }
+
+    /// Records a server's report. Returns false if the server is unknown or is registered with another incarnation.
+    pub(crate) fn report(
+        &self,
+        node: ChunkNodeId,
+        incarnation: Incarnation,
+        reports: Vec<DiskReport>,
+        now: Duration,
+    ) -> bool {
+        let mut state = self.state.lock();
+        let Some(server) = state.servers.get_mut(&node).filter(|server| server.record.incarnation == incarnation)
+        else {
+            return false;
+        };
+        let is_first = server.seen.replace(now).is_none();
+        server.is_given_up = false;
+        server.reports = reports;
+        server.reports.retain(|report| server.record.disks.iter().any(|(disk, _, _)| *disk == report.disk));
+        if is_first {
+            state.retire_others(node);
+        }
+        true
+    }
+
+    /// Records the sync latencies that a server has reported for its disks.
+    pub(crate) fn synced_in(&self, node: ChunkNodeId, sync_micros: Vec<(DiskId, u32)>) {
+        if let Some(server) = self.state.lock().servers.get_mut(&node) {
+            server.sync_micros = sync_micros;
+            server.sync_micros.retain(|(disk, _)| server.record.disks.iter().any(|(own, _, _)| own == disk));
+        }
+    }
+
+    /// Returns the disks that are much slower than the others, among the servers that reported within `timeout`.
+    pub(crate) fn slow_disks(&self, timeout: Duration, now: Duration) -> Vec<SlowDisk> {
+        let state = self.state.lock();
+        let heard = state.present().filter(|server| server.seen.is_some() && server.silence(now) <= timeout);
+        slow_disks::find(heard.flat_map(|server| {
+            let named = |(disk, micros): &(DiskId, u32)| {
+                (server.record.name.clone(), *disk, Duration::from_micros(u64::from(*micros)))
+            };
+            server.sync_micros.iter().map(named).collect::<Vec<_>>()
+        }))
+    }
+
+    /// Returns whether the server is known and has this name.
+    pub(crate) fn is_named(&self, node: ChunkNodeId, name: &str) -> bool {
+        self.state.lock().servers.get(&node).is_some_and(|server| server.record.name == name)
+    }
+
+    /// Returns whether the server is registered with a different address.
+    pub(crate) fn is_elsewhere(&self, node: ChunkNodeId, address: SocketAddr) -> bool {
+        self.state.lock().servers.get(&node).is_some_and(|server| server.record.address != address)
+    }
+
+    /// Returns the disks of a server, or an empty set if the server is unknown.
+    pub(crate) fn disks_of(&self, node: ChunkNodeId) -> BTreeSet<DiskId> {
+        let state = self.state.lock();
+        state.servers.get(&node).map(|s| s.record.disks.iter().map(|(disk, _, _)| *disk).collect()).unwrap_or_default()
+    }
+
+    /// Returns the disks that their servers have reported as working within `timeout`.
+    pub(crate) fn live_disks(&self, timeout: Duration, now: Duration) -> BTreeSet<DiskId> {
+        let state = self.state.lock();
+        let live = |server: &Server| {
+            let disks = server.reports.iter().map(|report| report.disk);
+            disks.filter(|disk| server.vouches_for(*disk, timeout, now)).collect::<Vec<_>>()
+        };
+        state.servers.values().flat_map(live).collect()
+    }
+
+    /// Returns the disks that may still have their data, even if their server is unresponsive. These are all disks
+    /// except those that have failed or that no server lists any more.
+    pub(crate) fn working_disks(&self) -> BTreeSet<DiskId> {
+        self.state.lock().servers.values().flat_map(|server| server.working().map(|(disk, _)| disk)).collect()
+    }
+
+    /// Returns the disks with weight zero, whose data should move to other disks.
+    pub(crate) fn drained_disks(&self) -> BTreeSet<DiskId> {
+        let state = self.state.lock();
+        let weights = state.servers.values().flat_map(|server| &server.record.weights);
+        weights.filter(|(_, percent)| **percent == 0).map(|(disk, _)| *disk).collect()
+    }
+
+    /// Returns whether this leader is still waiting for the first report of a server that owns partitions. That report
+    /// may show that the server is running, or that a disk has failed.
+    pub(crate) fn is_learning(&self, timeout: Duration, is_named: impl Fn(DiskId) -> bool, now: Duration) -> bool {
+        let has_rows = |server: &Server| server.record.disks.iter().any(|(disk, _, _)| is_named(*disk));
+        let state = self.state.lock();
+        state.servers.values().any(|server| server.seen.is_none() && server.silence(now) <= timeout && has_rows(server))
+    }
+
+    /// Returns the location of every disk that a server lists.
+    pub(crate) fn locations(&self) -> BTreeMap<DiskId, DiskLocation> {
+        let state = self.state.lock();
+        let of = |server: &Server| {
+            let ChunkServerRecord { node, name, address, disks, .. } = &server.record;
+            let at = DiskLocation { node: *node, name: name.clone(), address: *address };
+            disks.iter().map(move |(disk, _, _)| (*disk, at.clone())).collect::<Vec<_>>()
+        };
+        state.servers.values().flat_map(of).collect()
+    }
+
+    /// Returns all servers, one for each name.
+    pub(crate) fn servers(&self) -> Vec<Server> {
+        self.state.lock().present().cloned().collect()
+    }
+
+    /// Returns the total capacity and free bytes of all working disks that are not drained. A disk without a report
+    /// counts as empty.
+    pub(crate) fn space(&self) -> (u64, u64) {
+        let state = self.state.lock();
+        let mut space = (0u64, 0u64);
+        for server in state.present() {
+            for (disk, capacity) in server.working().filter(|(disk, _)| server.record.weight(*disk, 1) > 0) {
+                let report = server.reports.iter().find(|report| report.disk == disk);
+                let (total, free) = report.map_or((capacity, capacity), |r| (r.capacity_bytes, r.free_bytes));
+                space.0 = space.0.saturating_add(total);
+                space.1 = space.1.saturating_add(free);
+            }
+        }
+        space
+    }
+
+    /// Returns the write reserves of the working disks whose servers reported within `timeout`. Returns None while this
+    /// leader is still waiting for the first report of a server that owns partitions.
+    pub(crate) fn reserves(
+        &self,
+        timeout: Duration,
+        is_named: impl Fn(DiskId) -> bool,
+        now: Duration,
+    ) -> Option<BTreeMap<DiskId, DiskReserve>> {
+        if self.is_learning(timeout, &is_named, now) {
+            return None;
+        }
+        let state = self.state.lock();
+        let mut live = BTreeMap::new();
+        for server in state.servers.values() {
+            for report in server.reports.iter().filter(|report| server.vouches_for(report.disk, timeout, now)) {
+                let (reserve, room, file_system) = (report.reserve_bytes, report.room_bytes, report.file_system);
+                live.insert(report.disk, DiskReserve { reserve, room, file_system });
+            }
+        }
+        Some(live)
+    }
+
+    /// Returns whether all servers that own partitions have reported at or after `since`, except those that are
+    /// considered down.
+    pub(crate) fn have_reported(
+        &self,
+        since: Duration,
+        timeout: Duration,
+        is_named: impl Fn(DiskId) -> bool,
+        now: Duration,
+    ) -> bool {
+        let has_rows = |server: &Server| server.record.disks.iter().any(|(disk, _, _)| is_named(*disk));
+        let has_reported =
+            |server: &Server| server.seen.is_some_and(|seen| seen >= since) || server.silence(now) > timeout;
+        self.state.lock().servers.values().all(|server| has_reported(server) || !has_rows(server))
+    }
+
+    /// Returns the disks on which partitions may be placed. `is_named` returns whether the partition table lists a
+    /// disk.
+    ///
+    /// Failed disks are excluded. Lost servers are also excluded, provided that `replicas` other servers remain. A
+    /// server is lost if it has been unresponsive for longer than `lost`, or if an administrator has ended the wait for
+    /// it. A disk that was not reported as working within `timeout` keeps its partitions but receives no new ones.
+    pub(crate) fn placement_disks(
+        &self,
+        replicas: u8,
+        timeout: Duration,
+        lost: Duration,
+        is_named: impl Fn(DiskId) -> bool,
+        now: Duration,
+    ) -> Vec<PlacementDisk> {
+        let state = self.state.lock();
+        let (is_named, mut candidates) = (&is_named, Vec::new());
+        for server in state.servers.values() {
+            let disks = server.working().map(|(disk, capacity)| PlacementDisk {
+                disk,
+                node: server.record.node,
+                failure_domain: server.record.failure_domain.clone(),
+                weight: server.record.weight(disk, capacity),
+                gains: server.vouches_for(disk, timeout, now),
+            });
+            let disks: Vec<_> = disks.filter(|disk| disk.gains || is_named(disk.disk)).collect();
+            if !disks.is_empty() {
+                candidates.push((server.wait_left(lost, now).is_none(), disks));
+            }
+        }
+        let drop_lost = candidates.iter().filter(|(is_lost, _)| !is_lost).count() >= usize::from(replicas);
+        candidates.into_iter().filter(|(is_lost, _)| !(*is_lost && drop_lost)).flat_map(|(_, disks)| disks).collect()
+    }
+
+    /// Returns the time that has passed since the set of servers or their disks last changed.
+    pub(crate) fn settled_for(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.state.lock().changed)
+    }
+
+    /// Extends all deadlines by `gap`, the time during which this metadata server was not running.
+    pub(crate) fn extend_deadlines(&self, gap: Duration) {
+        for server in self.state.lock().servers.values_mut() {
+            server.since += gap;
+            server.seen = server.seen.map(|seen| seen + gap);
+            server.registered = server.registered.map(|registered| registered + gap);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_proto::ids::DiskUuid;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn record(node: u32, name: &str) -> ChunkServerRecord {
+        ChunkServerRecord {
+            node: ChunkNodeId(node),
+            incarnation: Incarnation(u128::from(node)),
+            name: name.into(),
+            address: ([127, 0, 0, 1], 7000).into(),
+            failure_domain: name.into(),
+            disks: vec![(DiskId(node * 10), DiskUuid(1), 1000)],
+            weights: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the placement disks, each with whether it may receive partitions. `named` are the disks in the table.
+    fn placed(registry: &ChunkServerRegistry, replicas: u8, named: &[u32], second: u32) -> Vec<(u32, bool)> {
+        let is_named = |disk: DiskId| named.contains(&disk.0);
+        let disks = registry.placement_disks(replicas, SECOND * 3, SECOND * 60, is_named, SECOND * second);
+        disks.into_iter().map(|disk| (disk.disk.0, disk.gains)).collect()
+    }
+
+    fn report(disk: u32, failure: Option<&str>) -> DiskReport {
+        DiskReport {
+            disk: DiskId(disk),
+            capacity_bytes: 1000,
+            free_bytes: 500,
+            reserve_bytes: 10,
+            room_bytes: 510,
+            file_system: 0,
+            blocks: 0,
+            damaged_blocks: 0,
+            failure: failure.map(str::to_owned),
+        }
+    }
+
+    fn hear(registry: &ChunkServerRegistry, node: u32, second: u32) -> bool {
+        let reports = vec![report(node * 10, None)];
+        registry.report(ChunkNodeId(node), Incarnation(u128::from(node)), reports, SECOND * second)
+    }
+
+    #[test]
+    fn a_server_that_comes_back_wiped_retires_its_former_self() {
+        let registry = ChunkServerRegistry::default();
+        assert!(registry.update(vec![record(1, "a"), record(2, "b")], SECOND));
+        assert!(!registry.update(vec![record(1, "a"), record(2, "b")], SECOND * 2), "nothing new");
+        assert!(hear(&registry, 1, 2));
+        let all = || vec![record(1, "a"), record(2, "b"), record(3, "a")];
+        let register = |node: u32, second: u32| {
+            registry.readmit(ChunkNodeId(node));
+            assert!(registry.update(all(), SECOND * second));
+            registry.registered(ChunkNodeId(node), SECOND * second);
+        };
+        register(3, 3);
+        assert!(!hear(&registry, 1, 4), "the former self must register");
+        assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(20), DiskId(30)]));
+        // The data directory was not mounted before and is mounted now, so its disks count again.
+        register(1, 5);
+        assert!(hear(&registry, 1, 6) && !hear(&registry, 3, 6));
+        assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(10), DiskId(20)]));
+    }
+
+    #[test]
+    fn a_lost_server_is_left_out_only_while_enough_others_remain() {
+        let registry = ChunkServerRegistry::default();
+        registry.update(vec![record(1, "a"), record(2, "b"), record(3, "c")], SECOND);
+        for (node, at) in [(1, 1), (2, 99), (3, 99)] {
+            assert!(hear(&registry, node, at));
+        }
+        let named = [10, 20, 30];
+        assert_eq!(placed(&registry, 2, &named, 100), [(20, true), (30, true)]);
+        assert_eq!(placed(&registry, 3, &named, 100), [(10, false), (20, true), (30, true)]);
+        assert_eq!(registry.live_disks(SECOND * 15, SECOND * 100), BTreeSet::from([DiskId(20), DiskId(30)]));
+        registry.extend_deadlines(SECOND * 60);
+        assert_eq!(placed(&registry, 2, &named, 110).len(), 3, "the leader was away");
+    }
+
+    #[test]
+    fn a_server_is_given_up_only_while_it_is_silent() {
+        let registry = ChunkServerRegistry::default();
+        registry.update(vec![record(1, "a"), record(2, "b")], SECOND);
+        assert!(hear(&registry, 1, 1) && hear(&registry, 2, 4));
+        let give_up = |second: u32| registry.give_up(ChunkNodeId(1), SECOND * 3, SECOND * second);
+        assert!(!give_up(4) && give_up(5));
+        assert_eq!(placed(&registry, 1, &[10, 20], 5), [(20, true)]);
+        assert_eq!(placed(&registry, 2, &[10, 20], 5), [(10, false), (20, true)], "too few would remain");
+        assert!(hear(&registry, 1, 6) && hear(&registry, 2, 20));
+        assert_eq!(placed(&registry, 1, &[10, 20], 20), [(10, false), (20, true)], "its next absence is waited for");
+    }
+
+    #[test]
+    fn another_leader_does_not_bring_back_who_was_lost() {
+        let registry = ChunkServerRegistry::default();
+        registry.update(vec![record(1, "a"), record(2, "b"), record(3, "c"), record(4, "d")], SECOND);
+        let named = [20, 30, 40];
+        assert!(registry.is_learning(SECOND * 3, |disk| named.contains(&disk.0), SECOND * 2));
+        (2..=4).for_each(|node| assert!(hear(&registry, node, 2)));
+        assert!(!registry.is_learning(SECOND * 3, |disk| named.contains(&disk.0), SECOND * 2), "1 is not waited for");
+        assert_eq!(placed(&registry, 3, &named, 2), [(20, true), (30, true), (40, true)]);
+        // A second server becomes unresponsive. That does not bring the first one back into the placement.
+        (3..=4).for_each(|node| assert!(hear(&registry, node, 200)));
+        assert_eq!(placed(&registry, 3, &named, 200), [(20, false), (30, true), (40, true)]);
+        assert!(hear(&registry, 1, 200));
+        assert_eq!(placed(&registry, 3, &named, 200), [(10, true), (30, true), (40, true)], "it reports again");
+    }
+
+    #[test]
+    fn a_weight_that_changes_changes_the_placement() {
+        let registry = ChunkServerRegistry::default();
+        registry.update(vec![record(1, "a")], SECOND);
+        assert!(hear(&registry, 1, 1));
+        let weight = |registry: &ChunkServerRegistry| {
+            registry.placement_disks(1, SECOND, SECOND, |_| true, SECOND).first().map(|disk| disk.weight)
+        };
+        assert_eq!((weight(&registry), registry.space()), (Some(1000), (1000, 500)));
+        let weighed =
+            |percent| ChunkServerRecord { weights: BTreeMap::from([(DiskId(10), percent)]), ..record(1, "a") };
+        assert!(registry.update(vec![weighed(30)], SECOND));
+        assert_eq!((weight(&registry), registry.space()), (Some(300), (1000, 500)));
+        assert!(registry.update(vec![weighed(0)], SECOND));
+        assert_eq!((weight(&registry), registry.space()), (Some(0), (0, 0)), "nothing can be written there");
+        assert!(!registry.update(vec![weighed(0)], SECOND));
+    }
+
+    #[test]
+    fn a_failed_disk_leaves_at_once() {
+        let registry = ChunkServerRegistry::default();
+        registry.update(vec![record(1, "a"), record(2, "b")], SECOND);
+        assert!(hear(&registry, 2, 1));
+        assert!(registry.report(ChunkNodeId(1), Incarnation(1), vec![report(10, Some("broken"))], SECOND));
+        assert_eq!(placed(&registry, 3, &[10, 20], 1), [(20, true)]);
+        assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(20)]));
+        assert_eq!(registry.live_disks(SECOND, SECOND), BTreeSet::from([DiskId(20)]));
+        assert_eq!(registry.space(), (1000, 500));
+        let reserves = registry.reserves(SECOND, |_| true, SECOND).unwrap();
+        assert_eq!(reserves.into_keys().collect::<Vec<_>>(), [DiskId(20)], "its reserve does not count");
+    }
+}

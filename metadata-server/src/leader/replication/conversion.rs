@@ -1,0 +1,200 @@
+//! Moves the blocks of files to the pool that their directory's replication factor requires. The new owners copy the
+//! data from the old owners. When all of them have it, a command makes the extents reference the new block, and the old
+//! block is garbage-collected as usual. The queue of files is replicated, so a new leader continues where the previous
+//! one stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_net::transport::request;
+use cairn_proto::block::BlockId;
+use cairn_proto::extent::{BlockReference, ExtentContent};
+use cairn_proto::ids::{DiskId, Generation, InodeId, PoolId, RequestId};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutOutcome};
+use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::tunables::tunables;
+use futures::StreamExt;
+use futures::future::try_join_all;
+
+use crate::leader::context::{Context, broken, read_state};
+use crate::leader::leadership::Leader;
+use crate::namespace::command::{Action, ConvertedBlocks};
+use crate::namespace::folder_pools;
+use crate::namespace::{cluster, condemned};
+use crate::storage::{ReadView, StorageError};
+
+/// The pause while there is no work, or while the work is blocked.
+const IDLE: Duration = Duration::from_millis(500);
+/// The pause between two steps.
+const PAUSE: Duration = Duration::from_millis(20);
+/// The maximum number of files in one step.
+const FILES_AT_ONCE: usize = 256;
+/// The approximate maximum number of bytes that one step copies.
+const STEP_BYTES: u64 = 128 << 20;
+/// The maximum number of blocks that are copied concurrently.
+const BLOCKS_AT_ONCE: usize = 8;
+/// The timeout of a request to a new owner, which may have to try several sources.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Converts files while this server is the leader.
+pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
+    loop {
+        let goes_on = round(context, leader).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot convert files to the replication factor of their directory yet; retrying");
+            false
+        });
+        tokio::time::sleep(if goes_on { PAUSE } else { IDLE }).await;
+    }
+}
+
+/// Performs one step for each queued file, so that no file delays the others, and one step for the queued directories.
+/// Returns whether more work can be done immediately.
+async fn round(context: &Arc<Context>, leader: &Leader) -> Result<bool, ServiceError> {
+    let (mut from, mut waits_for) = (InodeId(0), None);
+    loop {
+        let shared = context.clone();
+        let step = read_state(move || Step::read(&*shared.group.view(), from)).await?;
+        let Some(last) = step.files.last() else { break };
+        from = InodeId(last.0 + 1);
+        waits_for = convert(context, leader, step).await?.or(waits_for);
+        tokio::time::sleep(PAUSE).await;
+    }
+    let shared = context.clone();
+    let chores = read_state(move || chores(&*shared.group.view())).await?;
+    let goes_on = waits_for.is_none() && (from > InodeId(0) || !chores.is_empty());
+    *leader.conversion.waits_for.lock() = waits_for;
+    for action in chores {
+        context.propose(action).await?;
+    }
+    Ok(goes_on)
+}
+
+/// Returns the pending actions that need no chunk server.
+fn chores(view: &dyn ReadView) -> Result<Vec<Action>, StorageError> {
+    let mut actions = Vec::new();
+    if !folder_pools::queued(view, true, InodeId(0), 1)?.is_empty() {
+        actions.push(Action::WalkFolders);
+    }
+    for pool in folder_pools::pools(view)? {
+        if folder_pools::is_unused(view, pool)? {
+            actions.push(Action::RemovePool { pool });
+        }
+    }
+    Ok(actions)
+}
+
+/// The work of one command.
+#[derive(Default)]
+struct Step {
+    files: Vec<InodeId>,
+    /// The blocks to create, each with its source block and the files that need it.
+    blocks: BTreeMap<BlockId, (BlockReference, Vec<InodeId>)>,
+}
+
+impl Step {
+    fn read(view: &dyn ReadView, from: InodeId) -> Result<Self, StorageError> {
+        let (mut step, mut left, mut bytes) = (Self::default(), tunables().conversion_step, 0);
+        for file in folder_pools::queued(view, false, from, FILES_AT_ONCE)? {
+            step.files.push(file);
+            let Some(misplaced) = folder_pools::misplaced(view, file, &mut left)? else { continue };
+            for extent in misplaced.extents {
+                let ExtentContent::Block(source) = extent.content else { continue };
+                let (_, files) =
+                    step.blocks.entry(BlockId { pool: misplaced.pool, ..source.block }).or_insert_with(|| {
+                        bytes += u64::from(source.block_length);
+                        (source, Vec::new())
+                    });
+                files.push(file);
+                if bytes >= STEP_BYTES {
+                    return Ok(step);
+                }
+            }
+            if left == 0 {
+                break;
+            }
+        }
+        Ok(step)
+    }
+}
+
+/// Executes a step. If a block could not be stored, returns the reason.
+async fn convert(context: &Context, leader: &Leader, step: Step) -> Result<Option<String>, ServiceError> {
+    let table = context.partition_table()?;
+    let generation = condemned::watermark(&*context.group.view()).map_err(broken)?.generation;
+    let live = leader.chunk_servers.live_disks(context.options.timings.chunk_timeout, context.clock.monotonic());
+    let owners = &NewOwners { context, table: &table, live, generation };
+    let storing = futures::stream::iter(step.blocks).map(|(block, (source, files))| async move {
+        (block, source.block_length, files, owners.store(block, source.block.pool).await)
+    });
+    let (mut blocks, mut converted, mut waits_for) = (BTreeSet::new(), BTreeSet::new(), None);
+    for (block, bytes, files, outcome) in storing.buffer_unordered(BLOCKS_AT_ONCE).collect::<Vec<_>>().await {
+        match outcome {
+            Ok(()) => {
+                blocks.insert(block);
+                converted.extend(files);
+                leader.conversion.bytes.fetch_add(bytes.into(), Ordering::Relaxed);
+            }
+            Err(reason) => waits_for = Some(reason),
+        }
+    }
+    let stored = ConvertedBlocks { blocks: blocks.clone(), table: table.epoch, generation };
+    context.propose(Action::ConvertFiles { files: step.files, stored }).await?;
+    // New blocks that no file references in the end are deleted.
+    leader.collection.discard(blocks.into_iter().collect());
+    // A client that has cached the old block references would recover without a recall, but only after failed reads
+    // from the old owners.
+    let view = context.group.view();
+    converted.retain(|file| matches!(cluster::exclusive_holder(&*view, *file), Ok(None)));
+    leader.leases.with(|leases| leases.recall_shared(&converted, context.clock.monotonic()));
+    Ok(waits_for)
+}
+
+/// Stores the blocks of a step on their new owners.
+struct NewOwners<'s> {
+    context: &'s Context,
+    table: &'s PartitionTable,
+    live: BTreeSet<DiskId>,
+    generation: Generation,
+}
+
+impl NewOwners<'_> {
+    /// Makes every owner copy a block from another pool. A quorum is not enough, because the existing replicas would
+    /// then be replaced by fewer replicas.
+    async fn store(&self, block: BlockId, from: PoolId) -> Result<(), String> {
+        let replicas = self.table.replicas_of(block.pool);
+        let row = self.table.row_of(&block).ok_or_else(|| {
+            format!("no disks are assigned for {replicas} replicas until that many chunk servers are up")
+        })?;
+        if row.current.len() < replicas.min(self.table.replicas_of(from)).into() {
+            return Err(format!("there are too few disks for {replicas} replicas; add a chunk server"));
+        }
+        let mut owners = Vec::new();
+        for disk in row.write_set() {
+            let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the partition table"))?;
+            if !self.live.contains(&disk) {
+                return Err(format!(
+                    "{} is down; start it, or see `cairnctl status` for when other servers will replace it",
+                    at.name
+                ));
+            }
+            let message =
+                ChunkRequest::Convert { table: self.table.epoch, block, disk, at_least: self.generation, from };
+            owners.push(async move {
+                let (transport, id) = (&*self.context.transport, RequestId::random());
+                match request(transport, at.address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new()).await {
+                    Ok((ChunkReply::PutNewer(stored), _)) => match stored[..] {
+                        [(PutOutcome::Durable, generation)] if generation >= self.generation => Ok(()),
+                        [(PutOutcome::NoSpace, _)] => Err(format!("{} is full; delete files or add disks", at.name)),
+                        _ => Err(format!("{} did not store {block}: {stored:?}", at.name)),
+                    },
+                    Ok(_) => Err(format!("{} sent an unexpected response", at.name)),
+                    Err(error) => Err(format!("{} did not store {block}: {error}", at.name)),
+                }
+            });
+        }
+        try_join_all(owners).await.map(drop)
+    }
+}

@@ -1,0 +1,96 @@
+//! The leader waits for a chunk server that is down before it re-replicates that server's data. This module reports the
+//! remaining time, and lets an administrator end the wait.
+//!
+//! Ending the wait early has the same effect on placement as its expiry. Nothing is deleted: a server that returns
+//! keeps each replica until the block's owners have it, and serves as the source of blocks that only it has. The
+//! separate wait before a server is admitted at another address is not shortened.
+
+use std::time::Duration;
+
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::repair::{AbsentServer, RepairOutlook};
+
+use super::chunk_server_registry::Server;
+use crate::leader::context::Context;
+use crate::leader::leadership::Leader;
+use crate::leader::options::ServiceTimings;
+
+/// Returns what repair waits for.
+pub(crate) fn outlook(context: &Context, leader: &Leader) -> Result<RepairOutlook, ServiceError> {
+    let (table, now) = (context.partition_table()?, context.clock.monotonic());
+    Ok(outlook_of(&leader.chunk_servers.servers(), &table, &context.options.timings, now))
+}
+
+/// Ends the wait for the named servers, or for all servers that are down if `names` is empty. Returns the names of
+/// those that own partitions. A rejected request changes nothing.
+pub(crate) fn start(context: &Context, leader: &Leader, names: &[String]) -> Result<Vec<String>, ServiceError> {
+    leader.second_group.check()?;
+    let (table, timings, now) = (context.partition_table()?, &context.options.timings, context.clock.monotonic());
+    if leader.chunk_servers.is_learning(timings.chunk_timeout, |disk| table.disks.contains_key(&disk), now) {
+        let reason = "not all chunk servers have reported to this leader yet; try again in a few seconds".to_owned();
+        return Err(ServiceError::Unavailable { reason });
+    }
+    let servers = leader.chunk_servers.servers();
+    let mut chosen =
+        choose(&servers, names, &table, timings, now).map_err(|reason| ServiceError::Invalid { reason })?;
+    chosen.retain(|server| leader.chunk_servers.give_up(server.record.node, timings.chunk_timeout, now));
+    leader.disks_changed.notify_one();
+    chosen.sort_by(|a, b| a.record.name.cmp(&b.record.name));
+    Ok(chosen.into_iter().map(|server| server.record.name.clone()).collect())
+}
+
+fn is_absent(server: &Server, table: &PartitionTable, timings: &ServiceTimings, now: Duration) -> bool {
+    server.silence(now) > timings.chunk_timeout && server.working().any(|(disk, _)| table.disks.contains_key(&disk))
+}
+
+pub(super) fn outlook_of(
+    servers: &[Server],
+    table: &PartitionTable,
+    timings: &ServiceTimings,
+    now: Duration,
+) -> RepairOutlook {
+    let absent = servers.iter().filter(|server| is_absent(server, table, timings, now)).map(|server| {
+        let left = server.wait_left(timings.chunk_lost, now);
+        AbsentServer { name: server.record.name.clone(), wait_s: left.map_or(0, |left| left.as_secs().max(1)) }
+    });
+    let absent: Vec<AbsentServer> = absent.collect();
+    let up = servers.iter().filter(|server| server.silence(now) <= timings.chunk_timeout);
+    let disks: Vec<u32> = up.map(|server| server.working().count() as u32).filter(|disks| *disks > 0).collect();
+    let needed_servers = if absent.is_empty() { 0 } else { u32::from(table.replicas) };
+    RepairOutlook {
+        absent,
+        missing_servers: needed_servers.saturating_sub(disks.len() as u32),
+        missing_disks: u32::from(table.most_replicas()).saturating_sub(disks.iter().sum()),
+    }
+}
+
+/// Returns the servers whose wait should end, or the reason why the request is rejected.
+pub(super) fn choose<'s>(
+    servers: &'s [Server],
+    names: &[String],
+    table: &PartitionTable,
+    timings: &ServiceTimings,
+    now: Duration,
+) -> Result<Vec<&'s Server>, String> {
+    for name in names {
+        let Some(server) = servers.iter().find(|server| server.record.name == *name) else {
+            let known: Vec<&str> = servers.iter().map(|server| server.record.name.as_str()).collect();
+            return Err(format!("there is no chunk server {name}; the chunk servers are: {}", known.join(", ")));
+        };
+        if server.silence(now) <= timings.chunk_timeout {
+            return Err(format!("{name} is up; to move its data to other servers, run `cairnctl node drain {name}`"));
+        }
+    }
+    let is_named = |server: &Server| names.is_empty() || names.contains(&server.record.name);
+    let chosen: Vec<&Server> =
+        servers.iter().filter(|server| is_named(server) && is_absent(server, table, timings, now)).collect();
+    let missing = outlook_of(servers, table, timings, now).missing_servers;
+    if missing > 0 && !chosen.is_empty() {
+        return Err(format!(
+            "too few chunk servers are up for {} replicas; start {missing} more, or add that many with `cairnctl join`",
+            table.replicas
+        ));
+    }
+    Ok(chosen)
+}

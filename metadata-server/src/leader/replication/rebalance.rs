@@ -1,0 +1,248 @@
+//! Adapts the partition table to the disks. It creates the first table, and starts moves when disks are added or
+//! removed ([`plan`]). A move sets `next`. [`super::backfill`] then copies the blocks to those owners and makes them
+//! `current`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_proto::ids::{DiskId, PartitionId, PoolId, TableEpoch};
+use cairn_proto::partition_table::{PartitionRow, PartitionTable};
+use cairn_proto::protocol::ServiceError;
+
+use super::chunk_server_registry::ChunkServerRegistry;
+use crate::leader::context::{Context, broken, unexpected};
+use crate::leader::leadership::Leader;
+use crate::leader::options::ServiceTimings;
+use crate::namespace::command::{Action, Outcome};
+use crate::namespace::folder_pools;
+use crate::placement::{PlacementDisk, Plan, plan};
+
+/// The maximum number of rows in one proposal, which keeps it well below `MAX_ENTRY_BYTES`.
+const ROWS_PER_PROPOSAL: usize = 8192;
+
+/// The state of the placement task.
+#[derive(Default)]
+pub(crate) struct Rebalance {
+    /// The disks for which the current table was computed.
+    placed: Option<Vec<PlacementDisk>>,
+}
+
+impl Rebalance {
+    /// Computes and installs new rows if the disks have changed since the last computation.
+    pub(crate) async fn step(&mut self, context: &Context, leader: &Leader) -> Result<(), ServiceError> {
+        let (partitions, replicas) = (leader.cluster.partitions, leader.cluster.replicas);
+        leader.second_group.check()?;
+        let table = context.partition_table()?;
+        let now = context.clock.monotonic();
+        let pools = folder_pools::pools(&*context.group.view()).map_err(broken)?;
+        if pools.iter().any(|pool| table.rows_of(*pool).is_empty()) {
+            self.placed = None;
+        }
+        let Some(disks) = self.disks_to_place(&leader.chunk_servers, &table, replicas, &context.options.timings, now)
+        else {
+            return Ok(());
+        };
+        let (input, before) = (disks.clone(), table.clone());
+        let compute = move || plan_pools(&input, partitions, &before, &pools);
+        let Plan { changes, is_part, .. } = cairn_runtime::blocking::run(compute).await.map_err(|e| {
+            ServiceError::Internal { reason: format!("cannot compute the placement of partitions: {e}") }
+        })?;
+        if !changes.is_empty() {
+            tracing::info!(
+                disks = disks.len(),
+                partitions = changes.len(),
+                first = table.rows.is_empty(),
+                "the set of disks has changed; reassigning partitions"
+            );
+        }
+        if install(context, table.epoch, changes).await?.is_some() && !is_part {
+            self.placed(disks);
+        }
+        Ok(())
+    }
+
+    /// Returns the disks for which to compute the table, or None if no computation is due.
+    pub(crate) fn disks_to_place(
+        &self,
+        chunk_servers: &ChunkServerRegistry,
+        table: &PartitionTable,
+        replicas: u8,
+        timings: &ServiceTimings,
+        now: Duration,
+    ) -> Option<Vec<PlacementDisk>> {
+        let is_named = |disk| table.disks.contains_key(&disk);
+        if chunk_servers.is_learning(timings.chunk_timeout, is_named, now) {
+            return None;
+        }
+        let disks = chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now);
+        if disks.is_empty() || self.placed.as_ref() == Some(&disks) {
+            return None;
+        }
+        let waits_briefly = chunk_servers.settled_for(now) < timings.first_table_grace;
+        let is_due = !table.rows.is_empty() || suffice_for_first_table(&disks, replicas, waits_briefly);
+        is_due.then_some(disks)
+    }
+
+    /// Records that the table has been computed for these disks.
+    pub(crate) fn placed(&mut self, disks: Vec<PlacementDisk>) {
+        self.placed = Some(disks);
+    }
+}
+
+/// Returns the changes for the default pool and the given per-directory pools. All pools share the table's size limit.
+fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, folder_pools: &[PoolId]) -> Plan {
+    let mut room = table.room_for_owners(table.disks.len() + disks.len());
+    let mut all = Plan::default();
+    // The small pools come first, because they would otherwise wait for all moves of the default pool.
+    for pool in folder_pools.iter().copied().chain([PoolId::DEFAULT]) {
+        let (numbers, rows) = (pool.partitions(partitions), table.rows_of(pool));
+        let Some(left) = room.checked_sub(if rows.is_empty() { table.room_of_pool(pool) } else { 0 }) else {
+            all.is_part = true;
+            continue;
+        };
+        let part = plan(disks, numbers.len() as u32, table.replicas_of(pool), rows, left);
+        // A new pool must start with all its owners, because a majority of fewer owners is not a majority of the
+        // replicas. Until the pool has rows, clients use the default pool.
+        let is_short = |row: &PartitionRow| row.current.len() < table.replicas_of(pool).into();
+        if pool != PoolId::DEFAULT && rows.is_empty() && part.changes.iter().any(|(_, row)| is_short(row)) {
+            continue;
+        }
+        (room, all.is_part) = (left - part.more_owners, all.is_part || part.is_part);
+        all.changes.extend(part.changes.into_iter().map(|(index, row)| (PartitionId(numbers.start + index.0), row)));
+    }
+    all
+}
+
+/// Returns whether partitions still have to be removed from the disks in `gone`. These disks keep the partitions for
+/// which there are too few other disks.
+pub(crate) async fn are_leaving(
+    context: &Context,
+    leader: &Leader,
+    gone: BTreeSet<DiskId>,
+) -> Result<bool, ServiceError> {
+    let table = context.partition_table()?;
+    let (timings, now) = (&context.options.timings, context.clock.monotonic());
+    let is_named = |disk| table.disks.contains_key(&disk);
+    let replicas = leader.cluster.replicas;
+    let disks =
+        leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now);
+    let compute = move || leave(&table, &disks, &gone);
+    cairn_runtime::blocking::run(compute)
+        .await
+        .map_err(|e| ServiceError::Internal { reason: format!("cannot compute the placement of partitions: {e}") })
+}
+
+/// Returns whether a table computed for `disks` would remove partitions from the disks in `gone`.
+pub(crate) fn leave(table: &PartitionTable, disks: &[PlacementDisk], gone: &BTreeSet<DiskId>) -> bool {
+    let owned = |row: &PartitionRow| gone.iter().filter(|disk| row.owns(**disk)).count();
+    table.pools().any(|pool| {
+        let rows = table.rows_of(pool);
+        if rows.iter().all(|row| owned(row) == 0) {
+            return false;
+        }
+        let Plan { changes, .. } = plan(disks, rows.len() as u32, table.replicas_of(pool), rows, usize::MAX);
+        changes.iter().any(|(index, row)| owned(row) < owned(&rows[index.0 as usize]))
+    })
+}
+
+/// Returns whether the first table can be created from these disks. The servers of a new cluster register one after
+/// another. The leader waits briefly for one server per replica. It waits indefinitely for a write quorum of disks,
+/// because rows with fewer owners would accept data that a single failure could lose.
+fn suffice_for_first_table(disks: &[PlacementDisk], replicas: u8, waits_briefly: bool) -> bool {
+    let nodes = disks.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
+    let quorum = usize::from(replicas) / 2 + 1;
+    disks.len() >= quorum && (nodes >= usize::from(replicas) || !waits_briefly)
+}
+
+/// Installs rows in batches. Returns the new epoch, or None if the table was changed concurrently. Batches that were
+/// already installed remain.
+pub(crate) async fn install(
+    context: &Context,
+    mut base: TableEpoch,
+    rows: Vec<(PartitionId, PartitionRow)>,
+) -> Result<Option<TableEpoch>, ServiceError> {
+    for batch in rows.chunks(ROWS_PER_PROPOSAL) {
+        match context.propose(Action::InstallRows { base, rows: batch.to_vec() }).await? {
+            Outcome::TableInstalled { epoch, installed: true } => base = epoch,
+            Outcome::TableInstalled { installed: false, .. } => return Ok(None),
+            other => return Err(unexpected(&other)),
+        }
+    }
+    Ok(Some(base))
+}
+
+/// Increments the table's epoch without changing any row, so that clients fetch the table again.
+pub(crate) async fn renew(context: &Context, base: TableEpoch) -> Result<(), ServiceError> {
+    context.propose(Action::InstallRows { base, rows: Vec::new() }).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    use cairn_proto::ids::ChunkNodeId;
+
+    #[test]
+    fn the_first_table_never_has_fewer_owners_than_a_write_quorum() {
+        let disk = |disk: u32, node: u32| PlacementDisk {
+            disk: DiskId(disk),
+            node: ChunkNodeId(node),
+            failure_domain: node.to_string(),
+            weight: 1,
+            gains: true,
+        };
+        let three = [disk(1, 1), disk(2, 2), disk(3, 3)];
+        let suffice = |disks: &[PlacementDisk], waits_briefly| suffice_for_first_table(disks, 3, waits_briefly);
+        assert!(suffice(&three, true));
+        assert!(!suffice(&three[..2], true), "the third one comes soon, perhaps");
+        assert!(suffice(&three[..2], false));
+        assert!(!suffice(&three[..1], false), "one replica is no quorum of three");
+        assert!(suffice(&[disk(1, 1), disk(2, 1)], false), "two disks of one server");
+        assert!(suffice_for_first_table(&three[..1], 1, true));
+    }
+
+    fn disk(disk: u32) -> PlacementDisk {
+        PlacementDisk {
+            disk: DiskId(disk),
+            node: ChunkNodeId(disk),
+            failure_domain: disk.to_string(),
+            weight: 1,
+            gains: true,
+        }
+    }
+
+    fn table(owners: &[u32]) -> PartitionTable {
+        PartitionTable {
+            epoch: TableEpoch(1),
+            pool: PoolId::DEFAULT,
+            folder_pools: Default::default(),
+            replicas: 3,
+            rows: vec![PartitionRow { current: owners.iter().copied().map(DiskId).collect(), next: vec![] }],
+            disks: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn a_folder_pool_begins_with_all_its_owners() {
+        let pool = PoolId::with_replicas(4);
+        for up in 1..=4 {
+            let disks: Vec<_> = (1..=4).map(|number| PlacementDisk { gains: number <= up, ..disk(number) }).collect();
+            let Plan { changes, .. } = plan_pools(&disks, 1, &table(&[1, 2, 3]), &[pool]);
+            let row = changes.iter().find(|(partition, _)| partition.pool() == pool);
+            assert_eq!(row.map(|(_, row)| row.current.len()), (up == 4).then_some(4), "{up} servers are up");
+        }
+    }
+
+    #[test]
+    fn disks_that_are_gone_keep_only_what_too_few_others_could_have() {
+        let leaves = |owners: &[u32], there: &[u32]| {
+            let there: Vec<_> = there.iter().copied().map(disk).collect();
+            leave(&table(owners), &there, &BTreeSet::from([DiskId(1)]))
+        };
+        assert!(leaves(&[1, 2, 3], &[2, 3]), "two are a write quorum");
+        assert!(!leaves(&[2, 3], &[2, 3]), "they have left");
+        assert!(!leaves(&[1, 2, 3], &[2]));
+        assert!(!leaves(&[1], &[]), "the only one");
+    }
+}

@@ -1,0 +1,339 @@
+//! Counts the replicas of blocks. An owner counts as having a block if the disk is reported as working and the repair
+//! queue has no entry for that block and disk. If all owners of a partition are working, only the queue must be read.
+//! If an owner is missing, every referenced block of the partition must be visited.
+//!
+//! Each request starts a new count, which runs in the background, page by page. The count first waits for a new report
+//! from every server, so that it reflects what an administrator has just done to a disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, PartitionId, PoolId, TableEpoch};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::redundancy::{LostBlock, MAX_LOST_BLOCK_FILES, MAX_LOST_BLOCKS, Redundancy};
+use cairn_runtime::telemetry::metric_names::BLOCKS_BY_COPIES;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use super::chunk_server_registry::ChunkServerRegistry;
+use crate::leader::context::{Context, broken, read_state};
+use crate::namespace::{folder_pools, missing, partition_blocks};
+use crate::storage::{ReadView, StorageError};
+
+/// The maximum time that a count waits for the next reports of all servers.
+const REPORTS_PATIENCE: Duration = Duration::from_millis(700);
+/// The maximum time that a request waits for a new count.
+const PATIENCE: Duration = Duration::from_millis(900);
+/// The interval at which blocks are counted without a request, so that lost blocks appear in the log.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// The pause after a count is this multiple of the count's duration.
+const REST: u32 = 4;
+/// The interval between checks of whether the servers have reported.
+const PAUSE: Duration = Duration::from_millis(50);
+/// The number of blocks that one blocking read covers.
+const PAGE: usize = 8192;
+
+/// The latest count, and the inputs for the next one.
+pub(crate) struct CopyCounter {
+    replicas: u8,
+    /// A table epoch, and the moving partitions in that table whose new owners have every block that is not in the
+    /// repair queue.
+    queued: Mutex<(TableEpoch, BTreeSet<PartitionId>)>,
+    /// The time of the last request for a count.
+    asked: Mutex<Duration>,
+    wake: Notify,
+    latest: watch::Sender<Option<Count>>,
+}
+
+#[derive(Clone)]
+struct Count {
+    begun: Duration,
+    result: Redundancy,
+}
+
+impl CopyCounter {
+    pub(crate) fn new(replicas: u8) -> Self {
+        Self {
+            replicas,
+            queued: Mutex::default(),
+            asked: Mutex::default(),
+            wake: Notify::new(),
+            latest: watch::Sender::new(None),
+        }
+    }
+
+    /// Records the moving partitions whose blocks are all either on the new owners or in the repair queue for them.
+    pub(crate) fn queued(&self, epoch: TableEpoch, partitions: BTreeSet<PartitionId>) {
+        *self.queued.lock() = (epoch, partitions);
+    }
+
+    /// Returns the current replica counts. Waits briefly for a new count, and for servers that have not reported yet.
+    pub(crate) async fn report(&self, context: &Context) -> Redundancy {
+        let asked = context.clock.monotonic();
+        let mut latest = self.latest.subscribe();
+        *self.asked.lock() = asked;
+        self.wake.notify_one();
+        let is_new = |count: &Option<Count>| count.as_ref().is_some_and(|count| count.begun >= asked);
+        let _ = tokio::time::timeout(PATIENCE, latest.wait_for(is_new)).await;
+        let count = latest.borrow().clone();
+        match count {
+            Some(count) if count.begun >= asked => count.result,
+            Some(count) => Redundancy { is_complete: false, ..count.result },
+            None => Redundancy { replicas: self.replicas, ..Redundancy::default() },
+        }
+    }
+
+    /// Runs a count on each request, and periodically, while this server is the leader.
+    pub(crate) async fn run(&self, context: &Arc<Context>, chunk_servers: &ChunkServerRegistry) {
+        let mut logged = 0;
+        loop {
+            match self.count(context, chunk_servers).await {
+                Ok(count) => {
+                    logged = log_lost_blocks(&count.result, logged);
+                    set_gauges(&count.result.blocks_by_copies);
+                    let begun = count.begun;
+                    let took = context.clock.monotonic().saturating_sub(begun);
+                    self.latest.send_replace(Some(count));
+                    tokio::time::sleep((took * REST).min(INTERVAL)).await;
+                    // A request that arrived during the count needs a new count, so the loop waits only if there was
+                    // none.
+                    if *self.asked.lock() <= begun {
+                        let _ = tokio::time::timeout(INTERVAL, self.wake.notified()).await;
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot count the replicas of blocks; retrying");
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn count(&self, context: &Arc<Context>, chunk_servers: &ChunkServerRegistry) -> Result<Count, ServiceError> {
+        let Seen { begun, is_complete, sight } = self.see(context, chunk_servers, || *self.asked.lock()).await?;
+        let sight = Arc::new(sight);
+        let mut tally = Tally::new(&sight);
+        for (range, all) in sight.runs() {
+            let mut after = None;
+            loop {
+                let (shared, sight, range) = (context.clone(), sight.clone(), range.clone());
+                let page = move || tally.page(&*shared.group.view(), &sight, range, all, after);
+                (tally, after) = read_state(page).await?;
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        let is_converting = folder_pools::is_converting(&*context.group.view()).map_err(broken)?;
+        Ok(Count { begun, result: Redundancy { is_converting, ..tally.result(is_complete) } })
+    }
+
+    /// Determines which disks are present. First waits, for a limited time, until every server has reported after
+    /// `since`.
+    pub(crate) async fn see(
+        &self,
+        context: &Context,
+        chunk_servers: &ChunkServerRegistry,
+        since: impl Fn() -> Duration + Send + Sync,
+    ) -> Result<Seen, ServiceError> {
+        let (timeout, now) = (context.options.timings.chunk_timeout, || context.clock.monotonic());
+        let until = now() + REPORTS_PATIENCE;
+        let have_reported = |table: &PartitionTable| {
+            chunk_servers.have_reported(since(), timeout, |disk| table.disks.contains_key(&disk), now())
+        };
+        while !have_reported(&*context.partition_table()?) && now() < until {
+            tokio::time::sleep(PAUSE).await;
+        }
+        context.group.linearize().await?;
+        let (begun, table) = (now(), context.partition_table()?);
+        let is_complete = have_reported(&table);
+        let mut present = chunk_servers.live_disks(timeout, begun);
+        if chunk_servers.is_learning(timeout, |disk| table.disks.contains_key(&disk), begun) {
+            // A server that has not sent its first report yet is not counted as lost.
+            present.extend(chunk_servers.working_disks());
+        }
+        let (epoch, mut queued) = self.queued.lock().clone();
+        if epoch != table.epoch {
+            queued.clear();
+        }
+        Ok(Seen { begun, is_complete, sight: Sight { table, replicas: self.replicas, present, queued } })
+    }
+}
+
+/// Sets the gauges for the number of under-replicated blocks with 0, 1, … replicas.
+pub(crate) fn set_gauges(blocks_by_copies: &[u64]) {
+    for (copies, blocks) in blocks_by_copies.iter().enumerate() {
+        metrics::gauge!(BLOCKS_BY_COPIES, "copies" => copies.to_string()).set(*blocks as f64);
+    }
+}
+
+/// Logs lost blocks when their number changes. Returns the number that was last logged.
+fn log_lost_blocks(result: &Redundancy, logged: u64) -> u64 {
+    let lost = result.blocks_by_copies.first().copied().unwrap_or(0);
+    if !result.is_complete || lost == logged {
+        return logged;
+    }
+    match result.lost.first() {
+        Some(LostBlock { block, files }) => tracing::error!(
+            blocks = lost, example = %block, ?files,
+            "no available disk has a replica of these blocks. Mount the disks that stored them and start their chunk \
+             servers. If the disks are permanently lost, restore the affected files from a backup or delete them"
+        ),
+        None => tracing::info!("every block has at least one replica again"),
+    }
+    lost
+}
+
+/// The state of the disks at one point in time.
+pub(crate) struct Seen {
+    begun: Duration,
+    /// Every server that is not considered down has reported.
+    pub(crate) is_complete: bool,
+    pub(crate) sight: Sight,
+}
+
+/// The inputs of a count.
+pub(crate) struct Sight {
+    pub(crate) table: Arc<PartitionTable>,
+    pub(crate) replicas: u8,
+    /// The disks that are reported as working.
+    pub(crate) present: BTreeSet<DiskId>,
+    /// The moving partitions whose new owners have every block that is not in the repair queue.
+    pub(crate) queued: BTreeSet<PartitionId>,
+}
+
+impl Sight {
+    /// Returns the number of replicas of a block in the partition, given the disks that lack the block.
+    pub(crate) fn copies(&self, partition: PartitionId, lacking: &[DiskId]) -> usize {
+        let row = self.table.row(partition);
+        let has = |disk: &&DiskId| self.present.contains(disk) && !lacking.contains(disk);
+        let new = row.next.iter().filter(|disk| !row.current.contains(disk));
+        let filled = if self.queued.contains(&partition) { new.filter(has).count() } else { 0 };
+        row.current.iter().filter(has).count() + filled
+    }
+
+    /// Returns runs of consecutive partitions. The flag is true if every block in the run must be visited, because too
+    /// few owners are present.
+    fn runs(&self) -> Vec<(Range<u32>, bool)> {
+        self.table.pools().flat_map(|pool| self.runs_of(pool)).collect()
+    }
+
+    fn runs_of(&self, pool: PoolId) -> Vec<(Range<u32>, bool)> {
+        let (partitions, replicas) = (pool.partitions(self.table.rows.len() as u32), self.table.replicas_of(pool));
+        let lacks = |partition: u32| self.copies(PartitionId(partition), &[]) < usize::from(replicas);
+        if partitions.clone().filter(|partition| lacks(*partition)).count() > partitions.len() / 8 {
+            // One scan of all blocks is faster than thousands of small scans.
+            return vec![(partitions, true)];
+        }
+        let mut runs: Vec<(Range<u32>, bool)> = Vec::new();
+        for partition in partitions {
+            match runs.last_mut() {
+                Some((range, all)) if *all == lacks(partition) => range.end = partition + 1,
+                _ => runs.push((partition..partition + 1, lacks(partition))),
+            }
+        }
+        runs
+    }
+}
+
+/// Counts a whole view in one call, for tests.
+#[cfg(test)]
+pub(crate) fn count_all(view: &dyn ReadView, sight: &Sight) -> Redundancy {
+    let mut tally = Tally::new(sight);
+    for (range, all) in sight.runs() {
+        let mut after = None;
+        loop {
+            (tally, after) = tally.page(view, sight, range.clone(), all, after).unwrap();
+            if after.is_none() {
+                break;
+            }
+        }
+    }
+    tally.result(true)
+}
+
+/// The running totals of a count.
+struct Tally {
+    table: Arc<PartitionTable>,
+    blocks: Vec<u64>,
+    lost: Vec<LostBlock>,
+}
+
+/// The totals, and the block after which the count continues.
+type Counted = Result<(Tally, Option<BlockId>), StorageError>;
+
+impl Tally {
+    fn new(Sight { table, .. }: &Sight) -> Self {
+        Self { table: table.clone(), blocks: vec![0; usize::from(table.most_replicas())], lost: Vec::new() }
+    }
+
+    fn result(self, is_complete: bool) -> Redundancy {
+        let fewest = self.blocks.iter().position(|blocks| *blocks > 0).unwrap_or(self.table.replicas.into());
+        Redundancy {
+            replicas: self.table.replicas,
+            folder_replicas: self.table.pools().filter_map(PoolId::replicas).collect(),
+            is_converting: false,
+            fewest_copies: fewest as u8,
+            blocks_by_copies: self.blocks,
+            is_complete,
+            lost: self.lost,
+        }
+    }
+
+    /// Counts one page of a run.
+    fn page(self, view: &dyn ReadView, sight: &Sight, range: Range<u32>, all: bool, after: Option<BlockId>) -> Counted {
+        if all { self.all(view, sight, range, after) } else { self.queue(view, sight, range) }
+    }
+
+    /// Counts one page of the blocks that files reference.
+    fn all(mut self, view: &dyn ReadView, sight: &Sight, range: Range<u32>, after: Option<BlockId>) -> Counted {
+        let partitions = sight.table.rows.len() as u32;
+        let blocks = partition_blocks::blocks_of_partitions(view, range, partitions, after, PAGE)?;
+        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return Ok((self, None)) };
+        let mut lacking: BTreeMap<BlockId, Vec<DiskId>> = BTreeMap::new();
+        missing::between(view, first, last, &mut |block, disks| {
+            lacking.insert(block, disks.to_vec());
+            ControlFlow::Continue(())
+        })?;
+        for block in &blocks {
+            let copies = sight.copies(block.partition(partitions), lacking.get(block).map_or(&[], Vec::as_slice));
+            self.add(view, block, copies)?;
+        }
+        Ok((self, (blocks.len() == PAGE).then_some(*last)))
+    }
+
+    /// Counts the blocks in the repair queue, for partitions that have all their owners.
+    fn queue(mut self, view: &dyn ReadView, sight: &Sight, range: Range<u32>) -> Counted {
+        let partitions = sight.table.rows.len() as u32;
+        let mut few = Vec::new();
+        missing::in_partitions(view, range, partitions, &mut |block, lacking| {
+            let copies = sight.copies(block.partition(partitions), lacking);
+            if copies < usize::from(sight.table.replicas_of(block.pool)) {
+                few.push((block, copies));
+            }
+            ControlFlow::Continue(())
+        })?;
+        for (block, copies) in few {
+            // A block without replicas does not count as lost if no file references it.
+            if copies > 0 || !partition_blocks::users_of(view, &block, 1)?.is_empty() {
+                self.add(view, &block, copies)?;
+            }
+        }
+        Ok((self, None))
+    }
+
+    fn add(&mut self, view: &dyn ReadView, block: &BlockId, copies: usize) -> Result<(), StorageError> {
+        if copies < usize::from(self.table.replicas_of(block.pool)) {
+            self.blocks[copies] += 1;
+        }
+        if copies == 0 && self.lost.len() < MAX_LOST_BLOCKS {
+            let files = partition_blocks::users_of(view, block, MAX_LOST_BLOCK_FILES)?;
+            self.lost.push(LostBlock { block: *block, files });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,214 @@
+//! Repairs replicas. The repair queue in the replicated state lists every replica that is missing or damaged. The
+//! leader scans the queue, sends each entry as a task to the server of the affected disk, and removes the entries that
+//! servers report as repaired. Only the queue is replicated. The record of which tasks were sent
+//! ([`super::repair_tasks`]) is not.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk_control::RepairTask;
+use futures::future::join_all;
+
+use super::repair_tasks::Outlook;
+use super::replica_probe::{Held, held};
+use crate::leader::context::{Context, broken};
+use crate::leader::gc::collector;
+use crate::leader::leadership::Leader;
+use crate::namespace::command::Action;
+use crate::namespace::{cluster, condemned, partition_blocks};
+
+/// The number of queue entries that one step reads.
+const PAGE: usize = 2048;
+/// The maximum number of replicas that are accepted from one client report. The client reports any others again when it
+/// next reads them.
+const REPORTED_AT_ONCE: usize = 4096;
+/// The maximum number of replicas in one proposal.
+pub(crate) const PER_PROPOSAL: usize = 1024;
+
+/// Returns the repair tasks for a server's disks.
+pub(crate) fn tasks(
+    context: &Context,
+    leader: &Leader,
+    disks: &BTreeSet<DiskId>,
+) -> Result<Vec<RepairTask>, ServiceError> {
+    if !leader.repair.has_work(disks) {
+        return Ok(Vec::new());
+    }
+    let table = context.partition_table()?;
+    let (now, timings) = (context.clock.monotonic(), &context.options.timings);
+    let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
+    let due = leader.repair.hand_out(disks, &Outlook { table: &table, live, retry: timings.repair_retry, now });
+    // A deleted block is removed from the queue without a report. Its task is withdrawn, because no server could finish
+    // it.
+    let (view, mut tasks, mut withdrawn) = (context.group.view(), Vec::with_capacity(due.len()), Vec::new());
+    for task in due {
+        match condemned::wanted(&*view, &task.block, task.disk).map_err(broken)? {
+            Some(_) => tasks.push(task),
+            None => withdrawn.push((task.block, task.disk)),
+        }
+    }
+    leader.repair.finished(&withdrawn);
+    Ok(tasks)
+}
+
+/// Queues the replicas that a client could not read. Unreferenced blocks are ignored, because they might be impossible
+/// to repair.
+pub(crate) async fn record_damage(
+    context: &Context,
+    request: RequestId,
+    mut damaged: Vec<(BlockId, DiskId)>,
+) -> Result<(), ServiceError> {
+    damaged.truncate(REPORTED_AT_ONCE);
+    {
+        let view = context.group.view();
+        let mut used = Vec::with_capacity(damaged.len());
+        for entry in damaged {
+            if !partition_blocks::users_of(&*view, &entry.0, 1).map_err(broken)?.is_empty() {
+                used.push(entry);
+            }
+        }
+        damaged = used;
+    }
+    let blocks = record_findings(context, request, damaged).await?;
+    if blocks > 0 {
+        tracing::warn!(request = request.0, blocks, "a client reports damaged blocks");
+    }
+    Ok(())
+}
+
+/// Adds the reported replicas to the queue, if the table assigns the block to that disk. Returns how many of them are
+/// new damage, which means that a file references the block and the replica was not in the queue. The other reports
+/// also occur in a healthy cluster, when a block is read just after it was deleted or before its last replica is
+/// written.
+pub(crate) async fn record_findings(
+    context: &Context,
+    request: RequestId,
+    damaged: Vec<(BlockId, DiskId)>,
+) -> Result<usize, ServiceError> {
+    let (table, mut new) = (context.partition_table()?, 0);
+    let damaged = {
+        let view = context.group.view();
+        let mut wanted = Vec::with_capacity(damaged.len());
+        for (block, disk) in damaged {
+            let is_owned = table.row_of(&block).is_some_and(|row| row.owns(disk));
+            // The repair of a deleted block asks its owners for the block, and each of them reports it as missing.
+            // Queuing those reports would cause an endless loop.
+            if is_owned && !condemned::is_deleted(&*view, &block).map_err(broken)? {
+                let is_queued = condemned::wanted(&*view, &block, disk).map_err(broken)?.is_some();
+                new += usize::from(!is_queued && condemned::is_referenced(&*view, &block).map_err(broken)?);
+                wanted.push((block, disk));
+            }
+        }
+        wanted
+    };
+    for batch in damaged.chunks(PER_PROPOSAL) {
+        context.group.propose(request, Action::RecordDamage { damaged: batch.to_vec() }).await?;
+    }
+    Ok(new)
+}
+
+/// Records the replicas that a chunk server reports as repaired. If block garbage collection is enabled, a replica
+/// counts only if its generation is high enough.
+pub(crate) async fn record_reported(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    repaired: Vec<(BlockId, DiskId)>,
+) -> Result<(), ServiceError> {
+    if !collector::is_on(context)? {
+        return record_repair(context, leader, request, repaired).await;
+    }
+    let table = context.partition_table()?;
+    let (newest, mut replicas, unsure) = {
+        let view = context.group.view();
+        let newest = condemned::watermark(&*view).map_err(broken)?.generation;
+        let (mut replicas, mut unsure) = (Vec::new(), BTreeMap::<DiskId, Vec<(BlockId, Generation)>>::new());
+        let mut gone = Vec::new();
+        for (block, disk) in repaired {
+            match condemned::wanted(&*view, &block, disk).map_err(broken)? {
+                Some(wanted @ Generation(2..)) => unsure.entry(disk).or_default().push((block, wanted)),
+                Some(_) => replicas.push((block, disk, Generation(1))),
+                None => gone.push((block, disk)),
+            }
+        }
+        leader.repair.finished(&gone);
+        (newest, replicas, unsure)
+    };
+    let table = &table;
+    let answers = unsure.into_iter().map(|(disk, blocks)| async move {
+        let answer = held(context, table, disk, blocks.clone()).await;
+        (disk, blocks, answer)
+    });
+    for (disk, blocks, answer) in join_all(answers).await {
+        let held = match answer {
+            Held::Replicas(held) => held,
+            Held::Unknown => vec![Some(newest); blocks.len()],
+            Held::Silent => continue,
+        };
+        let found = blocks.iter().zip(held).filter_map(|((block, _), held)| Some((*block, disk, held?)));
+        replicas.extend(found);
+    }
+    for batch in replicas.chunks(PER_PROPOSAL) {
+        context.group.propose(request, Action::RecordRepaired { repaired: batch.to_vec() }).await?;
+        leader.repair.finished(&batch.iter().map(|(block, disk, _)| (*block, *disk)).collect::<Vec<_>>());
+    }
+    Ok(())
+}
+
+/// Removes replicas from the queue.
+async fn record_repair(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    repaired: Vec<(BlockId, DiskId)>,
+) -> Result<(), ServiceError> {
+    for batch in repaired.chunks(PER_PROPOSAL) {
+        context.group.propose(request, Action::RecordRepair { repaired: batch.to_vec() }).await?;
+        leader.repair.finished(batch);
+    }
+    Ok(())
+}
+
+/// Scans one page of the queue. Creates tasks for the disks of live servers, and drops the entries that the table no
+/// longer requires. Returns whether the scan has reached the end of the queue.
+pub(crate) async fn walk(context: &Context, leader: &Leader) -> Result<bool, ServiceError> {
+    let (now, timings) = (context.clock.monotonic(), &context.options.timings);
+    let cursor = leader.repair.cursor();
+    let (mut page, table) = {
+        let view = context.group.view();
+        let page = cluster::repair_queue(&*view, cursor, PAGE).map_err(broken)?;
+        (page, context.table.table(&*view).map_err(broken)?)
+    };
+    let at_end = page.len() < PAGE;
+    if !at_end {
+        // The entries of the last block may be incomplete, so they are left for the next page. One block always has
+        // fewer entries than fit in a page.
+        let last = page.last().map(|(block, _)| *block);
+        let whole = page.iter().rposition(|(block, _)| Some(*block) != last).map_or(page.len(), |at| at + 1);
+        page.truncate(whole);
+    }
+    let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
+    let outlook = Outlook { table: &table, live, retry: timings.repair_retry, now };
+    let obsolete = leader.repair.take_in(&page, at_end, &outlook, &leader.chunk_servers.working_disks());
+    if !obsolete.is_empty() {
+        drop_obsolete(context, leader, obsolete).await?;
+    }
+    Ok(at_end)
+}
+
+/// Drops the entries for disks that do not own the block. The table is locked meanwhile, because a new move could
+/// otherwise queue the same entries, which must not be dropped.
+async fn drop_obsolete(
+    context: &Context,
+    leader: &Leader,
+    mut entries: Vec<(BlockId, DiskId)>,
+) -> Result<(), ServiceError> {
+    let _unchanged = leader.table_changes.lock().await;
+    context.group.linearize().await?;
+    let table = context.partition_table()?;
+    entries.retain(|(block, disk)| table.row_of(block).is_some_and(|row| !row.owns(*disk)));
+    tracing::info!(entries = entries.len(), "dropping repairs of replicas that the partition table no longer requires");
+    record_repair(context, leader, RequestId::random(), entries).await
+}

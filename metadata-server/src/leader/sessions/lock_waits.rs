@@ -1,0 +1,150 @@
+//! The leader's queue of waiting lock requests. The queue is checked when a lock is released, when a wait or a session
+//! ends, and whenever a waiting client polls.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::locks::{LockRequest, LockWait};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult};
+use cairn_proto::protocol::{FsError, ServiceError};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::leader::context::{Context, broken};
+use crate::lock_queue::{LockQueue, Ticket};
+use crate::namespace::{cluster, locks};
+
+/// The waiting lock requests during one leader's term.
+#[derive(Default)]
+pub(crate) struct LockWaits {
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    queue: LockQueue,
+    /// The polls in progress. Each is notified when it may be its waiter's turn.
+    polls: HashMap<Ticket, Arc<Notify>>,
+}
+
+impl LockWaits {
+    /// Wakes the waiters whose turn has come, after the locks of a file may have changed.
+    fn check(&self, context: &Context, inode: InodeId) {
+        let mut state = self.state.lock();
+        let view = context.group.view();
+        match state.queue.next_turns(inode, context.clock.monotonic(), &|inode| locks::held(&*view, inode)) {
+            Ok(woken) => {
+                for poll in woken.iter().filter_map(|ticket| state.polls.get(ticket)) {
+                    poll.notify_one();
+                }
+            }
+            // Each poll checks again later, so logging the error is enough.
+            Err(error) => tracing::error!(
+                %error, %inode, "cannot read the locks of a file"),
+        }
+    }
+
+    /// Returns the waiting requests for one file or for all files.
+    pub(crate) fn waiting(&self, inode: Option<InodeId>) -> Vec<(SessionId, LockRequest)> {
+        self.state.lock().queue.waiting(inode)
+    }
+
+    /// Removes a waiter from the queue.
+    pub(crate) fn leave(&self, context: &Context, ticket: Ticket) {
+        let left = self.state.lock().queue.leave(ticket);
+        if let Some(inode) = left {
+            self.check(context, inode);
+        }
+    }
+
+    /// Updates the queue after a session has ended in the state and its locks were released.
+    pub(crate) fn end_session(&self, context: &Context, session: SessionId) {
+        let files = {
+            let mut state = self.state.lock();
+            state.queue.end_session(session);
+            state.queue.files()
+        };
+        files.into_iter().for_each(|inode| self.check(context, inode));
+    }
+
+    /// Returns the mutation to propose. A `SetLock` is marked as `behind` if it is the turn of an earlier, conflicting
+    /// waiter. A non-blocking request, which has no ticket, may bypass the queue.
+    pub(crate) fn enqueue(&self, context: &Context, session: SessionId, mutation: Mutation) -> Mutation {
+        match mutation {
+            Mutation::SetLock { lock, ticket, behind: _ } => {
+                let now = context.clock.monotonic();
+                let behind = ticket != 0 && self.state.lock().queue.is_behind((session, ticket), &lock, now);
+                Mutation::SetLock { lock, ticket, behind }
+            }
+            other => other,
+        }
+    }
+
+    /// Updates the queue after a mutation was applied or rejected.
+    pub(crate) fn changed(
+        &self,
+        context: &Context,
+        session: SessionId,
+        mutation: &Mutation,
+        result: &Result<MutationResult, FsError>,
+    ) {
+        match mutation {
+            Mutation::SetLock { lock, ticket, .. } => {
+                if matches!(result, Ok(MutationResult::Done)) {
+                    self.leave(context, (session, *ticket));
+                }
+                // The request may have downgraded a lock, or released it in order to request it again.
+                self.check(context, lock.inode);
+            }
+            Mutation::Unlock { inode, .. } => self.check(context, *inode),
+            _ => {}
+        }
+    }
+
+    /// Starts a poll for a waiter. The poll is notified when it may be the waiter's turn.
+    pub(crate) fn subscribe(&self, ticket: Ticket) -> LockPoll<'_> {
+        let notify = Arc::new(Notify::new());
+        self.state.lock().polls.insert(ticket, notify.clone());
+        LockPoll { waits: self, ticket, notify }
+    }
+}
+
+/// A poll by a client that waits for a lock.
+pub(crate) struct LockPoll<'w> {
+    waits: &'w LockWaits,
+    ticket: Ticket,
+    notify: Arc<Notify>,
+}
+
+impl LockPoll<'_> {
+    /// Returns the current state of the wait.
+    pub(crate) fn check(&self, context: &Context, lock: &LockRequest) -> Result<LockWait, ServiceError> {
+        // This poll may start another waiter's turn. The queue reports a new turn only once, so that waiter must be
+        // notified now.
+        self.waits.check(context, lock.inode);
+        let session = self.ticket.0;
+        let mut state = self.waits.state.lock();
+        let view = context.group.view();
+        if cluster::session(&*view, session).map_err(broken)?.is_none() {
+            return Err(ServiceError::SessionFenced { session });
+        }
+        let now = context.clock.monotonic();
+        state.queue.wait(self.ticket, lock, now, &|inode| locks::held(&*view, inode)).map_err(broken)
+    }
+
+    /// Waits until it may be the waiter's turn.
+    pub(crate) async fn notified(&self) {
+        self.notify.notified().await;
+    }
+}
+
+impl Drop for LockPoll<'_> {
+    fn drop(&mut self) {
+        let mut state = self.waits.state.lock();
+        // A later poll for the same ticket may have replaced the entry, which must then stay.
+        if state.polls.get(&self.ticket).is_some_and(|notify| Arc::ptr_eq(notify, &self.notify)) {
+            state.polls.remove(&self.ticket);
+        }
+    }
+}

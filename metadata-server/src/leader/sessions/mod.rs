@@ -1,0 +1,9 @@
+//! The leader's state for client sessions: their activity and expiry, leases, lock waits and space reservations.
+
+pub(crate) mod activity;
+pub(crate) mod client_releases;
+pub(crate) mod leases;
+pub(crate) mod lock_waits;
+pub(crate) mod release_checks;
+pub(crate) mod reserve;
+pub(crate) mod session_end;

@@ -1,0 +1,98 @@
+//! The leader's write reserve. It passes the reports of disks and clients to the ledger, and hands out space
+//! reservations.
+
+use cairn_proto::ids::SessionId;
+use cairn_proto::limits::KEEP_ALIVE_INTERVAL;
+use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare, ReserveStatus};
+use cairn_runtime::telemetry::metric_names as names;
+use parking_lot::Mutex;
+
+use crate::leader::context::Context;
+use crate::leader::replication::chunk_server_registry::ChunkServerRegistry;
+use crate::write_reserve::{Ledger, Reserves, Totals};
+
+/// The ledger for one leader's term.
+#[derive(Default)]
+pub(crate) struct WriteReserve {
+    ledger: Mutex<Ledger>,
+}
+
+impl WriteReserve {
+    /// Wraps a new ledger, which does not know the reservations of existing sessions yet.
+    pub(crate) fn new(ledger: Ledger) -> Self {
+        Self { ledger: Mutex::new(ledger) }
+    }
+
+    /// Records that a session was opened.
+    pub(crate) fn open(&self, session: SessionId) {
+        self.ledger.lock().open(session);
+    }
+
+    /// Releases the reservation of a session that has ended.
+    pub(crate) fn end(&self, session: SessionId) {
+        self.ledger.lock().end(session);
+    }
+
+    /// Removes all sessions for which `is_open` returns false.
+    pub(crate) fn retain(&self, is_open: impl FnMut(SessionId) -> bool) {
+        self.ledger.lock().retain(is_open);
+    }
+
+    /// Handles the report in a keep-alive that carries a lease epoch of this leader. Such a client has received a
+    /// response from this leader, and no longer accepts responses from earlier leaders.
+    pub(crate) fn report(&self, session: SessionId, report: ReserveReport) -> Option<ReserveShare> {
+        self.ledger.lock().report(session, report)
+    }
+
+    /// Returns the status of the reserve, for administrators.
+    pub(crate) fn status(&self) -> ReserveStatus {
+        let Totals { budget, granted, full } = self.ledger.lock().totals();
+        ReserveStatus { budget_bytes: budget, granted_bytes: granted, full: budget == Some(0), full_mounts: full }
+    }
+
+    fn set_budget(&self, bytes: u64) {
+        let before = {
+            let mut ledger = self.ledger.lock();
+            let before = ledger.totals().budget;
+            ledger.set_budget(bytes);
+            before
+        };
+        match (before, bytes) {
+            (Some(0), 1..) => tracing::info!(budget_bytes = bytes, "the disks have free space again"),
+            (Some(1..), 0) => {
+                tracing::warn!("the disks are full, or too few report their free space; clients cannot buffer writes")
+            }
+            _ => {}
+        }
+    }
+
+    /// Updates the budget from the disk reports while this server is the leader.
+    pub(crate) async fn follow_disks(&self, context: &Context, chunk_servers: &ChunkServerRegistry) {
+        let timeout = context.options.timings.chunk_timeout;
+        let mut computed_for = None;
+        loop {
+            if let Ok(table) = context.partition_table() {
+                let is_named = |disk| table.disks.contains_key(&disk);
+                if let Some(live) = chunk_servers.reserves(timeout, is_named, context.clock.monotonic()) {
+                    let input = (table.epoch, Reserves::of(&live));
+                    // The computation visits every partition, so it is repeated only after a change.
+                    if computed_for.as_ref() != Some(&input) {
+                        // Only the default pool counts, because a block is stored there if its directory's pool has no
+                        // free space.
+                        self.set_budget(input.1.budget(&table.rows));
+                        computed_for = Some(input);
+                    }
+                }
+            }
+            tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
+        }
+    }
+
+    /// Sets the gauges of the write reserve, whose values only the leader knows.
+    pub(crate) fn set_gauges(&self) {
+        let Totals { budget, granted, full } = self.ledger.lock().totals();
+        metrics::gauge!(names::WRITE_RESERVE_BUDGET_BYTES).set(budget.unwrap_or(0) as f64);
+        metrics::gauge!(names::WRITE_RESERVE_GRANTED_BYTES).set(granted as f64);
+        metrics::gauge!(names::WRITE_RESERVE_FULL_MOUNTS).set(f64::from(full));
+    }
+}

@@ -1,0 +1,142 @@
+//! Ends the sessions that their clients do not close: sessions that have been idle for too long, and sessions that do
+//! not release a recalled exclusive lease.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_proto::ids::{RequestId, SessionId};
+use cairn_proto::limits::{KEEP_ALIVE_INTERVAL, SHARED_LEASE};
+use cairn_proto::protocol::ServiceError;
+use cairn_runtime::telemetry::metric_names as names;
+
+use crate::leader::context::{Context, broken};
+use crate::leader::leadership::Leader;
+use crate::namespace::cluster;
+use crate::namespace::command::Action;
+
+/// The timeout of a session whose client was restarted. A running client would have renewed the session by then, and
+/// its shared leases have expired.
+const SUPERSEDED_TIMEOUT: Duration = SHARED_LEASE.saturating_add(KEEP_ALIVE_INTERVAL);
+/// The interval between checks for expired sessions.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The sessions in memory are synchronized with the replicated state once in this many checks.
+const LEARN_EVERY: u32 = 5;
+/// If the task wakes up this much later than scheduled, the leader assumes that its own process was suspended.
+const AWAY: Duration = Duration::from_secs(2);
+/// The pause between two attempts to evict a session.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// Ends a session in the replicated state, and then wakes all requests that wait for it. The client must no longer be
+/// using any lease: either it has closed the session, or its leases have expired.
+pub(crate) async fn end(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    session: SessionId,
+) -> Result<(), ServiceError> {
+    context.group.propose(request, Action::EndSession { session }).await?;
+    leader.sessions.forget(session);
+    leader.leases.end_session(session);
+    leader.reserve.end(session);
+    leader.locks.end_session(context, session);
+    Ok(())
+}
+
+/// Ends a session forcibly. The leader stops renewing its leases, waits for them to expire, and then ends the session
+/// in the replicated state.
+pub(crate) async fn evict(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    session: SessionId,
+) -> Result<(), ServiceError> {
+    if let Some(until) = leader.leases.with(|table| table.fence(session)) {
+        pause_until(context, leader, until.shared).await?;
+        // Mutations that were in flight when the session was fenced have been applied by now.
+        let holds = !cluster::held_exclusively(&*context.group.view(), session, 1).map_err(broken)?.is_empty();
+        if holds {
+            pause_until(context, leader, until.exclusive).await?;
+        }
+    }
+    end(context, leader, request, session).await?;
+    metrics::counter!(names::LEASE_EVICTIONS).increment(1);
+    Ok(())
+}
+
+/// Evicts the sessions that the lease table reports as stuck, while this server is the leader.
+pub(crate) async fn evict_stuck(context: &Context, leader: &Leader) {
+    loop {
+        let session = leader.leases.next_eviction().await;
+        tracing::warn!(%session, "a client did not release an exclusive lease in time; ending its session");
+        while let Err(error) = evict(context, leader, RequestId::random(), session).await {
+            tracing::warn!(%session, %error, "cannot evict the session; retrying");
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+async fn pause_until(context: &Context, leader: &Leader, until: Duration) -> Result<(), ServiceError> {
+    loop {
+        let left = until.saturating_sub(context.clock.monotonic());
+        if left.is_zero() {
+            return Ok(());
+        }
+        tokio::select! {
+            () = tokio::time::sleep(left) => {}
+            () = leader.ended() => return Err(ServiceError::NotLeader { leader: None }),
+        }
+    }
+}
+
+/// Ends sessions that have been idle for too long.
+pub(crate) async fn expire_silent(context: &Context, leader: &Leader) {
+    let timeout = context.options.timings.session_timeout;
+    let pause = EXPIRY_INTERVAL.min(timeout / 4);
+    let mut last = context.clock.monotonic();
+    for round in 0u32.. {
+        tokio::time::sleep(pause).await;
+        let now = context.clock.monotonic();
+        let gap = now.saturating_sub(last).saturating_sub(pause);
+        last = now;
+        if gap > AWAY {
+            tracing::warn!(
+                ?gap,
+                "this server did not run for a while; extending the deadlines of clients and chunk servers by \
+                 that time"
+            );
+            leader.sessions.extend_deadlines(gap);
+            leader.chunk_servers.extend_deadlines(gap);
+            continue;
+        }
+        if round % LEARN_EVERY == 0
+            && let Err(error) = learn_sessions(context, leader, now)
+        {
+            tracing::warn!(%error, "cannot read the sessions");
+        }
+        for (session, silence) in leader.sessions.expired(timeout, SUPERSEDED_TIMEOUT.min(timeout), now) {
+            tracing::warn!(
+                %session, ?silence,
+                "ending the session of an unresponsive client and releasing its open files"
+            );
+            match end(context, leader, RequestId::random(), session).await {
+                Ok(()) => metrics::counter!(names::SESSIONS_EXPIRED).increment(1),
+                Err(error) => tracing::warn!(
+                    %session, %error, "cannot end the session; retrying"),
+            }
+        }
+    }
+}
+
+fn learn_sessions(context: &Context, leader: &Leader, now: Duration) -> Result<(), ServiceError> {
+    let sessions = {
+        let view = context.group.view();
+        cluster::sessions(&*view).map_err(broken)?
+    };
+    let known: BTreeSet<_> = sessions.iter().map(|record| record.session).collect();
+    known.iter().for_each(|session| leader.sessions.learn(*session, now));
+    leader.access.retain(|session| known.contains(&session));
+    leader.mount_programs.retain(|session| known.contains(&session));
+    leader.leases.retain(|session| known.contains(&session));
+    leader.reserve.retain(|session| known.contains(&session));
+    Ok(())
+}

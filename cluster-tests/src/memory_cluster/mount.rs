@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_client::cluster::{ClientError, LeaseClock, MetadataClient, MetadataClientSettings};
+use cairn_client::detached_call::{keep, run_detached};
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::open_files::OpenOptions;
-use cairn_client::outlive::{keep, outlive};
 use cairn_client::settings::MountSettings;
 use cairn_proto::ids::{InodeId, RequestId, SessionId};
 use cairn_proto::name::Name;
@@ -136,7 +136,7 @@ pub async fn read(filesystem: &Arc<Filesystem>, handle: u64) -> Vec<u8> {
 /// fsync of a program that waits no longer than this. It is not done by then.
 pub async fn sync_too_slow(filesystem: &Arc<Filesystem>, handle: u64, bound: Duration) {
     let syncing = filesystem.clone();
-    let result = outlive(bound, "fsync", async move { sync(&syncing, handle).await }, keep).await;
+    let result = run_detached(bound, "fsync", async move { sync(&syncing, handle).await }, keep).await;
     assert!(matches!(result, Err(ClientError::TimedOut { .. })), "{result:?}");
 }
 

@@ -28,7 +28,7 @@ impl AccessTimes {
     }
 
     /// Resets the timer, because all earlier access times have been sent or are about to be sent.
-    pub(crate) fn begin_anew(&self) {
+    pub(crate) fn reset_timer(&self) {
         *self.waiting_since.lock() = None;
     }
 }

@@ -69,7 +69,7 @@ pub enum Next<'l> {
     Send(Sending<'l>),
 }
 
-/// The client's operation log. Its lock may be taken while the lock of the `LeaseBook` is held.
+/// The client's operation log. Its lock may be taken while the lock of the `LeaseManager` is held.
 #[derive(Debug)]
 pub struct OperationLog {
     state: Mutex<LogState>,

@@ -1,5 +1,5 @@
 //! Holds the core (a [`Filesystem`]) that serves the kernel's requests. A core lasts as long as its session, and is
-//! then replaced by a new one (see `succession` in [`crate::filesystem`]). Applications notice only a delay.
+//! then replaced by a new one (see `session_recovery` in [`crate::filesystem`]). Applications notice only a delay.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use crate::backend::{Backend, Cluster};
 use crate::chosen_root::{self, FolderError};
 use crate::filesystem::Filesystem;
-use crate::filesystem::succession::KernelLeftovers;
+use crate::filesystem::session_recovery::KernelLeftovers;
 use crate::serving::Serving;
 use crate::settings::MountSettings;
 

@@ -9,8 +9,8 @@ use cairn_proto::ids::RequestId;
 use fuser::Errno;
 
 use super::{FuseAdapter, fuse_errno, meters};
+use cairn_client::detached_call::{answer_within, keep, spawn_eagerly};
 use cairn_client::errno::errno;
-use cairn_client::outlive::{answer_within, begin_here, keep};
 
 impl FuseAdapter {
     /// Runs `work` to completion. `reply` receives its result, or ETIMEDOUT if the timeout expires first. `work` starts
@@ -48,7 +48,7 @@ impl FuseAdapter {
     pub(super) fn begin(&self, operation: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         // Timers and tasks that the work starts must belong to the runtime.
         let _runtime = self.runtime.enter();
-        if begin_here(operation, work) {
+        if spawn_eagerly(operation, work) {
             self.cpu_affinity.waits();
         }
     }

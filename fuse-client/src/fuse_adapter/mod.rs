@@ -46,8 +46,8 @@ use self::cpu_affinity::CpuAffinity;
 use self::kernel::Kernel;
 use self::space::Space;
 use self::unmounting::UnmountGuard;
+use cairn_client::detached_call::Bound;
 use cairn_client::filesystem::{Caller, Filesystem};
-use cairn_client::outlive::Bound;
 use cairn_client::serving::Serving;
 
 /// The FUSE interface of a mounted file system.

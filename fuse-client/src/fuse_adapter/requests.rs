@@ -32,12 +32,12 @@ use super::replies::{reply_attr, reply_cached, reply_empty, reply_lookup, reply_
 use super::space::reply_space;
 use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, fuse_errno, meters};
+use cairn_client::detached_call::end_within;
 use cairn_client::errno::{errno, fs_errno};
 use cairn_client::filesystem::Caller;
 use cairn_client::filesystem::page_cache::KernelWrite;
 use cairn_client::filesystem::synced_writes::SyncScope;
 use cairn_client::on_behalf_of::on_behalf_of;
-use cairn_client::outlive::end_within;
 
 /// The maximum number of bytes that one copy_file_range request copies. It is below 4 GiB, and is a multiple of every
 /// block size.

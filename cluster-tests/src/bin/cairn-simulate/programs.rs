@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
+use cairn_client::detached_call::{keep, run_detached};
 use cairn_client::filesystem::directories::ListedEntry;
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::open_files::OpenOptions;
-use cairn_client::outlive::{keep, outlive};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
@@ -42,7 +42,7 @@ impl Mounted {
         T: Send + 'static,
         F: Future<Output = Answer<T>> + Send + 'static,
     {
-        outlive(CALL_TIMEOUT, what, call(self.filesystem.clone()), keep).await
+        run_detached(CALL_TIMEOUT, what, call(self.filesystem.clone()), keep).await
     }
 
     fn ask(&self) -> Option<(&SimKernel, Asked)> {
@@ -151,7 +151,7 @@ impl Mounted {
         let (fs, closing, wanted) = (self.filesystem.clone(), self.filesystem.clone(), name.clone());
         let create = async move { fs.create(caller(request), parent, wanted, 0o644, options).await };
         let close = |(_, handle)| async move { closing.release(handle) };
-        let made = outlive(CALL_TIMEOUT, "create", create, close).await;
+        let made = run_detached(CALL_TIMEOUT, "create", create, close).await;
         self.changed(parent, &name);
         made.map(|(attributes, handle)| (attributes.inode, handle))
     }
@@ -275,7 +275,7 @@ impl Mounted {
     pub(crate) async fn open(&self, request: RequestId, inode: InodeId, options: OpenOptions) -> Answer<u64> {
         let (fs, closing) = (self.filesystem.clone(), self.filesystem.clone());
         let open = async move { fs.open(caller(request), inode, options).await };
-        outlive(CALL_TIMEOUT, "open", open, |handle| async move { closing.release(handle) }).await
+        run_detached(CALL_TIMEOUT, "open", open, |handle| async move { closing.release(handle) }).await
     }
 
     pub(crate) async fn write(&self, request: RequestId, number: u64, offset: u64, bytes: Vec<u8>) -> Answer<()> {

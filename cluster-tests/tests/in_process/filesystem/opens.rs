@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
+use cairn_client::detached_call::run_detached;
 use cairn_client::open_files::OpenOptions;
-use cairn_client::outlive::outlive;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, caller, create, impatient, mount, mount_as, mount_with, name, read, read_only, read_write, sync,
@@ -111,7 +111,7 @@ async fn an_open_whose_program_has_given_up_is_given_back() {
     let opens = cluster.opens();
     let (opening, closing) = (b.clone(), b.clone());
     let open = async move { opening.open(caller(), inode, read_write()).await };
-    let opened = outlive(Duration::from_secs(60), "open", open, |number| async move { closing.release(number) });
+    let opened = run_detached(Duration::from_secs(60), "open", open, |number| async move { closing.release(number) });
     assert!(opened.now_or_never().is_none(), "it has to ask");
     until("the cluster has opened it", || cluster.opens() > opens).await;
     a.unlink(caller(), ROOT, name("file")).await.unwrap();

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
+use cairn_client::detached_call::{keep, run_detached};
 use cairn_client::filesystem::Filesystem;
-use cairn_client::outlive::{keep, outlive};
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::size;
 use cairn_cluster_tests::memory_cluster::{
@@ -305,7 +305,7 @@ async fn a_truncation_that_was_given_up_does_not_begin() {
     let truncating = filesystem.clone();
     let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
     let truncate = async move { truncating.set_attributes(caller(), inode, changes).await };
-    let given_up = outlive(Duration::from_millis(50), "truncate", truncate, keep).await;
+    let given_up = run_detached(Duration::from_millis(50), "truncate", truncate, keep).await;
     assert!(matches!(given_up, Err(ClientError::TimedOut { .. })), "{given_up:?}");
     write(&filesystem, handle, 3, b" and new").await;
     drop(late);

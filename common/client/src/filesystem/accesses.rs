@@ -71,7 +71,7 @@ impl Filesystem {
             return;
         }
         let _sending = self.access_times.sending.lock().await;
-        self.access_times.begin_anew();
+        self.access_times.reset_timer();
         loop {
             let accesses = self.leases.lock().accesses().first(tunables().leases_per_message);
             if accesses.is_empty() {

@@ -8,10 +8,10 @@ use cairn_proto::protocol::metadata::{ChangeEffects, Mutation, MutationResult, Q
 
 use super::Filesystem;
 use super::suspended_entries::{Before, SuspendedEntries};
+use crate::detached_call::check_deadline;
 use crate::lease::{LocalMutation, NameEffect};
-use crate::lease_book::LeaseBook;
+use crate::lease_manager::LeaseManager;
 use crate::open_files::OpenFiles;
-use crate::outlive::still_wanted;
 
 impl Filesystem {
     /// Performs a linearizable read, and caches the parts of the response that come with leases.
@@ -33,7 +33,7 @@ impl Filesystem {
     }
 
     /// Submits a mutation and waits for a definite outcome, however long that takes. The future must be polled to
-    /// completion ([`crate::outlive`]). Until then, the cache entries that the mutation affects are suspended.
+    /// completion ([`crate::detached_call`]). Until then, the cache entries that the mutation affects are suspended.
     /// `TimedOut` means that the mutation was not sent.
     pub(crate) async fn submit(&self, request: RequestId, mutation: Mutation) -> Result<MutationResult, ClientError> {
         self.submit_expecting(request, mutation, Vec::new()).await
@@ -48,7 +48,7 @@ impl Filesystem {
         expected_dentries: Vec<TakenFor>,
     ) -> Result<MutationResult, ClientError> {
         if !is_owed(&mutation) {
-            still_wanted("change")?;
+            check_deadline("change")?;
         }
         self.changed_names.count(&mutation);
         if let Some(result) = self.make_here(&mutation, &expected_dentries).await? {
@@ -176,7 +176,7 @@ fn is_owed(mutation: &Mutation) -> bool {
 }
 
 fn settle(
-    leases: &LeaseBook,
+    leases: &LeaseManager,
     change: LocalMutation,
     mutation: &Mutation,
     before: Before,

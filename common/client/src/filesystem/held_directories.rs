@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::Filesystem;
 use super::recent_directories::RecentDirectories;
 use crate::lease::InFlightRequest;
-use crate::lease_book::GivingUp;
+use crate::lease_manager::GivingUp;
 
 /// The number of creates in quick succession that justifies a delegation, which costs one mutation and one listing.
 const MADE: u32 = 3;

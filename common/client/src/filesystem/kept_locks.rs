@@ -1,4 +1,4 @@
-//! Decides when this client grants locks locally, and reports those locks to the cluster ([`crate::lock_book`]).
+//! Decides when this client grants locks locally, and reports those locks to the cluster ([`crate::lock_table`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use futures::future::join_all;
 
 use super::Filesystem;
 use crate::backend::unexpected;
-use crate::lock_book::{Decision, ToTell, Using};
+use crate::lock_table::{Decision, ToTell, Using};
 
 /// The timeout for closing the session after the server has refused locally granted locks.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);

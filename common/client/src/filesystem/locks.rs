@@ -17,8 +17,8 @@ use tokio::sync::OwnedMutexGuard;
 use super::Filesystem;
 use super::kept_locks::Attempt;
 use crate::backend::unexpected;
-use crate::lock_book::Using;
-use crate::outlive::outlive;
+use crate::detached_call::run_detached;
+use crate::lock_table::Using;
 
 /// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
 /// detects a failed leader.
@@ -120,7 +120,7 @@ impl Filesystem {
                 returning.give_back(request, given, handle, &lock).await;
             }
         };
-        let given = outlive(self.bound(), "lock", call, give_back).await?;
+        let given = run_detached(self.bound(), "lock", call, give_back).await?;
         Ok(given.is_some())
     }
 

@@ -32,9 +32,9 @@ mod recent_directories;
 mod release_idle;
 pub mod seek;
 pub mod session_events;
+pub mod session_recovery;
 mod setgid;
 pub mod shutdown;
-pub mod succession;
 mod suspended_entries;
 pub mod synced_writes;
 mod unlinked_inodes;
@@ -57,6 +57,7 @@ use crate::backend::Backend;
 use crate::blocks::block_reader::BlockReader;
 use crate::blocks::discards::Discards;
 use crate::blocks::upload_slots::UploadSlots;
+use crate::detached_call::Bound;
 use crate::filesystem::directories::DirectoryHandle;
 use crate::filesystem::existing_names::ChangedNames;
 use crate::filesystem::held_directories::MadeNames;
@@ -64,11 +65,10 @@ use crate::filesystem::neighbours::Neighbours;
 use crate::filesystem::page_cache::PageCache;
 use crate::filesystem::unlinked_inodes::UnlinkedInodes;
 use crate::kernel_caches::{KernelCaches, NoKernel};
-use crate::lease_book::LeaseBook;
-use crate::lock_book::LockBook;
+use crate::lease_manager::LeaseManager;
+use crate::lock_table::LockTable;
 use crate::open_files::{FileHandle, HandleTable, OpenFiles};
 use crate::operation_log::{LogPosition, OperationLog};
-use crate::outlive::Bound;
 use crate::recent_recalls::RecentRecalls;
 use crate::settings::MountSettings;
 
@@ -102,8 +102,8 @@ pub struct Filesystem {
     pub(crate) uploads: UploadSlots,
     pub(crate) discards: Arc<Discards>,
     pub(crate) blocks: Arc<BlockReader>,
-    pub(crate) leases: Arc<LeaseBook>,
-    pub(crate) locks: Arc<LockBook>,
+    pub(crate) leases: Arc<LeaseManager>,
+    pub(crate) locks: Arc<LockTable>,
     pub(crate) log: OperationLog,
     made_names: MadeNames,
     changed_names: ChangedNames,
@@ -126,7 +126,7 @@ impl Filesystem {
         settings: MountSettings,
         events: UnboundedReceiver<ClientEvent>,
     ) -> Arc<Self> {
-        let leases = Arc::new(LeaseBook::new(backend.leases(), settings.cache));
+        let leases = Arc::new(LeaseManager::new(backend.leases(), settings.cache));
         let uploads = UploadSlots::new(settings.uploads_at_once, settings.dirty_limit_bytes);
         backend.write_grant().set_limit(uploads.buffered_bytes_max());
         let filesystem = Arc::new(Self {

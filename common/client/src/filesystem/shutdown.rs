@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::Filesystem;
 use super::lost::Lost;
 use super::release_idle::release_idle;
-use crate::outlive::{Bound, keep, outlive};
+use crate::detached_call::{Bound, keep, run_detached};
 
 /// The time for which an unmount with unstored changes waits for a cluster that makes no progress. It is longer than an
 /// election.
@@ -51,7 +51,7 @@ impl Filesystem {
             // Calls that were in progress may have added more changes.
             if filesystem.has_unstored() { filesystem.flush_all(RequestId::random()).await } else { Ok(()) }
         };
-        outlive(self.bound().of(timeout), "the flush before an unmount", flush, keep).await
+        run_detached(self.bound().of(timeout), "the flush before an unmount", flush, keep).await
     }
 
     /// Stores all pending changes, and then shuts the file system down within `settings.shutdown_timeout`. Time in
@@ -71,7 +71,7 @@ impl Filesystem {
             filesystem.send_accesses(Duration::ZERO).await;
             flushed
         };
-        let released = outlive(
+        let released = run_detached(
             Bound::new(bound.mul_f64(0.8), self.backend.transport()),
             "the release of open files",
             release,

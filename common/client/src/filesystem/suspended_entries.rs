@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use crate::backend::Backend;
 use crate::kernel_caches::KernelCaches;
 use crate::lease::{KnownName, LeaseCache, LocalMutation, MutationScope};
-use crate::lease_book::LeaseBook;
+use crate::lease_manager::LeaseManager;
 use crate::on_behalf_of::user;
 use crate::open_files::{OpenFiles, OpenReference};
 
 /// The suspended cache entries of one mutation.
 pub(super) struct SuspendedEntries {
-    leases: Arc<LeaseBook>,
+    leases: Arc<LeaseManager>,
     files: Arc<OpenFiles>,
     kernel: Arc<dyn KernelCaches>,
     /// Whether other clients can see the mutation's effects as soon as the leader has applied it.
@@ -48,7 +48,7 @@ struct Inner {
 impl SuspendedEntries {
     /// Suspends the entries that the mutation is known to affect, so that they are no longer served from memory.
     pub(super) fn begin(
-        leases: &Arc<LeaseBook>,
+        leases: &Arc<LeaseManager>,
         files: &Arc<OpenFiles>,
         kernel: Arc<dyn KernelCaches>,
         mutation: &Mutation,

@@ -19,9 +19,9 @@ use super::background_flush::Scope;
 use super::{Caller, Filesystem};
 use crate::backend::unexpected;
 use crate::blocks::upload::{Refusal, Upload};
+use crate::detached_call::check_deadline;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::{FileHandle, FileState};
-use crate::outlive::still_wanted;
 
 /// The position of a write.
 #[derive(Clone, Copy, Debug)]
@@ -168,7 +168,7 @@ impl Filesystem {
         data: &[u8],
         charge: Charge,
     ) -> Option<Result<u32, ClientError>> {
-        if let Err(error) = still_wanted("write") {
+        if let Err(error) = check_deadline("write") {
             return Some(Err(error));
         }
         let mut full = Vec::new();
@@ -247,7 +247,7 @@ impl Filesystem {
         let _ordering = self.log.hurry(&file.ordering).await;
         let _writing = DirectWrite::begin(file);
         self.flush_for_other(request, file).await?;
-        still_wanted("write")?;
+        check_deadline("write")?;
         self.commit_direct(caller, file, place, &pieces).await?;
         Ok(length)
     }

@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::file_state::FileState;
-use crate::lease_book::LeaseBook;
+use crate::lease_manager::LeaseManager;
 
 /// The files that are in use or were used recently.
 #[derive(Debug)]
 pub struct OpenFiles {
-    leases: Arc<LeaseBook>,
+    leases: Arc<LeaseManager>,
     files: Mutex<HashMap<InodeId, Arc<FileState>>>,
     idle: Mutex<Vec<(Arc<FileState>, OpenMode)>>,
     dirty: Mutex<HashMap<InodeId, Arc<FileState>>>,
@@ -31,7 +31,7 @@ pub struct OpenReference {
 
 impl OpenFiles {
     /// Creates an empty table. Files in use are pinned in the cache of `leases`.
-    pub fn new(leases: Arc<LeaseBook>) -> Self {
+    pub fn new(leases: Arc<LeaseManager>) -> Self {
         Self { leases, files: Mutex::default(), idle: Mutex::default(), dirty: Mutex::default() }
     }
 
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn a_state_that_was_forgotten_does_not_take_its_successor_with_it() {
         let clock = Arc::new(LeaseClock::new(Arc::new(SystemClock)));
-        let files = Arc::new(OpenFiles::new(Arc::new(LeaseBook::new(clock, MountSettings::default().cache))));
+        let files = Arc::new(OpenFiles::new(Arc::new(LeaseManager::new(clock, MountSettings::default().cache))));
         let old = files.reference(InodeId(7), OpenMode::Write).file().clone();
         assert!(files.get(InodeId(7)).is_none(), "nobody uses it, and the cluster does not know of it");
         let reference = files.reference(InodeId(7), OpenMode::Read);

@@ -10,7 +10,7 @@ use cairn_proto::protocol::locks::{HeldLock, LockKind, LockRange, LockRequest};
 use cairn_proto::tunables::tunables;
 use tokio::sync::futures::Notified;
 
-use super::{FileLocks, LockBook, Using};
+use super::{FileLocks, LockTable, Using};
 
 /// The party that manages the locks of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub enum ToTell {
 /// A report of a file's locks that is in progress. If it is dropped before [`Self::over`] is called, the locks count as
 /// not reported.
 pub struct Telling {
-    book: Arc<LockBook>,
+    table: Arc<LockTable>,
     inode: InodeId,
     /// The party that manages the locks after this guard is dropped.
     keeper: Keeper,
@@ -71,7 +71,7 @@ pub struct Telling {
     pub locks: Vec<LockRequest>,
 }
 
-impl LockBook {
+impl LockTable {
     /// Returns a future that completes when a report of locks ends. The caller must create it before checking what
     /// there is to report.
     pub fn told(&self) -> Notified<'_> {
@@ -89,7 +89,7 @@ impl LockBook {
                 let locks = file.all(inode);
                 if !locks.is_empty() {
                     file.keeper = Keeper::Telling;
-                    return ToTell::Locks(Telling { book: self.clone(), inode, keeper: Keeper::Mount, locks });
+                    return ToTell::Locks(Telling { table: self.clone(), inode, keeper: Keeper::Mount, locks });
                 }
                 file.keeper = Keeper::Cluster;
             }
@@ -139,7 +139,7 @@ impl Telling {
 
 impl Drop for Telling {
     fn drop(&mut self) {
-        self.book.end_telling(self.inode, self.keeper);
+        self.table.end_telling(self.inode, self.keeper);
     }
 }
 
@@ -170,7 +170,7 @@ impl Using {
     /// owner holds or requests a lock, because the response then concerns only other clients. After a result of true,
     /// the caller must call [`Self::asked`].
     pub fn begin_asking(&self) -> bool {
-        let mut files = self.book.files.lock();
+        let mut files = self.table.files.lock();
         let Some(file) = files.get_mut(&self.inode) else { return false };
         let is_first = matches!(file.keeper, Keeper::Cluster | Keeper::Asked)
             && file.owners.len() == 1
@@ -184,7 +184,7 @@ impl Using {
     /// Records the result of that query. If the file has no locks (`is_alone`), this client manages them from now on,
     /// unless the lease was recalled in the meantime.
     pub fn asked(&self, is_alone: bool) {
-        let mut files = self.book.files.lock();
+        let mut files = self.table.files.lock();
         if let Some(file) = files.get_mut(&self.inode).filter(|file| file.keeper == Keeper::Asked) {
             file.keeper = if is_alone && file.owners.len() == 1 { Keeper::Mount } else { Keeper::Cluster };
         }
@@ -193,7 +193,7 @@ impl Using {
     /// Locks a range if this client manages the file's locks. `waits` means that the application will wait if another
     /// lock conflicts.
     pub fn lock_here(&self, lock: &LockRequest, handle: u64, waits: bool) -> Decision {
-        let files = self.book.files.lock();
+        let files = self.table.files.lock();
         let Some(file) = files.get(&self.inode) else { return Decision::ByCluster };
         if let Some(deferred) = file.keeper.defers() {
             return deferred;
@@ -223,7 +223,7 @@ impl Using {
 
     /// Unlocks a range if this client manages the file's locks.
     pub fn unlock_here(&self, range: LockRange) -> Decision {
-        let files = self.book.files.lock();
+        let files = self.table.files.lock();
         let Some(file) = files.get(&self.inode) else { return Decision::ByCluster };
         file.keeper.defers().unwrap_or_else(|| {
             // Unlocking the middle of a range splits it in two.
@@ -254,20 +254,20 @@ mod tests {
     }
 
     /// Returns a lock table that manages the file's locks locally.
-    fn kept() -> Arc<LockBook> {
-        let book = Arc::new(LockBook::default());
-        let using = book.enter(FILE, owner(1));
+    fn kept() -> Arc<LockTable> {
+        let table = Arc::new(LockTable::default());
+        let using = table.enter(FILE, owner(1));
         assert_eq!(using.lock_here(&lock(1, 0, 9), 5, false), Decision::ByCluster);
         assert!(using.begin_asking());
         using.asked(true);
         drop(using);
-        book
+        table
     }
 
     #[test]
     fn locks_exclude_each_other_as_in_the_cluster() {
-        let book = kept();
-        let (one, two) = (book.enter(FILE, owner(1)), book.enter(FILE, owner(2)));
+        let table = kept();
+        let (one, two) = (table.enter(FILE, owner(1)), table.enter(FILE, owner(2)));
         assert_eq!(one.lock_here(&lock(1, 0, 9), 5, false), Decision::Made);
         assert_eq!(two.lock_here(&lock(2, 9, 20), 6, false), Decision::Refused);
         assert_eq!(two.lock_here(&lock(2, 9, 20), 6, true), Decision::TellFirst, "the cluster sees who waits for whom");
@@ -278,31 +278,31 @@ mod tests {
 
     #[test]
     fn the_cluster_is_told_of_all_and_decides_from_then_on() {
-        let book = kept();
-        let one = book.enter(FILE, owner(1));
+        let table = kept();
+        let one = table.enter(FILE, owner(1));
         assert_eq!(one.lock_here(&lock(1, 0, 9), 5, false), Decision::Made);
-        assert!(book.keeps_any(FILE) && !book.end_keeping(FILE));
-        let ToTell::Locks(telling) = book.begin_telling(FILE) else { panic!("there is a lock") };
+        assert!(table.keeps_any(FILE) && !table.end_keeping(FILE));
+        let ToTell::Locks(telling) = table.begin_telling(FILE) else { panic!("there is a lock") };
         assert_eq!(telling.locks, [lock(1, 0, 9)]);
         assert_eq!(one.unlock_here(LockRange::WHOLE), Decision::Wait);
-        assert!(matches!(book.begin_telling(FILE), ToTell::Wait));
+        assert!(matches!(table.begin_telling(FILE), ToTell::Wait));
         drop(telling);
-        let ToTell::Locks(telling) = book.begin_telling(FILE) else { panic!("it was not told") };
+        let ToTell::Locks(telling) = table.begin_telling(FILE) else { panic!("it was not told") };
         telling.over();
         assert_eq!(one.unlock_here(LockRange::WHOLE), Decision::ByCluster);
-        assert!(matches!(book.begin_telling(FILE), ToTell::Nothing));
+        assert!(matches!(table.begin_telling(FILE), ToTell::Nothing));
     }
 
     #[test]
     fn a_file_that_was_taken_back_while_others_were_asked_is_not_kept() {
-        let book = Arc::new(LockBook::default());
-        let using = book.enter(FILE, owner(1));
+        let table = Arc::new(LockTable::default());
+        let using = table.enter(FILE, owner(1));
         assert!(using.begin_asking());
-        assert!(matches!(book.begin_telling(FILE), ToTell::Nothing));
+        assert!(matches!(table.begin_telling(FILE), ToTell::Nothing));
         using.asked(true);
         assert_eq!(using.lock_here(&lock(1, 0, 9), 5, false), Decision::ByCluster);
         assert!(using.begin_asking());
-        let second = book.enter(FILE, owner(2));
+        let second = table.enter(FILE, owner(2));
         using.asked(true);
         assert_eq!(
             second.lock_here(&lock(2, 0, 9), 5, false),
@@ -310,18 +310,18 @@ mod tests {
             "it may have asked the cluster already"
         );
         drop((using, second));
-        assert!(!book.concerns(FILE));
+        assert!(!table.concerns(FILE));
     }
 
     #[test]
     fn only_so_many_are_kept() {
-        let book = kept();
-        let one = book.enter(FILE, owner(1));
+        let table = kept();
+        let one = table.enter(FILE, owner(1));
         let limit = tunables().local_locks_per_file;
         let decisions = (0..=limit as u64).map(|at| one.lock_here(&lock(1, 4 * at, 4 * at + 2), 5, false));
         assert_eq!(decisions.take_while(|decision| *decision == Decision::Made).count(), limit);
         assert_eq!(one.unlock_here(LockRange { start: 1, end: 1 }), Decision::TellFirst, "it would split a range");
         assert_eq!(one.unlock_here(LockRange { start: 0, end: 1 }), Decision::Made);
-        assert!(book.end_keeping(InodeId(8)));
+        assert!(table.end_keeping(InodeId(8)));
     }
 }

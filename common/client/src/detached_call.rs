@@ -1,7 +1,7 @@
 //! Lets a call continue after its caller has timed out. This is the only place where that happens. The application gets
 //! a reply within the timeout, but the call still runs to completion, because the cluster may have made the change and
 //! the client's state must reflect it. The layers below are therefore sequential code that is never cancelled. However,
-//! a call starts no further change once it has timed out ([`still_wanted`]).
+//! a call starts no further change once it has timed out ([`check_deadline`]).
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -83,20 +83,20 @@ pub async fn answer_within<T, U: Future<Output = ()>>(
 
 /// Like [`answer_within`], but returns the result to the caller. The call continues even if the returned future is
 /// dropped.
-pub async fn outlive<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(
+pub async fn run_detached<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(
     bound: impl Into<Bound>,
     what: &'static str,
     call: impl Future<Output = Result<T, ClientError>> + Send + 'static,
     undo: impl FnOnce(T) -> U + Send + 'static,
 ) -> Result<T, ClientError> {
     let (answer_to, answer) = oneshot::channel();
-    begin_here(what, answer_within(bound.into(), what, call, |result| answer_to.send(result), undo));
+    spawn_eagerly(what, answer_within(bound.into(), what, call, |result| answer_to.send(result), undo));
     answer.await.unwrap_or_else(|_| Err(ClientError::Protocol { reason: format!("{what}: the call panicked") }))
 }
 
 /// Runs a task on this thread until it first has to wait, and then moves it to the current runtime. Switching to the
 /// runtime and back costs more than most calls do. Returns whether the task had to wait.
-pub fn begin_here(what: &'static str, task: impl Future<Output = ()> + Send + 'static) -> bool {
+pub fn spawn_eagerly(what: &'static str, task: impl Future<Output = ()> + Send + 'static) -> bool {
     let mut task = Box::pin(task);
     // A no-op waker loses no wake-up, because a pending task is spawned and then polled again in any case.
     match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(&mut Context::from_waker(Waker::noop())))) {
@@ -118,7 +118,7 @@ pub fn begin_here(what: &'static str, task: impl Future<Output = ()> + Send + 's
 ///
 /// # Errors
 /// Returns `TimedOut` if the call has timed out for the application.
-pub fn still_wanted(what: &'static str) -> Result<(), ClientError> {
+pub fn check_deadline(what: &'static str) -> Result<(), ClientError> {
     let waited = WAITS.try_with(|(has_given_up, limit)| has_given_up.load(Ordering::SeqCst).then_some(*limit));
     match waited {
         Ok(Some(limit)) => Err(timed_out(what, limit)),
@@ -164,7 +164,7 @@ mod tests {
             let undo = move |moments| async move {
                 count.fetch_add(moments, Ordering::SeqCst);
             };
-            let result = outlive(MOMENT * 2, "test", call, undo).await;
+            let result = run_detached(MOMENT * 2, "test", call, undo).await;
             assert_eq!(matches!(result, Err(ClientError::TimedOut { .. })), is_late, "{result:?}");
             tokio::time::sleep(MOMENT * 4).await;
             assert_eq!(undone.load(Ordering::SeqCst), if is_late { moments } else { 0 });
@@ -178,7 +178,7 @@ mod tests {
         let undo = move |moments| async move {
             count.fetch_add(moments, Ordering::SeqCst);
         };
-        let gave_up = tokio::time::timeout(MOMENT / 2, outlive(MOMENT * 9, "test", call, undo)).await;
+        let gave_up = tokio::time::timeout(MOMENT / 2, run_detached(MOMENT * 9, "test", call, undo)).await;
         assert!(gave_up.is_err());
         tokio::time::sleep(MOMENT * 4).await;
         assert_eq!(undone.load(Ordering::SeqCst), 1);

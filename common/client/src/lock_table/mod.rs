@@ -22,7 +22,7 @@ pub use self::kept::{Decision, Telling, ToTell};
 
 /// All locks that are held through this client.
 #[derive(Debug, Default)]
-pub struct LockBook {
+pub struct LockTable {
     files: Mutex<HashMap<InodeId, FileLocks>>,
     tickets: AtomicU64,
     /// The number of locked ranges in all files, plus those that in-flight changes may add. It is never less than the
@@ -59,7 +59,7 @@ struct Held {
 /// no locks.
 #[derive(Debug)]
 pub struct Using {
-    book: Arc<LockBook>,
+    table: Arc<LockTable>,
     inode: InodeId,
     owner: LockOwner,
     locks: Arc<OwnedLocks>,
@@ -69,23 +69,23 @@ pub struct Using {
 /// recorded.
 #[derive(Debug)]
 pub struct Reservation<'b> {
-    book: &'b LockBook,
+    table: &'b LockTable,
     spans: usize,
 }
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        self.book.recount(self.spans, 0);
+        self.table.recount(self.spans, 0);
     }
 }
 
-impl LockBook {
+impl LockTable {
     /// Returns an owner's locks so that the caller can change them. Creates the entry if necessary.
     pub fn enter(self: &Arc<Self>, inode: InodeId, owner: LockOwner) -> Using {
         let mut files = self.files.lock();
         let locks = files.entry(inode).or_default().owners.entry(owner).or_default().clone();
         locks.held.lock().users += 1;
-        Using { book: self.clone(), inode, owner, locks }
+        Using { table: self.clone(), inode, owner, locks }
     }
 
     /// Returns an owner's locks if the owner holds or is requesting any.
@@ -94,7 +94,7 @@ impl LockBook {
         let locks = files.get(&inode)?.owners.get(&owner)?.clone();
         locks.held.lock().users += 1;
         drop(files);
-        Some(Using { book: self.clone(), inode, owner, locks })
+        Some(Using { table: self.clone(), inode, owner, locks })
     }
 
     /// Returns whether any owner holds or is requesting a lock on the file.
@@ -211,15 +211,15 @@ impl Using {
         let add = |count: usize| {
             (spans == 0 || (count + spans) as u64 <= tunables().locks_per_session).then_some(count + spans)
         };
-        self.book.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| FsError::NoLocks)?;
-        Ok(Reservation { book: &self.book, spans })
+        self.table.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| FsError::NoLocks)?;
+        Ok(Reservation { table: &self.table, spans })
     }
 
     /// Records a lock that was acquired through an open file.
     pub fn given(&self, lock: &LockRequest, handle: u64) {
         let mut held = self.locks.held.lock();
         let spans = lock_spans::replace(&held.spans, lock.range, Some((lock.write, lock.pid)));
-        self.book.replace(&mut held.spans, spans);
+        self.table.replace(&mut held.spans, spans);
         held.handles.insert(handle);
     }
 
@@ -227,7 +227,7 @@ impl Using {
     pub fn gone(&self, range: LockRange) {
         let mut held = self.locks.held.lock();
         let spans = lock_spans::replace(&held.spans, range, None);
-        self.book.replace(&mut held.spans, spans);
+        self.table.replace(&mut held.spans, spans);
         if held.spans.is_empty() {
             held.handles.clear();
         }
@@ -236,7 +236,7 @@ impl Using {
 
 impl Drop for Using {
     fn drop(&mut self) {
-        let mut files = self.book.files.lock();
+        let mut files = self.table.files.lock();
         let is_over = {
             let mut held = self.locks.held.lock();
             held.users -= 1;
@@ -269,32 +269,32 @@ mod tests {
 
     #[test]
     fn an_owner_is_forgotten_when_it_has_nothing_and_nobody_asks() {
-        let book = Arc::new(LockBook::default());
-        let using = book.enter(FILE, owner(1));
-        assert!(book.has(FILE, owner(1)), "it is asking");
+        let table = Arc::new(LockTable::default());
+        let using = table.enter(FILE, owner(1));
+        assert!(table.has(FILE, owner(1)), "it is asking");
         using.given(&lock(owner(1), 0, 9), 5);
         drop(using);
-        assert!(book.concerns(FILE));
-        let using = book.find(FILE, owner(1)).unwrap();
+        assert!(table.concerns(FILE));
+        let using = table.find(FILE, owner(1)).unwrap();
         assert!(using.holds_any(LockRange { start: 9, end: 20 }) && !using.holds_any(LockRange { start: 10, end: 20 }));
         using.gone(LockRange::WHOLE);
-        assert!(book.concerns(FILE));
+        assert!(table.concerns(FILE));
         drop(using);
-        assert!(!book.concerns(FILE) && book.find(FILE, owner(1)).is_none());
+        assert!(!table.concerns(FILE) && table.find(FILE, owner(1)).is_none());
     }
 
     /// The kernel reports the release of an open file late. Locks acquired since then through another open file must
     /// remain.
     #[test]
     fn what_was_taken_through_another_open_file_stays() {
-        let book = Arc::new(LockBook::default());
-        let using = book.enter(FILE, owner(1));
+        let table = Arc::new(LockTable::default());
+        let using = table.enter(FILE, owner(1));
         using.given(&lock(owner(1), 0, 9), 5);
         using.gone(LockRange::WHOLE);
         using.given(&lock(owner(1), 0, 9), 6);
-        assert_eq!(book.handle_is_gone(FILE, 5), []);
+        assert_eq!(table.handle_is_gone(FILE, 5), []);
         using.given(&lock(owner(1), 20, 29), 7);
-        assert_eq!(book.handle_is_gone(FILE, 6), []);
-        assert_eq!(book.handle_is_gone(FILE, 7), [owner(1)]);
+        assert_eq!(table.handle_is_gone(FILE, 6), []);
+        assert_eq!(table.handle_is_gone(FILE, 7), [owner(1)]);
     }
 }

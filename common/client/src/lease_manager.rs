@@ -13,7 +13,7 @@ use crate::lease::{CacheLimits, Fact, InFlightRequest, LeaseCache};
 
 /// The client's lease cache and lease clock.
 #[derive(Debug)]
-pub struct LeaseBook {
+pub struct LeaseManager {
     cache: Mutex<LeaseCache>,
     clock: Arc<LeaseClock>,
     /// The number of application requests that were served from memory. `misses` counts the queries sent to the
@@ -24,15 +24,15 @@ pub struct LeaseBook {
 
 /// A query that has been sent and has no response yet. Dropping it abandons the query.
 pub struct InFlightQuery<'a> {
-    book: &'a LeaseBook,
+    manager: &'a LeaseManager,
     request: Option<InFlightRequest>,
 }
 
 /// Exclusive leases that are being released. The client ignores any new lease on these inodes until this guard is
-/// dropped. Dropping it takes the lock of the [`LeaseBook`].
+/// dropped. Dropping it takes the lock of the [`LeaseManager`].
 #[must_use = "to be kept until the cluster has answered"]
 pub struct GivingUp<'a> {
-    book: &'a LeaseBook,
+    manager: &'a LeaseManager,
     inodes: Vec<InodeId>,
 }
 
@@ -45,12 +45,12 @@ impl GivingUp<'_> {
 
 impl Drop for GivingUp<'_> {
     fn drop(&mut self) {
-        let mut cache = self.book.lock();
+        let mut cache = self.manager.lock();
         self.inodes.iter().for_each(|inode| cache.end_giving_up(*inode));
     }
 }
 
-impl LeaseBook {
+impl LeaseManager {
     /// Creates an empty cache.
     pub fn new(clock: Arc<LeaseClock>, limits: CacheLimits) -> Self {
         let cache = Mutex::new(LeaseCache::new(limits));
@@ -99,7 +99,7 @@ impl LeaseBook {
     /// Registers a query. Must be called before the query is sent.
     pub fn begin_query(&self) -> InFlightQuery<'_> {
         self.misses.fetch_add(1, Ordering::Relaxed);
-        InFlightQuery { book: self, request: Some(self.cache.lock().begin_request()) }
+        InFlightQuery { manager: self, request: Some(self.cache.lock().begin_request()) }
     }
 
     /// Starts to release exclusive leases. `choose` selects them under the lock, so no new lease can arrive in between.
@@ -107,7 +107,7 @@ impl LeaseBook {
         let mut cache = self.lock();
         let inodes = choose();
         inodes.iter().for_each(|inode| cache.begin_giving_up(*inode));
-        GivingUp { book: self, inodes }
+        GivingUp { manager: self, inodes }
     }
 }
 
@@ -116,7 +116,7 @@ impl InFlightQuery<'_> {
     pub fn answered(mut self, query: &Query, answer: &Answer) {
         if let Some(request) = self.request.take() {
             let facts = Fact::of(query, &answer.result);
-            self.book.lock().answered(request, answer.grant.as_ref(), answer.sequence, facts);
+            self.manager.lock().answered(request, answer.grant.as_ref(), answer.sequence, facts);
         }
     }
 
@@ -129,7 +129,7 @@ impl InFlightQuery<'_> {
 impl Drop for InFlightQuery<'_> {
     fn drop(&mut self) {
         if let Some(request) = self.request.take() {
-            self.book.lock().abandoned(request);
+            self.manager.lock().abandoned(request);
         }
     }
 }

@@ -17,6 +17,7 @@ use super::cluster::data_directory::DataFolder;
 use super::options::ServiceOptions;
 use super::replication::table_cache::TableCache;
 use crate::namespace::command::{Action, Outcome};
+use crate::namespace::feature_level::{Feature, Features};
 use crate::raft::MetadataGroup;
 use crate::storage::{ReadView, StorageError};
 
@@ -67,6 +68,25 @@ impl Context {
     pub(crate) fn partition_table(&self) -> Result<Arc<PartitionTable>, ServiceError> {
         let view = self.group.view();
         self.table.table(&*view).map_err(broken)
+    }
+
+    /// Returns the features that are enabled in this server's current state.
+    pub(crate) fn features(&self) -> Result<Features, ServiceError> {
+        Features::read(&*self.group.view()).map_err(broken)
+    }
+
+    /// Rejects a request that needs a feature which is not enabled yet.
+    pub(crate) fn require(&self, feature: Feature) -> Result<(), ServiceError> {
+        let features = self.features()?;
+        if features.has(feature) {
+            return Ok(());
+        }
+        let (needed, level) = (feature.level(), features.level);
+        let reason = format!(
+            "this operation requires feature level {needed}, but the cluster is at level {level}; raise it with \
+             `cairnctl feature-level --raise`"
+        );
+        Err(ServiceError::Invalid { reason })
     }
 
     /// Proposes an action that does not belong to any request.

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use cairn_net::identity::AccessList;
 use cairn_proto::protocol::access_list::{AccessEntry, KeyRecord, RecordPolicy};
 
-use super::feature_level::{self, KEY_RECORDS_LEVEL};
+use super::feature_level::{Feature, Features};
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
 use super::read::{self, Direction};
 use super::records::{self, RecordedKey};
@@ -23,10 +23,10 @@ pub fn list(view: &dyn ReadView) -> Result<AccessList, StorageError> {
     Ok(AccessList::new(access::revocation_count(view)?, policy(view)?, entries.collect()))
 }
 
-/// Returns counters of which at least one changes whenever the list changes. Returns `None` below
-/// [`KEY_RECORDS_LEVEL`], where no counter covers grants.
+/// Returns counters of which at least one changes whenever the list changes. Returns `None` without
+/// [`Feature::KeyRecords`], because then no counter covers grants.
 pub fn change_counters(view: &dyn ReadView) -> Result<Option<[u64; 3]>, StorageError> {
-    if feature_level::in_force(view)? < KEY_RECORDS_LEVEL {
+    if !Features::read(view)?.has(Feature::KeyRecords) {
         return Ok(None);
     }
     let counter = |counter| read::counter(view, counter, 0);
@@ -34,8 +34,8 @@ pub fn change_counters(view: &dyn ReadView) -> Result<Option<[u64; 3]>, StorageE
 }
 
 fn policy(view: &dyn ReadView) -> Result<RecordPolicy, StorageError> {
-    Ok(match (feature_level::in_force(view)?, read::counter(view, Counter::AdmitsFirstUse, 0)?) {
-        (..KEY_RECORDS_LEVEL, _) => RecordPolicy::NotRecorded,
+    Ok(match (Features::read(view)?.has(Feature::KeyRecords), read::counter(view, Counter::AdmitsFirstUse, 0)?) {
+        (false, _) => RecordPolicy::NotRecorded,
         (_, 0) => RecordPolicy::Required,
         _ => RecordPolicy::FirstUse,
     })

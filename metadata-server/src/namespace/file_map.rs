@@ -8,7 +8,7 @@ use cairn_proto::ids::{CommitSequence, InodeId};
 use cairn_proto::protocol::FsError;
 
 use super::fault::{Fault, corrupt};
-use super::feature_level::BLOCK_GC_LEVEL;
+use super::feature_level::Feature;
 use super::kept_blocks;
 use super::keys::{self, KeyFields};
 use super::read::{self, Direction};
@@ -122,7 +122,7 @@ pub(crate) fn forget(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) ->
         }
         state.delete(keys::backref(&reference.block, id, extent.offset));
         // Other files may still reference the block. The command that condemns it checks this.
-        if state.is_at_level(BLOCK_GC_LEVEL)? {
+        if state.features()?.has(Feature::BlockGc) {
             state.put(keys::unreferenced(&reference.block), &Marker);
         }
     }

@@ -7,7 +7,7 @@ use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::tunables::tunables;
 
 use super::condemned::watermark;
-use super::feature_level::KEY_RECORDS_LEVEL;
+use super::feature_level::Feature;
 use super::keys::{self, Counter};
 use super::state::State;
 use super::{backups, cluster, ops, read, tokens};
@@ -57,7 +57,7 @@ pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp, lineages: u64) -> Re
 /// Replaces the backup's keys, revocations and grants with those of a later access list.
 pub fn update_access(tx: &mut Transaction<'_>, now: Timestamp, later: &AccessList) -> Result<(), StorageError> {
     let state = &mut State::new(tx, now, tunables().removals_per_command)?;
-    let records_keys = state.is_at_level(KEY_RECORDS_LEVEL)?;
+    let records_keys = state.features()?.has(Feature::KeyRecords);
     for entry in later.entries() {
         match entry {
             AccessEntry::Revocation(revocation) => ops::revoke_by_date(state, revocation)?,

@@ -7,7 +7,7 @@ use cairn_proto::name_rules;
 
 use super::affected_inodes::AffectedInodes;
 use super::fault::{Fault, corrupt};
-use super::feature_level::FIRST_FEATURE_LEVEL;
+use super::feature_level::Features;
 use super::keys::{self, Counter};
 use super::read;
 use super::records::{self, Cluster, Inode, Number, Record, Versioned};
@@ -98,9 +98,10 @@ impl<'t, 'base> State<'t, 'base> {
         self.cluster = Some(cluster);
     }
 
-    /// Returns whether the cluster is at this feature level or a newer one.
-    pub(crate) fn is_at_level(&mut self, level: u32) -> Result<bool, StorageError> {
-        Ok(self.cluster()?.map_or(FIRST_FEATURE_LEVEL, |cluster| cluster.feature_level) >= level)
+    /// Returns the features that this command may use. The first call reads the cluster record, so a command that does
+    /// not depend on a feature does not pay for that read.
+    pub(crate) fn features(&mut self) -> Result<Features, StorageError> {
+        self.cluster().map(Features::of)
     }
 
     /// Returns the last command whose writes a backup may contain, or 0 if there are no backups.

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::handle::RaftHandle;
 use super::metrics;
 use super::state_store::StateStore;
-use crate::namespace::feature_level::{self, RETURNING_TIME_LEVEL};
+use crate::namespace::feature_level::{Feature, Features};
 
 /// The interval between two comparisons.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -110,7 +110,7 @@ fn record_skew<'a>(shown: &mut BTreeSet<String>, answers: impl Iterator<Item = (
 
 /// Returns whether the feature level guarantees that all members keep ctimes in order even if time moves backwards.
 fn keeps_order(store: &StateStore) -> bool {
-    feature_level::in_force(&*store.engine().view()).is_ok_and(|level| level >= RETURNING_TIME_LEVEL)
+    Features::read(&*store.engine().view()).is_ok_and(|features| features.has(Feature::ReturningTime))
 }
 
 /// Returns whether the kernel reports that its clock is synchronized, for example by NTP.

@@ -14,7 +14,7 @@ use crate::leader::access::access_lists;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::{self, ACCESS_LEVEL};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, cluster};
 use crate::storage::ReadView;
 
@@ -46,7 +46,7 @@ pub(super) async fn grant(
     by: &PeerIdentity,
     wanted: Wanted,
 ) -> Result<(), ServiceError> {
-    demand_level(context, ACCESS_LEVEL)?;
+    context.require(Feature::AccessControl)?;
     check(&wanted.certificate)?;
     check_users(wanted.users)?;
     let grant = match &wanted.folder {
@@ -106,17 +106,4 @@ fn check(name: &str) -> Result<(), ServiceError> {
 
 pub(super) fn invalid(reason: String) -> ServiceError {
     ServiceError::Invalid { reason }
-}
-
-/// Rejects the request if the cluster's feature level is below `needed`, because the state cannot record it yet.
-pub(super) fn demand_level(context: &Context, needed: u32) -> Result<(), ServiceError> {
-    let level = feature_level::in_force(&*context.group.view()).map_err(broken)?;
-    if level >= needed {
-        return Ok(());
-    }
-    let reason = format!(
-        "this operation requires feature level {needed}, but the cluster is at level {level}; raise it with \
-         `cairnctl feature-level --raise`"
-    );
-    Err(ServiceError::Invalid { reason })
 }

@@ -12,9 +12,10 @@ use cairn_proto::protocol::block_gc::HeldBlock;
 use cairn_proto::protocol::block_report::{CheckedPage, Finding, MAX_FILES_OF_FINDING, MAX_FINDINGS, SpaceReport};
 
 use crate::leader::context::{Context, read_state};
-use crate::leader::gc::{collector, inventory};
+use crate::leader::gc::inventory;
 use crate::leader::leadership::Leader;
 use crate::leader::replication::repair;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{partition_blocks, paths};
 use crate::storage::{ReadView, StorageError};
 
@@ -25,7 +26,7 @@ const NAMES_AT_ONCE: usize = 200_000;
 pub(super) fn space(context: &Context, leader: &Leader) -> Result<SpaceReport, ServiceError> {
     let disks = leader.collection.space();
     Ok(SpaceReport {
-        is_collecting: collector::is_on(context)?,
+        is_collecting: context.features()?.has(Feature::BlockGc),
         live_bytes: disks.iter().map(|disk| disk.live_bytes).sum(),
         dead_bytes: disks.iter().map(|disk| disk.dead_bytes).sum(),
         returned_bytes_per_second: leader.collection.returned_per_second(),

@@ -8,13 +8,12 @@ use cairn_proto::limits::MAX_REPLICAS;
 use cairn_proto::protocol::folder_replicas::{MAX_FOLDERS, ReplicasReport};
 use cairn_proto::protocol::{Role, ServiceError, WireVersion};
 
-use super::access_report;
 use crate::leader::cluster::members;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::drain;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::FOLDER_POOLS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, folder_pools};
 use crate::storage::{ReadView, StorageError};
 
@@ -29,7 +28,7 @@ pub(super) async fn set(
     folder: InodeId,
     replicas: Option<u8>,
 ) -> Result<(), ServiceError> {
-    access_report::demand_level(context, FOLDER_POOLS_LEVEL)?;
+    context.require(Feature::DirectoryPools)?;
     let folders = folder_pools::folders(&*context.group.view()).map_err(broken)?;
     if replicas.is_some() && folders.iter().filter(|(other, _)| *other != folder).count() >= MAX_FOLDERS {
         return refuse(format!(

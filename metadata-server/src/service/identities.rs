@@ -11,12 +11,12 @@ use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::config::check_name;
 
-use super::access_report::{demand_level, invalid};
+use super::access_report::invalid;
 use crate::leader::access::{access_lists, key_records};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::{ACCESS_LEVEL, KEY_RECORDS_LEVEL};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, cluster};
 
 /// Returns a page of the access list for an administrator.
@@ -55,7 +55,7 @@ pub(super) async fn revoke(
     by: &PeerIdentity,
     mut revocation: Revocation,
 ) -> Result<(), ServiceError> {
-    demand_level(context, ACCESS_LEVEL)?;
+    context.require(Feature::AccessControl)?;
     check(revocation.role, &revocation.name)?;
     let (role, name) = (revocation.role, revocation.name.clone());
     if (role, &name) == (by.role, &by.name) {
@@ -85,7 +85,7 @@ pub(super) async fn admit(
     by: &PeerIdentity,
     (key, has_joined): (NamedKey, bool),
 ) -> Result<(), ServiceError> {
-    demand_level(context, KEY_RECORDS_LEVEL)?;
+    context.require(Feature::KeyRecords)?;
     check(key.role, &key.name)?;
     let _changing = leader.keys.lock.lock().await;
     let mut list = access_lists::current(context).await?.whole;
@@ -112,7 +112,7 @@ pub(super) async fn require_records(
     request: RequestId,
     by: &PeerIdentity,
 ) -> Result<(), ServiceError> {
-    demand_level(context, KEY_RECORDS_LEVEL)?;
+    context.require(Feature::KeyRecords)?;
     let _changing = leader.keys.lock.lock().await;
     key_records::record_seen(context, None).await?;
     tracing::warn!(request = request.0, by = by.name, "requiring all keys to be recorded");

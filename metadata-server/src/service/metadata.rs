@@ -26,9 +26,9 @@ use super::queries::{self, QueryRequest};
 use super::scope;
 use super::sessions::{self, KeepAlive};
 use crate::leader::context::{Context, broken};
-use crate::leader::gc::collector;
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::repair;
+use crate::namespace::feature_level::Feature;
 use crate::raft::callers::CallerReport;
 
 /// The maximum duration of a long poll, in milliseconds.
@@ -197,7 +197,7 @@ async fn answer(
         MetadataRequest::Discard { session, blocks } => {
             leader.sessions.renew_if_known(session, received);
             // If the feature level does not allow deleting blocks yet, the request is ignored.
-            if collector::is_on(context)? {
+            if context.features()?.has(Feature::BlockGc) {
                 leader.collection.discard(blocks);
             }
             Ok(MetadataReply::Done)

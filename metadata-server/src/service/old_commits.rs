@@ -14,11 +14,11 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use futures::future::join_all;
 
 use crate::leader::context::{Context, broken};
-use crate::leader::gc::collector;
 use crate::leader::leadership::Leader;
 use crate::leader::replication::rebalance;
 use crate::leader::replication::replica_probe::{Held, held};
 use crate::namespace::condemned;
+use crate::namespace::feature_level::Feature;
 
 /// An older client that must put blocks again first waits for a newer partition table. The leader creates one for it,
 /// but at most once in this interval.
@@ -29,9 +29,9 @@ const TABLE_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn proposable(context: &Context, mutation: Mutation) -> Result<Mutation, ServiceError> {
     match mutation {
         // The Raft log must not contain entries that a server of an earlier release in the group cannot read.
-        Mutation::CommitStored { .. } if !collector::is_on(context)? => Ok(mutation.for_old_servers()),
+        Mutation::CommitStored { .. } if !context.features()?.has(Feature::BlockGc) => Ok(mutation.for_old_servers()),
         Mutation::Commit { inode, mut extents, append, minimum_size, mtime, clear_suid_sgid }
-            if collector::is_on(context)? =>
+            if context.features()?.has(Feature::BlockGc) =>
         {
             let generations = ask_owners(context, &mut extents).await?;
             Ok(match generations {
@@ -54,7 +54,9 @@ pub(super) async fn answered(
 ) -> Result<MetadataReply, ServiceError> {
     if let MetadataReply::Mutated { result: result @ Err(FsError::PutNewer(_) | FsError::PutAgain), .. } = &mut reply {
         *result = Err(FsError::PutAgain);
-        if collector::is_on(context)? && leader.collection.may_renew_table(context.clock.monotonic(), TABLE_INTERVAL) {
+        if context.features()?.has(Feature::BlockGc)
+            && leader.collection.may_renew_table(context.clock.monotonic(), TABLE_INTERVAL)
+        {
             let epoch = context.partition_table()?.epoch;
             rebalance::renew(context, epoch).await?;
         }

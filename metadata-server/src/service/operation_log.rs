@@ -4,15 +4,15 @@ use cairn_proto::limits::MAX_STAMP_AHEAD;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::metadata::Mutation;
 
-use crate::leader::context::{Context, broken};
-use crate::namespace::feature_level::{self, OPERATION_LOG_LEVEL};
+use crate::leader::context::Context;
+use crate::namespace::feature_level::Feature;
 
 /// Rejects mutations that members with an older release could not read from the Raft log. Also advances the group's
 /// clock past the timestamps of the operations, so that subsequent changes by other clients get later timestamps.
 pub(super) async fn check(context: &Context, mutation: &Mutation) -> Result<(), ServiceError> {
-    if feature_level::in_force(&*context.group.view()).map_err(broken)? < OPERATION_LOG_LEVEL {
+    if !context.features()?.has(Feature::OperationLog) {
         return Err(ServiceError::Invalid {
-            reason: format!("this operation requires feature level {OPERATION_LOG_LEVEL}"),
+            reason: format!("this operation requires feature level {}", Feature::OperationLog.level()),
         });
     }
     if let Mutation::Batch { operations } = mutation {

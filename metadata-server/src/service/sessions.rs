@@ -20,7 +20,7 @@ use crate::leader::sessions::session_end;
 use crate::lease::Renewal;
 use crate::namespace::cluster;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::{self, ACCESS_LEVEL};
+use crate::namespace::feature_level::Feature;
 
 /// The maximum length of a client name, in bytes. Longer names are truncated.
 const CLIENT_NAME_MAX_BYTES: usize = 512;
@@ -45,9 +45,8 @@ pub(super) async fn open(
     }
     client.truncate(cut);
     tracing::info!(request = request.0, %client, "opening a session");
-    let level = feature_level::in_force(&*context.group.view()).map_err(broken)?;
     let (name, slots) = (client.clone(), tunables().session_slots);
-    let action = match level >= ACCESS_LEVEL {
+    let action = match context.features()?.has(Feature::AccessControl) {
         true => Action::OpenSessionOf { client: name, slots, certificate: peer.name.clone() },
         false => Action::OpenSession { client: name, slots },
     };

@@ -9,11 +9,11 @@ use cairn_proto::protocol::join_token::{JoinToken, TokenSecret};
 use cairn_proto::protocol::joining::{TokenStatus, TokenTerms};
 use cairn_proto::protocol::{Role, ServiceError};
 
-use super::access_report::{check_users, demand_level, folder, invalid};
+use super::access_report::{check_users, folder, invalid};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::TOKENS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, tokens};
 
 /// The arguments of `AdminRequest::CreateToken`.
@@ -33,7 +33,7 @@ pub(super) async fn create(
     incoming: &Incoming,
     wanted: Wanted,
 ) -> Result<JoinToken, ServiceError> {
-    demand_level(context, TOKENS_LEVEL)?;
+    context.require(Feature::Tokens)?;
     let own = context.joining_authority()?;
     let authority = own.pin()?;
     check_users(wanted.users)?;

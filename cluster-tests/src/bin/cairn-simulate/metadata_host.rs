@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_meta::lease::LeaseRules;
 use cairn_meta::namespace::cluster;
 use cairn_meta::namespace::command::Action;
-use cairn_meta::namespace::feature_level::BLOCK_GC_LEVEL;
+use cairn_meta::namespace::feature_level::Feature;
 use cairn_meta::raft::memory_log::{Bug, LogDisk, MemoryLog};
 use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup, StateMachineLogic};
 use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
@@ -222,12 +222,14 @@ async fn collect_blocks(group: Arc<MetadataGroup>) {
     let mut leadership = group.leadership();
     while leadership.wait_for(Option::is_some).await.is_ok() {
         let cluster = cluster::cluster(&*group.view()).ok().flatten();
-        if cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= BLOCK_GC_LEVEL) {
+        if cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= Feature::BlockGc.level()) {
             return;
         }
         if cluster.is_some() {
             // It is tried again.
-            drop(group.propose(RequestId::random(), Action::RaiseFeatureLevel { level: BLOCK_GC_LEVEL }).await);
+            drop(
+                group.propose(RequestId::random(), Action::RaiseFeatureLevel { level: Feature::BlockGc.level() }).await,
+            );
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -10,9 +10,9 @@ use cairn_proto::protocol::{Service, ServiceError};
 use futures::future::join_all;
 
 use crate::leader::context::{Context, broken};
+use crate::namespace::cluster;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, OFFERED_FEATURE_LEVEL};
-use crate::namespace::{cluster, feature_level};
+use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, Features, OFFERED_FEATURE_LEVEL};
 use crate::raft::MemberStatus;
 
 /// The timeout of a request to a member.
@@ -31,7 +31,7 @@ pub(crate) fn abilities(context: &Context) -> Abilities {
 
 /// Returns the current level, and the members that prevent raising it to the newest level.
 pub(crate) async fn status(context: &Context) -> Result<FeatureLevelStatus, ServiceError> {
-    let level = feature_level::in_force(&*context.fresh_view().await?).map_err(broken)?;
+    let level = Features::read(&*context.fresh_view().await?).map_err(broken)?.level;
     let group = context.group.status();
     let others = group.members.iter().filter(|status| status.member.node != group.member.node);
     let levels = join_all(others.map(|status| newest_level_of(context, status))).await;

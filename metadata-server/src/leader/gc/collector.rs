@@ -26,8 +26,8 @@ use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::chunk_server_registry::Server;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::BLOCK_GC_LEVEL;
-use crate::namespace::{condemned, feature_level};
+use crate::namespace::condemned;
+use crate::namespace::feature_level::Feature;
 
 /// The pause between two steps.
 const STEP: Duration = Duration::from_millis(100);
@@ -52,11 +52,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(1);
 /// The leader does not wait for a chunk server that has been unresponsive for this long.
 const SILENT: Duration = Duration::from_secs(10);
-
-/// Returns whether the cluster's feature level allows deleting blocks.
-pub(crate) fn is_on(context: &Context) -> Result<bool, ServiceError> {
-    Ok(feature_level::in_force(&*context.group.view()).map_err(broken)? >= BLOCK_GC_LEVEL)
-}
 
 /// Condemns blocks and closes finished batches while this server is the leader.
 pub(crate) async fn condemn(context: &Arc<Context>, leader: &Leader) {
@@ -91,7 +86,7 @@ async fn condemn_step(
     leader: &Leader,
     condemned: &mut Condemned,
 ) -> Result<bool, ServiceError> {
-    if !is_on(context)? {
+    if !context.features()?.has(Feature::BlockGc) {
         return Ok(false);
     }
     leader.second_group.check()?;
@@ -172,7 +167,8 @@ pub(crate) async fn delete(context: &Arc<Context>, leader: &Leader) {
     let mut peers: BTreeMap<ChunkNodeId, Peer> = BTreeMap::new();
     let mut exchanges = FuturesUnordered::new();
     loop {
-        let (now, is_on) = (context.clock.monotonic(), is_on(context).unwrap_or(false));
+        let (now, is_on) =
+            (context.clock.monotonic(), context.features().is_ok_and(|features| features.has(Feature::BlockGc)));
         if is_on {
             let servers = leader.chunk_servers.servers();
             settle(leader, &servers, &peers, now);

@@ -25,6 +25,7 @@ use crate::leader::leadership::Leader;
 use crate::leader::replication::chunk_server_registry::Server;
 use crate::leader::replication::repair;
 use crate::namespace::command::Action;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, condemned, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
@@ -51,7 +52,9 @@ pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         // A group that the chunk servers' data does not belong to may know no file, and would condemn every block.
-        if !collector::is_on(context).unwrap_or(false) || leader.second_group.check().is_err() {
+        if !context.features().is_ok_and(|features| features.has(Feature::BlockGc))
+            || leader.second_group.check().is_err()
+        {
             continue;
         }
         let (now, timings) = (context.clock.monotonic(), &context.options.timings);
@@ -332,7 +335,6 @@ mod tests {
     use cairn_proto::partition_table::PartitionRow;
     use cairn_proto::protocol::metadata::{Mutation, NewNode};
 
-    use crate::namespace::feature_level::BLOCK_GC_LEVEL;
     use crate::namespace::tests::machine::Machine;
 
     fn block(first: u8) -> BlockId {
@@ -342,7 +344,7 @@ mod tests {
     /// Creates a state in which a file references these blocks.
     fn referring(blocks: &[u8]) -> Machine {
         let mut machine = Machine::with(4, 1);
-        machine.act(Action::RaiseFeatureLevel { level: BLOCK_GC_LEVEL });
+        machine.act(Action::RaiseFeatureLevel { level: Feature::BlockGc.level() });
         let session = machine.open_session();
         let inode = machine.create(session, InodeId::ROOT, "file", NewNode::File, None).inode;
         let extents = (0..).zip(blocks).map(|(offset, first)| {

@@ -12,7 +12,7 @@ use super::chunk_server_registry::Server;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::{self, WEIGHTS_LEVEL};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, weights};
 use crate::placement::{PlacementDisk, may_drain};
 
@@ -31,7 +31,7 @@ pub(crate) async fn set_weight(
     of: Vec<Weighed>,
     percent: u32,
 ) -> Result<(), ServiceError> {
-    check_level(context)?;
+    context.require(Feature::Weights)?;
     if percent > FULL_WEIGHT {
         return Err(invalid(format!("the weight cannot exceed the full capacity, but {percent}% was given")));
     }
@@ -79,7 +79,7 @@ pub(crate) async fn remove(
     request: RequestId,
     name: String,
 ) -> Result<(), ServiceError> {
-    check_level(context)?;
+    context.require(Feature::Weights)?;
     let of = Weighed::Server(name.clone());
     disks_of(&leader.chunk_servers.servers(), &of)?;
     if weights::weight_of(&*context.fresh_view().await?, &of).map_err(broken)? > 0 {
@@ -138,18 +138,6 @@ pub(crate) async fn check_disk_removal(
 
 fn invalid(reason: String) -> ServiceError {
     ServiceError::Invalid { reason }
-}
-
-fn check_level(context: &Context) -> Result<(), ServiceError> {
-    let level = feature_level::in_force(&*context.group.view()).map_err(broken)?;
-    if level >= WEIGHTS_LEVEL {
-        return Ok(());
-    }
-    let reason = format!(
-        "this operation requires feature level {WEIGHTS_LEVEL}, but the cluster is at level {level}; raise it with \
-         `cairnctl feature-level --raise`"
-    );
-    Err(invalid(reason))
 }
 
 fn disks_of(servers: &[Server], of: &Weighed) -> Result<BTreeSet<DiskId>, ServiceError> {

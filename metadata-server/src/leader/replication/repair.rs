@@ -14,9 +14,9 @@ use futures::future::join_all;
 use super::repair_tasks::Outlook;
 use super::replica_probe::{Held, held};
 use crate::leader::context::{Context, broken};
-use crate::leader::gc::collector;
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, condemned, partition_blocks};
 
 /// The number of queue entries that one step reads.
@@ -117,7 +117,7 @@ pub(crate) async fn record_reported(
     request: RequestId,
     repaired: Vec<(BlockId, DiskId)>,
 ) -> Result<(), ServiceError> {
-    if !collector::is_on(context)? {
+    if !context.features()?.has(Feature::BlockGc) {
         return record_repair(context, leader, request, repaired).await;
     }
     let table = context.partition_table()?;

@@ -9,7 +9,7 @@ use cairn_proto::protocol::metadata::NodeKind;
 
 use super::{Findings, each, each_versioned};
 use crate::namespace::access::names_are_indexed;
-use crate::namespace::feature_level::{self, ACCESS_LEVEL};
+use crate::namespace::feature_level::{Feature, Features};
 use crate::namespace::keys::{self, Counter, Table};
 use crate::namespace::read;
 use crate::namespace::records::{Entry, FIRST_COOKIE, Inode, Marker, OrderedEntry, Orphan};
@@ -28,7 +28,7 @@ struct Named {
 pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     let mut named: BTreeMap<InodeId, Named> = BTreeMap::new();
     let last_sequence = CommitSequence(read::counter(view, Counter::CommitSequence, 0)?);
-    let all_are_recorded = feature_level::in_force(view)? >= ACCESS_LEVEL && names_are_indexed(view)?;
+    let all_are_recorded = Features::read(view)?.has(Feature::AccessControl) && names_are_indexed(view)?;
     each::<Marker>(view, Table::Name, &mut |mut key, _| {
         let (inode, parent, cookie) = (InodeId(key.u64()?), InodeId(key.u64()?), key.u64()?);
         key.end()?;

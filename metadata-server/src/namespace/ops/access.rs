@@ -5,7 +5,7 @@ use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::revocation::Revocation;
 
 use super::key_records::{require_records, revoke_keys};
-use crate::namespace::feature_level::{ACCESS_LEVEL, KEY_RECORDS_LEVEL};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::read;
 use crate::namespace::records::{Granted, RevokedCertificates};
@@ -14,7 +14,7 @@ use crate::storage::StorageError;
 
 /// Revokes certificates. A later revocation never covers fewer certificates than an earlier one.
 pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
-    if state.is_at_level(KEY_RECORDS_LEVEL)? {
+    if state.features()?.has(Feature::KeyRecords) {
         revoke_keys(state, revocation.role, &revocation.name)?;
         // A metadata server has the key of the joining CA, so that CA alone must no longer admit new keys.
         if revocation.role == Role::Metadata {
@@ -26,7 +26,7 @@ pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Resu
 
 /// Revokes the certificates that have no key record and were issued up to the date of the revocation.
 pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
-    if !state.is_at_level(ACCESS_LEVEL)? {
+    if !state.features()?.has(Feature::AccessControl) {
         return Ok(());
     }
     let key = keys::revoked(revocation.role, &revocation.name);
@@ -38,10 +38,10 @@ pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation)
 
 /// Sets what a certificate authorizes. `None` authorizes nothing.
 pub(crate) fn grant(state: &mut State<'_, '_>, certificate: &str, grant: Option<Grant>) -> Result<(), StorageError> {
-    if state.is_at_level(ACCESS_LEVEL)? {
+    if state.features()?.has(Feature::AccessControl) {
         state.put(keys::granted(certificate), &Granted { grant, at: state.time });
     }
-    if state.is_at_level(KEY_RECORDS_LEVEL)? {
+    if state.features()?.has(Feature::KeyRecords) {
         state.next(Counter::Revocations, 0)?;
     }
     Ok(())

@@ -5,7 +5,7 @@ use cairn_proto::ids::{BackupId, CommitSequence};
 
 use crate::namespace::backups::{NOT_YET, records};
 use crate::namespace::command::Outcome;
-use crate::namespace::feature_level::BACKUPS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::read;
 use crate::namespace::records::Backup;
@@ -14,7 +14,7 @@ use crate::storage::StorageError;
 
 /// Begins a backup. No block that the state references is deleted until the backup is forgotten.
 pub(crate) fn begin(state: &mut State<'_, '_>, until: Timestamp) -> Result<Outcome, StorageError> {
-    if !state.is_at_level(BACKUPS_LEVEL)? {
+    if !state.features()?.has(Feature::Backups) {
         return Ok(Outcome::Done);
     }
     let backup = BackupId(state.next(Counter::LastBackup, 0)?);

@@ -1,5 +1,5 @@
-//! Condemns (marks for deletion) blocks that no file references. The rules are in [`crate::block_gc`]. Below
-//! [`BLOCK_GC_LEVEL`] these operations do nothing.
+//! Condemns (marks for deletion) blocks that no file references. The rules are in [`crate::block_gc`]. Without
+//! [`Feature::BlockGc`] these operations do nothing.
 
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::Generation;
@@ -7,7 +7,7 @@ use cairn_proto::ids::Generation;
 use super::repair;
 use crate::namespace::command::Outcome;
 use crate::namespace::condemned::{recorded, watermark};
-use crate::namespace::feature_level::BLOCK_GC_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter, KeyFields};
 use crate::namespace::read;
 use crate::namespace::records::{Marker, Number};
@@ -17,7 +17,7 @@ use crate::storage::StorageError;
 /// Condemns each of the blocks that no file references, all in one generation.
 pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<Outcome, StorageError> {
     let (mut batch, mut count) = (None, 0);
-    if state.is_at_level(BLOCK_GC_LEVEL)? {
+    if state.features()?.has(Feature::BlockGc) {
         let mut watermark = watermark(state.view())?;
         for block in blocks {
             state.delete(keys::unreferenced(block));
@@ -44,7 +44,7 @@ pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<O
 /// have been deleted.
 pub(crate) fn close(state: &mut State<'_, '_>, generation: Generation) -> Result<(), StorageError> {
     let mut watermark = watermark(state.view())?;
-    if !state.is_at_level(BLOCK_GC_LEVEL)? || generation > watermark.generation {
+    if !state.features()?.has(Feature::BlockGc) || generation > watermark.generation {
         return Ok(());
     }
     for key in read::keys_of(state.view(), keys::condemned_batch(generation))? {

@@ -15,7 +15,7 @@ use super::{conversion, privileges};
 use crate::block_gc::Verdict;
 use crate::namespace::condemned;
 use crate::namespace::fault::Fault;
-use crate::namespace::feature_level::{BLOCK_GC_LEVEL, FOLDER_POOLS_LEVEL};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::file_map;
 use crate::namespace::read;
 use crate::namespace::state::State;
@@ -37,7 +37,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     let id = commit.inode;
     let mut inode = read::file(state.view(), id)?;
     let base = if commit.append { inode.size } else { 0 };
-    let extents = placed(commit.extents, base, state.is_at_level(FOLDER_POOLS_LEVEL)?)?;
+    let extents = placed(commit.extents, base, state.features()?.has(Feature::DirectoryPools))?;
     let mut size = inode.size.max(extents.last().map_or(0, Extent::end));
     if !commit.append {
         size = size.max(commit.minimum_size);
@@ -92,7 +92,7 @@ fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(
     if commit.generations.is_some_and(|generations| generations.len() != commit.extents.len()) {
         return Err(FsError::Invalid.into());
     }
-    if !state.is_at_level(BLOCK_GC_LEVEL)? {
+    if !state.features()?.has(Feature::BlockGc) {
         return Ok(());
     }
     let watermark = condemned::watermark(state.view())?;

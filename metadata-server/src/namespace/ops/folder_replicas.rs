@@ -3,7 +3,7 @@
 use cairn_proto::ids::{InodeId, PoolId};
 
 use super::conversion;
-use crate::namespace::feature_level::FOLDER_POOLS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter, Table};
 use crate::namespace::records::Number;
 use crate::namespace::state::State;
@@ -18,7 +18,7 @@ pub(crate) fn set_replicas(
 ) -> Result<(), StorageError> {
     let is_folder = read::inode(state.view(), folder)?.is_some_and(|inode| inode.is_directory());
     let is_possible = replicas.is_none_or(|replicas| PoolId::with_replicas(replicas).replicas().is_some());
-    if !is_folder || !is_possible || !state.is_at_level(FOLDER_POOLS_LEVEL)? {
+    if !is_folder || !is_possible || !state.features()?.has(Feature::DirectoryPools) {
         return Ok(());
     }
     let before = folder_pools::pool_of(state.view(), folder)?;

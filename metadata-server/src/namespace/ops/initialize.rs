@@ -6,7 +6,7 @@ use cairn_proto::name_rules;
 use cairn_proto::protocol::metadata::NodeKind;
 
 use super::names;
-use crate::namespace::feature_level::{self, ACCESS_LEVEL, FIRST_FEATURE_LEVEL, KEY_RECORDS_LEVEL, TOKENS_LEVEL};
+use crate::namespace::feature_level::{self, FIRST_FEATURE_LEVEL, Feature, Features};
 use crate::namespace::keys::Counter;
 use crate::namespace::records::{Cluster, FIRST_COOKIE, Inode};
 use crate::namespace::state::State;
@@ -70,13 +70,15 @@ pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Resu
     if let Some(cluster) = state.cluster()?
         && cluster.feature_level < level
     {
-        if cluster.feature_level < ACCESS_LEVEL && level >= ACCESS_LEVEL {
+        let (before, after) = (Features::of(Some(cluster)), Features { level });
+        let enables = |feature| after.has(feature) && !before.has(feature);
+        if enables(Feature::AccessControl) {
             names::begin_index(state)?;
         }
-        if cluster.feature_level < KEY_RECORDS_LEVEL && level >= KEY_RECORDS_LEVEL {
+        if enables(Feature::KeyRecords) {
             state.next(Counter::Revocations, 0)?;
             // Machines may already have joined without their keys being recorded.
-            if cluster.feature_level >= TOKENS_LEVEL {
+            if before.has(Feature::Tokens) {
                 state.set_counter(Counter::AdmitsFirstUse, 1);
             }
         }

@@ -7,7 +7,7 @@ use cairn_proto::protocol::metadata::MutationResult;
 use cairn_proto::tunables::tunables;
 
 use crate::namespace::fault::Fault;
-use crate::namespace::feature_level::OPERATION_LOG_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::read;
 use crate::namespace::records::ReservedInodes;
@@ -49,7 +49,7 @@ fn made(state: &mut State<'_, '_>, id: InodeId) -> Result<InodeId, Fault> {
 
 /// Reserves a range of numbers for a session. If the session then has too many ranges, it loses the oldest.
 pub(super) fn reserve(state: &mut State<'_, '_>, session: SessionId, count: u32) -> Result<MutationResult, Fault> {
-    if !state.is_at_level(OPERATION_LOG_LEVEL)? {
+    if !state.features()?.has(Feature::OperationLog) {
         return Err(FsError::NotSupported.into());
     }
     if !(1..=tunables().inodes_reserved).contains(&count) {

@@ -5,7 +5,7 @@ use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::{KeyRecord, NamedKey};
 
 use crate::namespace::command::Outcome;
-use crate::namespace::feature_level::KEY_RECORDS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::records::RecordedKey;
 use crate::namespace::state::State;
@@ -19,7 +19,7 @@ pub(crate) fn record_keys(
     new: &[NamedKey],
     token: Option<TokenId>,
 ) -> Result<Outcome, StorageError> {
-    if !state.is_at_level(KEY_RECORDS_LEVEL)? || access::revocation_count(state.view())? != base {
+    if !state.features()?.has(Feature::KeyRecords) || access::revocation_count(state.view())? != base {
         return Ok(Outcome::BadSequence);
     }
     if let Some(token) = token {
@@ -56,7 +56,7 @@ pub(super) fn revoke_keys(state: &mut State<'_, '_>, role: Role, name: &str) -> 
 
 /// Requires a key record for every certificate from the joining CA from now on.
 pub(crate) fn require_records(state: &mut State<'_, '_>) -> Result<(), StorageError> {
-    if state.is_at_level(KEY_RECORDS_LEVEL)? {
+    if state.features()?.has(Feature::KeyRecords) {
         state.delete(keys::counter(Counter::AdmitsFirstUse));
         state.next(Counter::Revocations, 0)?;
     }

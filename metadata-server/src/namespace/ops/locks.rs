@@ -11,7 +11,7 @@ use cairn_proto::protocol::metadata::MutationResult;
 use cairn_proto::tunables::tunables;
 
 use crate::namespace::fault::{Fault, corrupt};
-use crate::namespace::feature_level::OPERATION_LOG_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, KeyFields};
 use crate::namespace::locks;
 use crate::namespace::read;
@@ -30,7 +30,7 @@ pub(super) fn set(
     }
     read::file(state.view(), lock.inode)?;
     let holder = read::exclusive_holder(state.view(), lock.inode)?;
-    if holder.is_some_and(|holder| holder != session) && state.is_at_level(OPERATION_LOG_LEVEL)? {
+    if holder.is_some_and(|holder| holder != session) && state.features()?.has(Feature::OperationLog) {
         // The holder of the exclusive lease may have granted locks locally that the server does not know about.
         return Err(Fault::OutsideFence(vec![lock.inode]));
     }

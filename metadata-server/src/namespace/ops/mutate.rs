@@ -15,7 +15,7 @@ use super::rename::{self, Place};
 use super::{accessed, acl, inode_numbers, link, locks, opens, set_attributes, unlink, xattr};
 use crate::namespace::command::Outcome;
 use crate::namespace::fault::{Fault, corrupt};
-use crate::namespace::feature_level::OPERATION_LOG_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys;
 use crate::namespace::plan;
 use crate::namespace::read;
@@ -214,7 +214,7 @@ fn batch(
     operations: &[LoggedOperation],
     keep_open: Option<&[SessionId]>,
 ) -> Result<MutationResult, Fault> {
-    if !state.is_at_level(OPERATION_LOG_LEVEL)? {
+    if !state.features()?.has(Feature::OperationLog) {
         return Err(FsError::NotSupported.into());
     }
     if operations.len() > tunables().operations_per_batch {

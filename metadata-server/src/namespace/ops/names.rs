@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use cairn_proto::ids::InodeId;
 
-use crate::namespace::feature_level::ACCESS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter, KeyFields, Table, VOLUME};
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::{self, Indexed, Marker, OrderedEntry};
@@ -19,7 +19,7 @@ pub(super) fn added(
     parent: InodeId,
     cookie: u64,
 ) -> Result<(), StorageError> {
-    if state.is_at_level(ACCESS_LEVEL)? {
+    if state.features()?.has(Feature::AccessControl) {
         state.put(keys::name(inode, parent, cookie), &Marker);
     }
     Ok(())
@@ -32,7 +32,7 @@ pub(super) fn removed(
     parent: InodeId,
     cookie: u64,
 ) -> Result<(), StorageError> {
-    if state.is_at_level(ACCESS_LEVEL)? {
+    if state.features()?.has(Feature::AccessControl) {
         state.delete(keys::name(inode, parent, cookie));
     }
     Ok(())
@@ -40,7 +40,7 @@ pub(super) fn removed(
 
 /// Records that an inode that still exists may have left a directory, which invalidates cached inode locations.
 pub(super) fn moved(state: &mut State<'_, '_>) -> Result<(), StorageError> {
-    if state.is_at_level(ACCESS_LEVEL)? {
+    if state.features()?.has(Feature::AccessControl) {
         state.next(Counter::Moves, 0)?;
     }
     Ok(())

@@ -10,7 +10,7 @@ use cairn_proto::protocol::metadata::{MutationResult, OpenMode};
 use cairn_proto::tunables::tunables;
 
 use crate::namespace::fault::{Fault, corrupt};
-use crate::namespace::feature_level::OPERATION_LOG_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::file_map;
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -44,7 +44,7 @@ pub(super) fn acquire_exclusive(
     id: InodeId,
 ) -> Result<MutationResult, Fault> {
     let inode = read::requested_inode(state.view(), id)?;
-    if inode.is_directory() && state.is_at_level(OPERATION_LOG_LEVEL)? {
+    if inode.is_directory() && state.features()?.has(Feature::OperationLog) {
         let exclusive = hold_unopened(state, session, id)?;
         return opened(state, id, &inode, exclusive);
     }
@@ -61,7 +61,7 @@ pub(super) fn acquire_exclusive(
 /// Acquires exclusive leases for a session that is about to perform namespace operations locally. Skips inodes that
 /// another session holds, and files that are open or have more than one link.
 pub(super) fn hold(state: &mut State<'_, '_>, session: SessionId, inodes: &[InodeId]) -> Result<MutationResult, Fault> {
-    if !state.is_at_level(OPERATION_LOG_LEVEL)? {
+    if !state.features()?.has(Feature::OperationLog) {
         return Err(FsError::NotSupported.into());
     }
     if inodes.len() > tunables().operations_per_batch {
@@ -82,7 +82,7 @@ pub(super) fn hold(state: &mut State<'_, '_>, session: SessionId, inodes: &[Inod
 /// Acquires the exclusive lease on an inode that is not open. The lease lasts until it is released or the session ends.
 /// Returns whether the session now holds it.
 pub(super) fn hold_unopened(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, Fault> {
-    if !state.is_at_level(OPERATION_LOG_LEVEL)? {
+    if !state.features()?.has(Feature::OperationLog) {
         return Ok(false);
     }
     take_exclusive(state, session, id)?;

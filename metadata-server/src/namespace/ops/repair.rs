@@ -8,7 +8,7 @@ use cairn_proto::ids::{DiskId, Generation, PoolId, TableEpoch};
 
 use super::partition_rows;
 use crate::namespace::condemned;
-use crate::namespace::feature_level::BLOCK_GC_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::read;
 use crate::namespace::records::{Marker, OwnedRow, Repair};
@@ -74,7 +74,7 @@ impl Owners {
 
 fn queue(state: &mut State<'_, '_>, block: &BlockId, disk: DiskId) -> Result<(), StorageError> {
     let key = keys::repair(block, disk);
-    let wanted = match state.is_at_level(BLOCK_GC_LEVEL)? {
+    let wanted = match state.features()?.has(Feature::BlockGc) {
         true => condemned::oldest_that_stays(state.view(), block)?,
         false => Generation(0),
     };
@@ -101,7 +101,7 @@ pub(crate) fn record_damage(state: &mut State<'_, '_>, damaged: &[(BlockId, Disk
         owners.note_missing(state, block, *disk)?;
         // The block's commit may still be in flight, in which case the replica is needed. Otherwise garbage collection
         // condemns the block.
-        if state.is_at_level(BLOCK_GC_LEVEL)? && !read::any(state.view(), keys::backrefs_of(block))? {
+        if state.features()?.has(Feature::BlockGc) && !read::any(state.view(), keys::backrefs_of(block))? {
             state.put(keys::unreferenced(block), &Marker);
         }
     }

@@ -5,7 +5,7 @@ use cairn_proto::ids::{InodeId, SessionEpoch, SessionId};
 
 use super::{locks, opens};
 use crate::namespace::command::Outcome;
-use crate::namespace::feature_level::ACCESS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter, KeyFields};
 use crate::namespace::read;
 use crate::namespace::records::{Opaque, Session};
@@ -25,7 +25,7 @@ pub(crate) fn open_session(
     let record = Session { epoch: FIRST_EPOCH, slots, opened: state.time, client: client.to_owned() };
     state.put(keys::session(session), &record);
     if let Some(certificate) = certificate
-        && state.is_at_level(ACCESS_LEVEL)?
+        && state.features()?.has(Feature::AccessControl)
     {
         state.put(keys::session_owner(session), &Opaque(Bytes::copy_from_slice(certificate.as_bytes())));
     }

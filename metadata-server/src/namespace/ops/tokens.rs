@@ -4,7 +4,7 @@ use cairn_proto::ids::TokenId;
 use cairn_proto::protocol::joining::TokenTerms;
 
 use crate::namespace::command::Outcome;
-use crate::namespace::feature_level::TOKENS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::records::Token;
 use crate::namespace::state::State;
 use crate::namespace::{keys, read, tokens};
@@ -16,7 +16,7 @@ pub(crate) fn put_token(
     token: TokenId,
     terms: Option<&TokenTerms>,
 ) -> Result<Outcome, StorageError> {
-    if !state.is_at_level(TOKENS_LEVEL)? {
+    if !state.features()?.has(Feature::Tokens) {
         return Ok(Outcome::Done);
     }
     for (old, terms) in tokens::all(state.view())? {

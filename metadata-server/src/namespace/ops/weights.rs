@@ -4,7 +4,7 @@ use cairn_proto::ids::{ChunkNodeId, TableEpoch};
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed};
 
 use crate::namespace::command::Outcome;
-use crate::namespace::feature_level::WEIGHTS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::read;
 use crate::namespace::records::{ChunkNode, Marker, Weight};
@@ -19,7 +19,7 @@ pub(crate) fn set_weight(
     percent: u32,
     partitions: u32,
 ) -> Result<(), StorageError> {
-    if !state.is_at_level(WEIGHTS_LEVEL)? {
+    if !state.features()?.has(Feature::Weights) {
         return Ok(());
     }
     let key = keys::weight(of);
@@ -41,7 +41,7 @@ pub(crate) fn remove_chunk_server(
     nodes: &[ChunkNodeId],
 ) -> Result<Outcome, StorageError> {
     let epoch = read::counter(state.view(), Counter::TableEpoch, 0)?;
-    if epoch != base.0 || !state.is_at_level(WEIGHTS_LEVEL)? {
+    if epoch != base.0 || !state.features()?.has(Feature::Weights) {
         return Ok(Outcome::TableInstalled { epoch: TableEpoch(epoch), installed: false });
     }
     for node in nodes {

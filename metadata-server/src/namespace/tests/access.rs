@@ -12,7 +12,7 @@ use cairn_proto::protocol::revocation::Revocation;
 use super::machine::{Machine, named};
 use crate::namespace::access;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::{ACCESS_LEVEL, BLOCK_GC_LEVEL, TOKENS_LEVEL};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::tokens;
 
 fn lies(machine: &Machine, inode: InodeId, folder: InodeId) -> bool {
@@ -22,7 +22,7 @@ fn lies(machine: &Machine, inode: InodeId, folder: InodeId) -> bool {
 #[test]
 fn where_an_inode_lies_follows_links_and_moves() {
     let mut machine = Machine::new();
-    machine.act(Action::RaiseFeatureLevel { level: ACCESS_LEVEL });
+    machine.act(Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
     let session = machine.open_session();
     let mut make = |parent, name, node| machine.create(session, parent, name, node, None).inode;
     let [one, two] = ["one", "two"].map(|name| make(InodeId::ROOT, name, NewNode::Directory));
@@ -49,14 +49,14 @@ fn where_an_inode_lies_follows_links_and_moves() {
 #[test]
 fn names_from_before_the_level_are_recorded_in_steps() {
     let mut machine = Machine::new();
-    machine.act(Action::RaiseFeatureLevel { level: BLOCK_GC_LEVEL });
+    machine.act(Action::RaiseFeatureLevel { level: Feature::BlockGc.level() });
     let session = machine.open_session();
     let folder = machine.create(session, InodeId::ROOT, "folder", NewNode::Directory, None).inode;
     let files: Vec<_> = (0..7)
         .map(|number| machine.create(session, folder, &format!("f{number}"), NewNode::File, None).inode)
         .collect();
     assert!(!lies(&machine, files[3], folder));
-    machine.act(Action::RaiseFeatureLevel { level: ACCESS_LEVEL });
+    machine.act(Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
     let mut steps = 0;
     while !access::names_are_indexed(&machine.base).unwrap() {
         machine.act(Action::IndexNames { limit: 3 });
@@ -93,7 +93,7 @@ fn what_was_said_of_certificates_is_kept_and_grows() {
     let revoke = |valid_from_s| Action::Revoke(Revocation { role: Role::Mount, name: "laptop".into(), valid_from_s });
     assert_eq!(machine.act(revoke(5)), Outcome::Done);
     assert!(access::revocations(&machine.base).unwrap().is_empty(), "below the level nothing is stored");
-    machine.act(Action::RaiseFeatureLevel { level: ACCESS_LEVEL });
+    machine.act(Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
     [9, 7].into_iter().for_each(|valid_from_s| drop(machine.act(revoke(valid_from_s))));
     let (revocation, at) = access::revocations(&machine.base).unwrap().remove(0);
     assert_eq!((revocation.valid_from_s, at.seconds), (9, machine.clock));
@@ -126,7 +126,7 @@ fn a_token_is_used_as_often_and_as_long_as_it_says() {
     let given = terms(&machine, 2, 1_000);
     machine.act(Action::PutToken { token: twice, terms: given.clone() });
     assert_eq!(tokens::terms(&machine.base, twice).unwrap(), None, "below the level nothing is stored");
-    machine.act(Action::RaiseFeatureLevel { level: TOKENS_LEVEL });
+    machine.act(Action::RaiseFeatureLevel { level: Feature::Tokens.level() });
     machine.act(Action::PutToken { token: twice, terms: given.clone() });
     assert_eq!(tokens::terms(&machine.base, twice).unwrap(), given);
 

@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 
 use super::machine::{Base, Machine, named};
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::{BACKUPS_LEVEL, BLOCK_GC_LEVEL};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, CLUSTER_WIDE, KeyFields, NO_INODE, Table};
 use crate::namespace::read::{self, Direction};
 use crate::namespace::{backups, condemned, invariants, restored};
@@ -53,7 +53,7 @@ impl Files {
     fn new(seed: u64) -> Self {
         let mut machine = Machine::new();
         machine.max_removals = 2;
-        machine.act(Action::RaiseFeatureLevel { level: BACKUPS_LEVEL });
+        machine.act(Action::RaiseFeatureLevel { level: Feature::Backups.level() });
         machine.act(Action::IndexNames { limit: 9 });
         let session = machine.open_session();
         Self { machine, session, inodes: BTreeMap::new(), rng: StdRng::seed_from_u64(seed) }
@@ -186,7 +186,7 @@ fn all_pages_together_are_the_state_and_it_can_begin_anew() {
 #[test]
 fn below_the_feature_level_there_are_none() {
     let mut machine = Machine::new();
-    machine.act(Action::RaiseFeatureLevel { level: BLOCK_GC_LEVEL });
+    machine.act(Action::RaiseFeatureLevel { level: Feature::BlockGc.level() });
     assert_eq!(machine.act(Action::BeginBackup { until: UNTIL }), Outcome::Done);
     assert!(backups::all(&machine.base).unwrap().is_empty());
 }

@@ -18,7 +18,7 @@ use rand::{Rng, SeedableRng};
 
 use super::machine::{Machine, named};
 use crate::namespace::command::{Action, ConvertedBlocks};
-use crate::namespace::feature_level::FOLDER_POOLS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::folder_pools;
 use crate::namespace::{cluster, condemned, read};
 
@@ -33,7 +33,7 @@ struct Tree {
 impl Tree {
     fn new() -> Self {
         let mut machine = Machine::with(1, 3);
-        machine.act(Action::RaiseFeatureLevel { level: FOLDER_POOLS_LEVEL });
+        machine.act(Action::RaiseFeatureLevel { level: Feature::DirectoryPools.level() });
         machine.act(Action::RegisterChunkServer(Registration {
             incarnation: Incarnation(1),
             name: "a".into(),

@@ -11,7 +11,7 @@ use cairn_proto::protocol::revocation::Revocation;
 
 use super::machine::Machine;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::{KEY_RECORDS_LEVEL, TOKENS_LEVEL};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{access_list, restored, tokens};
 use crate::storage::Transaction;
 
@@ -61,9 +61,9 @@ fn token(machine: &mut Machine, uses: u32) -> Option<TokenId> {
 
 #[test]
 fn only_a_cluster_that_had_tokens_admits_keys_at_their_first_use() {
-    assert_eq!(list(&at_levels(&[TOKENS_LEVEL])).policy(), RecordPolicy::NotRecorded);
-    assert_eq!(list(&at_levels(&[KEY_RECORDS_LEVEL])).policy(), RecordPolicy::Required);
-    let mut upgraded = at_levels(&[TOKENS_LEVEL, KEY_RECORDS_LEVEL]);
+    assert_eq!(list(&at_levels(&[Feature::Tokens.level()])).policy(), RecordPolicy::NotRecorded);
+    assert_eq!(list(&at_levels(&[Feature::KeyRecords.level()])).policy(), RecordPolicy::Required);
+    let mut upgraded = at_levels(&[Feature::Tokens.level(), Feature::KeyRecords.level()]);
     revoke(&mut upgraded, Role::Chunk, "c");
     assert_eq!(list(&upgraded).policy(), RecordPolicy::FirstUse);
     revoke(&mut upgraded, Role::Metadata, "m");
@@ -72,7 +72,7 @@ fn only_a_cluster_that_had_tokens_admits_keys_at_their_first_use() {
 
 #[test]
 fn a_revocation_covers_the_keys_of_one_name_for_good() {
-    let mut machine = at_levels(&[KEY_RECORDS_LEVEL]);
+    let mut machine = at_levels(&[Feature::KeyRecords.level()]);
     let revoked = [key(Role::Mount, "a", 1), key(Role::Mount, "a", 2)];
     let others = [key(Role::Mount, "ab", 1), key(Role::Admin, "a", 1)];
     for key in revoked.iter().chain(&others) {
@@ -90,7 +90,7 @@ fn a_revocation_covers_the_keys_of_one_name_for_good() {
 
 #[test]
 fn joining_uses_the_token_and_replaces_earlier_keys() {
-    let mut machine = at_levels(&[KEY_RECORDS_LEVEL]);
+    let mut machine = at_levels(&[Feature::KeyRecords.level()]);
     let (keys, token) = ([1, 2, 3].map(|number| key(Role::Mount, "a", number)), token(&mut machine, 2));
     let outcomes = keys.each_ref().map(|key| record(&mut machine, key, token));
     assert_eq!(outcomes, [Outcome::Done, Outcome::Done, Outcome::Fenced]);
@@ -105,7 +105,7 @@ fn joining_uses_the_token_and_replaces_earlier_keys() {
 fn a_later_list_brings_a_backup_up_to_date() {
     let (stolen, late) = (key(Role::Admin, "stolen", 1), key(Role::Mount, "late", 2));
     let [mut backup, mut later] = [(); 2].map(|()| {
-        let mut machine = at_levels(&[KEY_RECORDS_LEVEL]);
+        let mut machine = at_levels(&[Feature::KeyRecords.level()]);
         record(&mut machine, &stolen, None);
         token(&mut machine, 1);
         machine

@@ -10,7 +10,7 @@ use cairn_proto::protocol::metadata::{
 use super::machine::{Machine, named};
 use crate::namespace::cluster;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::OPERATION_LOG_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::plan::{AffectedInode, plan};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -239,7 +239,7 @@ fn a_name_that_is_another_directory_by_now_is_left_alone() {
 #[test]
 fn a_batch_that_closes_removed_files_is_planned_with_them() {
     let mut two = Two::new();
-    two.machine.act(Action::RaiseFeatureLevel { level: OPERATION_LOG_LEVEL });
+    two.machine.act(Action::RaiseFeatureLevel { level: Feature::OperationLog.level() });
     let (a, user) = (two.file("a"), two.two);
     for (session, mode) in [(two.one, OpenMode::Read), (user, OpenMode::Write)] {
         two.machine.mutate(session, Mutation::Open { inode: a, mode, exclusive_lease: false }).unwrap();
@@ -264,7 +264,7 @@ fn a_batch_that_closes_removed_files_is_planned_with_them() {
 #[test]
 fn to_change_names_a_session_holds_what_nobody_else_uses() {
     let mut two = Two::new();
-    two.machine.act(Action::RaiseFeatureLevel { level: OPERATION_LOG_LEVEL });
+    two.machine.act(Action::RaiseFeatureLevel { level: Feature::OperationLog.level() });
     let (one, session) = (two.one, two.two);
     let [free, open, held, linked, unfenced] =
         ["free", "open", "held", "linked", "unfenced"].map(|name| two.file(name));

@@ -19,7 +19,7 @@ use super::machine::{Base, writers_of};
 use super::model::{Answer, Model};
 use super::random_steps::{Step, resolve, step};
 use crate::namespace::command::{Action, Command, Outcome};
-use crate::namespace::feature_level::{ACCESS_LEVEL, BLOCK_GC_LEVEL};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::plan::plan;
 use crate::namespace::{answer, apply_within, cluster, condemned, invariants};
 use crate::storage::{ReadView, Transaction};
@@ -138,7 +138,7 @@ impl Run {
             Step::Condemn { limit } => self.condemn(tx, u32::from(*limit)),
             Step::Close => {
                 if self.condemns {
-                    self.apply(tx, Action::RaiseFeatureLevel { level: ACCESS_LEVEL });
+                    self.apply(tx, Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
                 }
                 if let Some(generation) = condemned::open_batches(tx, Generation(0), 1).unwrap().pop() {
                     assert_eq!(self.apply(tx, Action::CloseCondemned { generation }), Outcome::Done);
@@ -409,7 +409,7 @@ fn run(steps: &[Step], max_removals: usize, condemns: bool) -> Result<(), TestCa
             let cluster = ClusterId(9);
             assert_eq!(run.apply(&mut tx, Action::Initialize { cluster, partitions: 4, replicas: 1 }), Outcome::Done);
             if condemns {
-                run.apply(&mut tx, Action::RaiseFeatureLevel { level: BLOCK_GC_LEVEL });
+                run.apply(&mut tx, Action::RaiseFeatureLevel { level: Feature::BlockGc.level() });
             }
             run.open_session(&mut tx);
             run.open_session(&mut tx);

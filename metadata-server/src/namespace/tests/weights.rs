@@ -9,7 +9,7 @@ use cairn_proto::protocol::weights::Weighed;
 
 use super::machine::Machine;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::WEIGHTS_LEVEL;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, weights};
 
 fn register(machine: &mut Machine, incarnation: u128, name: &str, disks: &[u128]) {
@@ -46,7 +46,7 @@ fn a_server_and_its_disks_count_for_what_was_said() {
     let server = || Weighed::Server("a".into());
     weigh(&mut machine, server(), 0, 5);
     assert_eq!(disks(&machine)[&1], 1000, "below the feature level nothing changes");
-    machine.act(Action::RaiseFeatureLevel { level: WEIGHTS_LEVEL });
+    machine.act(Action::RaiseFeatureLevel { level: Feature::Weights.level() });
     weigh(&mut machine, server(), 50, 5);
     weigh(&mut machine, Weighed::Disk(DiskId(2)), 10, 3);
     assert_eq!(disks(&machine), BTreeMap::from([(1, 500), (2, 50), (3, 1000)]));
@@ -77,7 +77,7 @@ fn a_removed_server_does_not_come_back() {
         }
     };
     assert_eq!(remove(&mut machine, 0), (0, false), "below the feature level");
-    machine.act(Action::RaiseFeatureLevel { level: WEIGHTS_LEVEL });
+    machine.act(Action::RaiseFeatureLevel { level: Feature::Weights.level() });
     weigh(&mut machine, Weighed::Server("a".into()), 0, 0);
     assert_eq!(remove(&mut machine, 3), (0, false), "the table is another");
     assert_eq!(remove(&mut machine, 0), (1, true));

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_meta::namespace::feature_level::{ACCESS_LEVEL, OPERATION_LOG_LEVEL};
+use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::Service;
@@ -52,7 +52,7 @@ impl Log {
 
 async fn start(members: u64) -> (Cluster, Mount) {
     let cluster = Cluster::start_paused(members, quick()).await;
-    cluster.raise_to(OPERATION_LOG_LEVEL.max(ACCESS_LEVEL)).await;
+    cluster.raise_to(Feature::OperationLog.level().max(Feature::AccessControl.level())).await;
     let mount = cluster.mount("laptop").await;
     (cluster, mount)
 }
@@ -94,7 +94,7 @@ fn chmod(inode: InodeId) -> Operation {
 #[tokio::test(flavor = "multi_thread")]
 async fn it_tells_who_removed_renamed_or_gave_rights_and_nothing_else() {
     let mut cluster = Cluster::start(1, quick()).await;
-    cluster.raise_to(ACCESS_LEVEL).await;
+    cluster.raise_to(Feature::AccessControl.level()).await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("audit.log");
     cluster.audit_to(0, AuditLog::open(&file).unwrap());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_meta::namespace::feature_level::BACKUPS_LEVEL;
+use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::protocol::access_list::AccessVersion;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
@@ -14,7 +14,7 @@ use super::support::{Cluster, quick};
 #[tokio::test(start_paused = true)]
 async fn a_backup_expires_only_while_the_chunk_servers_follow_this_group() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
-    cluster.raise_to(BACKUPS_LEVEL).await;
+    cluster.raise_to(Feature::Backups.level()).await;
     let (admin, chunk_server) = (cluster.client(Role::Admin, "admin"), cluster.client(Role::Chunk, "c1"));
     let begun = admin.admin(AdminRequest::BeginBackup { keep_s: 10 }).await.unwrap();
     let AdminReply::BackupBegun(head) = begun else { panic!("{begun:?}") };

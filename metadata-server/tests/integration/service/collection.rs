@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::chunk_control::{ChunkServer, block, commit, patient, stored, table};
 use super::support::{Cluster, Mount, until};
-use cairn_meta::namespace::feature_level::BLOCK_GC_LEVEL;
+use cairn_meta::namespace::feature_level::Feature;
 use cairn_meta::service::ServiceTimings;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{Generation, InodeId};
@@ -22,7 +22,7 @@ async fn start(timings: ServiceTimings) -> (Cluster, Mount, Vec<ChunkServer>) {
         servers.push(ChunkServer::start(&cluster, name).await);
     }
     table(&mount).await;
-    cluster.raise_to(BLOCK_GC_LEVEL).await;
+    cluster.raise_to(Feature::BlockGc.level()).await;
     (cluster, mount, servers)
 }
 

@@ -1,5 +1,4 @@
-//! Read-only queries for authorization: what certificates may do, which certificate owns a session, and where an inode
-//! is in the directory tree.
+//! Read-only queries for authorization: what certificates may do, and which certificate owns a session.
 
 use std::ops::ControlFlow;
 
@@ -15,11 +14,8 @@ use cairn_proto::protocol::revocation::Revocation;
 use super::fault::corrupt;
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
 use super::read::{self, Direction};
-use super::records::{self, Granted, Indexed, Opaque, Open, OrderedEntry, RevokedCertificates, Slot};
+use super::records::{self, Granted, Opaque, Open, RevokedCertificates, Slot};
 use crate::storage::{ReadView, StorageError};
-
-/// The maximum number of ancestors to visit. An inode that is nested deeper counts as outside every granted directory.
-pub(super) const MAX_DEPTH: usize = 65_536;
 
 /// Returns the certificate revocations, each with the time at which it was recorded.
 pub fn revocations(view: &dyn ReadView) -> Result<Vec<(Revocation, Timestamp)>, StorageError> {
@@ -65,91 +61,6 @@ pub fn session_owner(view: &dyn ReadView, session: SessionId) -> Result<Option<S
 
 fn text(bytes: &[u8]) -> Result<String, StorageError> {
     String::from_utf8(bytes.to_vec()).map_err(|error| corrupt(format!("invalid certificate name: {error}")))
-}
-
-/// Returns whether `Action::IndexNames` has no work left.
-pub fn names_are_indexed(view: &dyn ReadView) -> Result<bool, StorageError> {
-    Ok(read::plain::<Indexed>(view, &keys::indexed())?.is_none())
-}
-
-/// Returns a counter that increases whenever an inode that still exists may have left a directory.
-pub fn moves(view: &dyn ReadView) -> Result<u64, StorageError> {
-    read::counter(view, Counter::Moves, 0)
-}
-
-/// Returns whether an inode is the directory `folder` or has an entry in or below it. `is_known` may return true for
-/// directories that are already known to be within `folder`, which ends the search early.
-pub fn lies_within(
-    view: &dyn ReadView,
-    inode: InodeId,
-    folder: InodeId,
-    is_known: &dyn Fn(InodeId) -> bool,
-) -> Result<bool, StorageError> {
-    if folder == InodeId::ROOT || inode == folder {
-        return Ok(true);
-    }
-    match read::inode(view, inode)? {
-        None => Ok(false),
-        Some(directory) if directory.is_directory() => climbs_to(view, directory.parent, folder, is_known),
-        Some(_) => {
-            for (parent, _) in names_of(view, inode, usize::MAX)? {
-                if climbs_to(view, parent, folder, is_known)? {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        }
-    }
-}
-
-fn climbs_to(
-    view: &dyn ReadView,
-    from: InodeId,
-    folder: InodeId,
-    is_known: &dyn Fn(InodeId) -> bool,
-) -> Result<bool, StorageError> {
-    let mut at = from;
-    for _ in 0..MAX_DEPTH {
-        if at == folder || is_known(at) {
-            return Ok(true);
-        }
-        if at == InodeId::ROOT {
-            return Ok(false);
-        }
-        at = read::named_inode(view, at)?.parent;
-    }
-    Ok(false)
-}
-
-/// Returns the first `most` directory entries of an inode, each as its directory and its cookie.
-pub(super) fn names_of(view: &dyn ReadView, inode: InodeId, most: usize) -> Result<Vec<(InodeId, u64)>, StorageError> {
-    let mut names = Vec::new();
-    read::scan(view, keys::names_of(inode), Direction::Forward, &mut |key, _| {
-        let mut fields = KeyFields::of(key);
-        fields.u64()?;
-        names.push((InodeId(fields.u64()?), fields.u64()?));
-        fields.end()?;
-        Ok(if names.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-    })?;
-    Ok(names)
-}
-
-/// Returns an absolute path of an inode, which is empty for the root. Returns `None` if the inode has no directory
-/// entry, its entries are not indexed yet, or it is nested too deeply.
-pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, StorageError> {
-    let (mut names, mut at) = (Vec::new(), inode);
-    while at != InodeId::ROOT {
-        let Some((parent, cookie)) = names_of(view, at, 1)?.into_iter().next() else { return Ok(None) };
-        let entry = read::latest::<OrderedEntry>(view, &keys::entry_order(parent, cookie))?;
-        let (_, entry) =
-            entry.ok_or_else(|| corrupt(format!("a directory entry recorded for inode {at} does not exist")))?;
-        names.push(entry.name);
-        at = parent;
-        if names.len() == MAX_DEPTH {
-            return Ok(None);
-        }
-    }
-    Ok(Some(names.into_iter().rev().flat_map(|name| [b"/", &name[..]].concat()).collect()))
 }
 
 /// Returns the facts about an inode that the grant rules need, except its location. Returns `None` if it does not

@@ -2,14 +2,14 @@
 //! on the stored directory entries.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Mutation, RenameMode};
 
-use super::records::OrderedEntry;
-use super::{access, keys, read};
+use super::{ancestry, read};
 use crate::storage::ReadView;
 
 /// The maximum length of a path, in bytes. The limit also ends the search if a client's operations form a cycle.
@@ -59,32 +59,26 @@ impl<'v> BatchPaths<'v> {
 
     /// Returns the path of a name in a directory.
     pub fn of_name(&mut self, parent: InodeId, name: &Name) -> Vec<u8> {
-        self.path(parent, vec![place(parent, name).1])
+        self.path(parent, &[b"/", name.as_bytes()].concat())
     }
 
     /// Returns a path of an inode. It is empty for the root.
     pub fn of_inode(&mut self, inode: InodeId) -> Vec<u8> {
-        self.path(inode, Vec::new())
+        self.path(inode, b"")
     }
 
-    /// Builds a path by walking towards the root. If the path gets too long or an inode has no known name, the path
-    /// starts with `inode N`.
-    fn path(&mut self, mut at: InodeId, mut names: Vec<Bytes>) -> Vec<u8> {
-        let mut length: usize = names.iter().map(|name| 1 + name.len()).sum();
-        while at != InodeId::ROOT
-            && let Some((parent, name)) = self.place_of(at)
-            && length + 1 + name.len() <= MAX_PATH_BYTES
-        {
-            length += 1 + name.len();
-            names.push(name);
-            at = parent;
-        }
-        let mut path = if at == InodeId::ROOT { Vec::new() } else { format!("inode {at}").into_bytes() };
-        for name in names.iter().rev() {
-            path.push(b'/');
-            path.extend_from_slice(name);
-        }
-        path
+    /// Returns the path of an inode followed by `suffix`. If the path gets too long or an inode has no known name, the
+    /// path starts with `inode N`.
+    fn path(&mut self, inode: InodeId, suffix: &[u8]) -> Vec<u8> {
+        let mut length = suffix.len();
+        let Ok((top, path)) = ancestry::path::<Infallible>(inode, usize::MAX, |at| {
+            Ok(self.place_of(at).filter(|(_, name)| {
+                length += 1 + name.len();
+                length <= MAX_PATH_BYTES
+            }))
+        });
+        let start = if top == InodeId::ROOT { String::new() } else { format!("inode {top}") };
+        [start.as_bytes(), &path, suffix].concat()
     }
 
     fn entry(&self, place: &Place) -> Option<InodeId> {
@@ -108,12 +102,9 @@ impl<'v> BatchPaths<'v> {
     }
 
     fn load(&mut self, inode: InodeId) -> &mut Vec<Place> {
-        let stored = |(parent, cookie)| {
-            let (_, entry) = read::latest::<OrderedEntry>(self.view, &keys::entry_order(parent, cookie)).ok()??;
-            Some((parent, Bytes::copy_from_slice(&entry.name)))
-        };
+        let stored = |(parent, cookie)| Some((parent, ancestry::name_at(self.view, parent, cookie).ok()?));
         // Each earlier operation removes at most one name of an inode, so if any name remains, one of these does.
-        let names = || access::names_of(self.view, inode, self.operations).unwrap_or_default();
+        let names = || ancestry::entries_of(self.view, inode, self.operations).unwrap_or_default();
         self.places.entry(inode).or_insert_with(|| names().into_iter().filter_map(stored).collect())
     }
 }

@@ -145,7 +145,7 @@ pub enum Action {
         grant: Option<Grant>,
     },
     /// Adds the directory entries that predate this feature level to the index from inodes to their entries. The leader
-    /// proposes this until `access::names_are_indexed` is true. Outcome: `Done`.
+    /// proposes this until `ancestry::names_are_indexed` is true. Outcome: `Done`.
     IndexNames {
         /// The maximum number of entries to index.
         limit: u32,

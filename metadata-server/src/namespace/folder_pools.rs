@@ -10,7 +10,7 @@ pub use super::cluster::pools;
 use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
 use super::records::{self, Cluster, Number};
-use super::{access, file_map};
+use super::{ancestry, file_map};
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of a file's hard links that determine its pool. Every commit examines them.
@@ -31,18 +31,6 @@ pub(super) fn own_replicas(view: &dyn ReadView, folder: InodeId) -> Result<Optio
     Ok(read::plain::<Number>(view, &keys::folder_replicas(folder))?.map(|replicas| replicas.0 as u8))
 }
 
-/// Returns the replication factor of this directory or of its nearest ancestor that has one.
-fn inherited(view: &dyn ReadView, mut folder: InodeId) -> Result<Option<u8>, StorageError> {
-    for _ in 0..access::MAX_DEPTH {
-        let own = own_replicas(view, folder)?;
-        if own.is_some() || folder == InodeId::ROOT {
-            return Ok(own);
-        }
-        folder = read::named_inode(view, folder)?.parent;
-    }
-    Ok(None)
-}
-
 /// Returns the pool of a file, or of the files in a directory. For a file with several hard links, the highest
 /// replication factor applies. Returns `None` if the inode is not in any directory.
 pub fn pool_of(view: &dyn ReadView, id: InodeId) -> Result<Option<PoolId>, StorageError> {
@@ -51,11 +39,12 @@ pub fn pool_of(view: &dyn ReadView, id: InodeId) -> Result<Option<PoolId>, Stora
     };
     let folders = match inode.is_directory() {
         true => vec![id],
-        false => access::names_of(view, id, NAMES_MAX)?.into_iter().map(|(parent, _)| parent).collect(),
+        false => ancestry::entries_of(view, id, NAMES_MAX)?.into_iter().map(|(parent, _)| parent).collect(),
     };
     let mut most = None;
     for folder in folders {
-        most = most.max(inherited(view, folder)?.or(Some(cluster.replicas)));
+        let inherited = ancestry::search(view, folder, |at| own_replicas(view, at))?.found();
+        most = most.max(inherited.or(Some(cluster.replicas)));
     }
     Ok(most
         .map(|replicas| if replicas == cluster.replicas { PoolId::DEFAULT } else { PoolId::with_replicas(replicas) }))

@@ -7,6 +7,7 @@
 pub mod access;
 pub mod access_list;
 mod affected_inodes;
+pub mod ancestry;
 pub mod backups;
 pub mod batch_paths;
 pub mod cluster;

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 
+use super::ancestry;
 use super::fault::corrupt;
 use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
@@ -55,7 +56,7 @@ pub fn paths_of(
     })?;
     let mut found = Vec::with_capacity(names.len());
     for (inode, parent, name) in names {
-        let mut path = path_of_directory(view, parent)?;
+        let (_, mut path) = ancestry::path(parent, DEPTH_MAX, |at| ancestry::scan_for_entry(view, at))?;
         path.push(b'/');
         path.extend(name);
         found.push((inode, path));
@@ -65,26 +66,4 @@ pub fn paths_of(
         Err(error) => Err(corrupt(format!("invalid file name in directory {parent}: {error}"))),
     });
     Ok(Paths { found, next: next.transpose()? })
-}
-
-/// Returns the path of a directory, which is empty for the root. This scans the entries of every ancestor.
-fn path_of_directory(view: &dyn ReadView, directory: InodeId) -> Result<Vec<u8>, StorageError> {
-    let (mut names, mut at): (Vec<Vec<u8>>, InodeId) = (Vec::new(), directory);
-    while at != InodeId::ROOT && names.len() < DEPTH_MAX {
-        let Some(inode) = read::inode(view, at)? else { break };
-        let mut name = None;
-        read::scan(view, keys::prefix_range(keys::entry(inode.parent, b"")), Direction::Forward, &mut |key, value| {
-            let (_, entry) = records::decode_versioned::<Entry>(value)?;
-            if entry.inode != at {
-                return Ok(ControlFlow::Continue(()));
-            }
-            let mut fields = KeyFields::of(key);
-            fields.u64()?;
-            name = Some(fields.rest().to_vec());
-            Ok(ControlFlow::Break(()))
-        })?;
-        names.extend(name);
-        at = inode.parent;
-    }
-    Ok(names.into_iter().rev().flat_map(|name| [b"/".to_vec(), name].concat()).collect())
 }

@@ -15,7 +15,7 @@ use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
-use crate::namespace::{access, cluster};
+use crate::namespace::{access, ancestry, cluster};
 use crate::storage::ReadView;
 
 /// The arguments of `AdminRequest::Grant`.
@@ -68,7 +68,7 @@ pub(super) async fn grant(
 /// Resolves the path of a directory for a setting that applies to its whole subtree.
 pub(super) async fn folder(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
     let view = context.fresh_view().await?;
-    if !access::names_are_indexed(&*view).map_err(broken)? {
+    if !ancestry::names_are_indexed(&*view).map_err(broken)? {
         let reason = "the leader is still indexing the directory entries of older files; try again later".to_owned();
         return Err(ServiceError::Unavailable { reason });
     }
@@ -94,7 +94,7 @@ pub(super) fn check_users(users: (u32, u32)) -> Result<(), ServiceError> {
 /// Returns the grants of all certificates.
 pub(super) fn grants(view: &dyn ReadView) -> Result<Vec<GrantStatus>, ServiceError> {
     let grants = access::grants(view).map_err(broken)?.into_iter().map(|(certificate, grant, _)| {
-        let path = grant.map(|grant| access::path_of(view, grant.folder)).transpose().map_err(broken)?;
+        let path = grant.map(|grant| ancestry::path_of(view, grant.folder)).transpose().map_err(broken)?;
         Ok(GrantStatus { certificate, grant, path: path.flatten() })
     });
     grants.collect()

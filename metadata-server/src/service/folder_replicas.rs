@@ -14,7 +14,7 @@ use crate::leader::leadership::Leader;
 use crate::leader::replication::drain;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
-use crate::namespace::{access, folder_pools};
+use crate::namespace::{ancestry, folder_pools};
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of queued files, and of queued directories, that a report counts.
@@ -107,7 +107,7 @@ pub(super) async fn report(context: &Context, leader: &Leader) -> Result<Replica
     let (folders, pending) = read_state(move || {
         let mut folders = Vec::new();
         for (folder, replicas) in folder_pools::folders(&*view)? {
-            folders.extend(access::path_of(&*view, folder)?.map(|path| (path, replicas)));
+            folders.extend(ancestry::path_of(&*view, folder)?.map(|path| (path, replicas)));
         }
         folders.sort();
         let queued = |directories| folder_pools::queued(&*view, directories, InodeId(0), COUNTED_MAX);
@@ -123,7 +123,7 @@ pub(super) async fn report(context: &Context, leader: &Leader) -> Result<Replica
 pub(super) fn pool_of(view: &dyn ReadView, granted: InodeId, inodes: &[InodeId]) -> Result<PoolId, StorageError> {
     for inode in inodes {
         if let Some(pool) = folder_pools::pool_of(view, *inode)?
-            && access::lies_within(view, *inode, granted, &|_| false)?
+            && ancestry::lies_within(view, *inode, granted, &|_| false)?
         {
             return Ok(pool);
         }

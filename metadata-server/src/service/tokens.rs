@@ -14,7 +14,7 @@ use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
-use crate::namespace::{access, tokens};
+use crate::namespace::{ancestry, tokens};
 
 /// The arguments of `AdminRequest::CreateToken`.
 pub(super) struct Wanted {
@@ -72,7 +72,7 @@ pub(super) async fn list(context: &Context) -> Result<Vec<TokenStatus>, ServiceE
     let (view, now) = (context.fresh_view().await?, context.group.clock().now());
     let all = tokens::all(&*view).map_err(broken)?.into_iter().filter(|(_, terms)| terms.until >= now);
     let all = all.map(|(token, terms)| {
-        let path = access::path_of(&*view, terms.grant.folder).map_err(broken)?;
+        let path = ancestry::path_of(&*view, terms.grant.folder).map_err(broken)?;
         Ok(TokenStatus { token, terms, path })
     });
     all.collect()

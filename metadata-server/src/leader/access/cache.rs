@@ -10,7 +10,7 @@ use cairn_proto::protocol::access::Grant;
 use parking_lot::{Mutex, RwLock};
 
 use crate::leader::context::{Context, broken};
-use crate::namespace::{access, cluster};
+use crate::namespace::{access, ancestry, cluster};
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of cached certificates, and of cached sessions. A full cache is cleared.
@@ -160,7 +160,7 @@ impl Locations {
         if folder == InodeId::ROOT || inode == folder {
             return Ok(true);
         }
-        let moves = access::moves(view)?;
+        let moves = ancestry::moves(view)?;
         {
             let mut within = self.within.lock();
             if within.moves != moves {
@@ -174,7 +174,7 @@ impl Locations {
             let within = self.within.lock();
             within.moves == moves && within.known.contains(&(folder, directory))
         };
-        let lies = access::lies_within(view, inode, folder, &is_known)?;
+        let lies = ancestry::lies_within(view, inode, folder, &is_known)?;
         let mut within = self.within.lock();
         if lies && within.moves == moves {
             if within.known.len() >= INODES {

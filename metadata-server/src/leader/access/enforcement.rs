@@ -8,47 +8,44 @@ use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::protocol::{Role, ServiceError};
 
 use crate::leader::context::{Context, broken};
-use crate::leader::leadership::Leader;
+use crate::leader::leadership::Term;
 use crate::leader::sessions::session_end;
+use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
-use crate::namespace::{access, cluster};
+use crate::namespace::{access, ancestry, cluster};
 
-/// The interval between checks for sessions whose certificate was revoked or got a different grant.
-const INTERVAL: Duration = Duration::from_millis(250);
 /// The number of names that one command adds to the index, and the pause between two commands.
 const INDEXED_AT_ONCE: u32 = 2000;
 const INDEX_PAUSE: Duration = Duration::from_millis(10);
 
 /// Ends the sessions that were opened before their certificate was revoked or its grant was changed. Their clients open
 /// new sessions if they are still allowed to.
-pub(crate) async fn enforce(context: &Context, leader: &Leader) {
-    let mut enforced = Changes::new();
-    loop {
-        match overdue(context, &enforced) {
-            Ok(None) => {}
-            Ok(Some((changes, sessions))) => {
-                // The request that proposed the change may have timed out before the change was applied, without
-                // clearing the cache.
-                leader.access.forget_grants();
-                let mut is_done = true;
-                for session in sessions {
-                    tracing::warn!(
-                        %session,
-                        "ending a session because the access rights of its certificate have changed"
-                    );
-                    if let Err(error) = session_end::evict(context, leader, RequestId::random(), session).await {
-                        tracing::warn!(%session, %error, "cannot end the session yet; retrying");
-                        is_done = false;
-                    }
-                }
-                if is_done {
-                    enforced = changes;
-                }
+#[derive(Default)]
+pub(crate) struct Enforcement {
+    enforced: Changes,
+}
+
+impl Worker for Enforcement {
+    const NAME: &'static str = "access-changes";
+    const TASK: &'static str = "end the sessions whose access rights have changed";
+    const INTERVAL: Duration = Duration::from_millis(250);
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
+        let Some((changes, sessions)) = overdue(context, &self.enforced)? else { return Ok(Next::Idle) };
+        // The request that proposed the change may have timed out before the change was applied, without clearing the
+        // cache.
+        leader.access.forget_grants();
+        let mut result = Ok(Next::Idle);
+        for session in sessions {
+            tracing::warn!(%session, "ending a session because the access rights of its certificate have changed");
+            if let Err(error) = session_end::evict(context, leader, RequestId::random(), session).await {
+                result = Err(Failure::new(format!("session {session}: {error}")));
             }
-            Err(error) => tracing::warn!(
-                %error, "cannot read the access rights of certificates; retrying"),
         }
-        tokio::time::sleep(INTERVAL).await;
+        if result.is_ok() {
+            self.enforced = changes;
+        }
+        result
     }
 }
 
@@ -79,17 +76,18 @@ fn overdue(context: &Context, enforced: &Changes) -> Result<Option<(Changes, Vec
 }
 
 /// Adds to the index the names of inodes that were created before the feature level that introduced the index.
-pub(crate) async fn index_names(context: &Context) {
-    loop {
-        let is_done = access::names_are_indexed(&*context.group.view()).map_err(broken);
-        let pause = match is_done {
-            Ok(true) => INTERVAL,
-            Ok(false) => match context.propose(Action::IndexNames { limit: INDEXED_AT_ONCE }).await {
-                Ok(_) => INDEX_PAUSE,
-                Err(_) => INTERVAL,
-            },
-            Err(_) => INTERVAL,
-        };
-        tokio::time::sleep(pause).await;
+pub(crate) struct NameIndex;
+
+impl Worker for NameIndex {
+    const NAME: &'static str = "name-index";
+    const TASK: &'static str = "index the names of files from before an upgrade";
+    const INTERVAL: Duration = Duration::from_millis(250);
+
+    async fn run(&mut self, Term { context, .. }: &Term) -> Result<Next, Failure> {
+        if access::names_are_indexed(&*context.group.view()).map_err(broken).map_err(Failure::expected)? {
+            return Ok(Next::Idle);
+        }
+        context.propose(Action::IndexNames { limit: INDEXED_AT_ONCE }).await.map_err(Failure::expected)?;
+        Ok(Next::After(INDEX_PAUSE))
     }
 }

@@ -8,7 +8,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
 
 use super::{Findings, each, each_versioned};
-use crate::namespace::access::names_are_indexed;
+use crate::namespace::ancestry::names_are_indexed;
 use crate::namespace::feature_level::{Feature, Features};
 use crate::namespace::keys::{self, Counter, Table};
 use crate::namespace::read;

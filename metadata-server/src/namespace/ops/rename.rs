@@ -8,14 +8,12 @@ use cairn_proto::protocol::metadata::{MutationResult, RenameMode};
 use super::directory::{self, NewEntry};
 use super::unlink::drop_name;
 use super::{conversion, names};
+use crate::namespace::ancestry::{self, Search};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::read;
 use crate::namespace::records::Entry;
 use crate::namespace::state::State;
 use crate::storage::{ReadView, StorageError};
-
-/// The maximum number of ancestors that a rename visits. At a greater depth, the rename fails with `Invalid`.
-const MAX_DEPTH: usize = 65_536;
 
 /// One side of a rename.
 #[derive(Clone, Copy)]
@@ -94,19 +92,13 @@ fn is_directory(entry: &Entry) -> bool {
     entry.kind == cairn_proto::protocol::metadata::NodeKind::Directory
 }
 
-/// Returns whether `directory` is in the subtree whose root is the directory `above`.
-fn lies_within(view: &dyn ReadView, directory: InodeId, above: InodeId) -> Result<bool, Fault> {
-    let mut at = directory;
-    for _ in 0..MAX_DEPTH {
-        if at == above {
-            return Ok(true);
-        }
-        if at == InodeId::ROOT {
-            return Ok(false);
-        }
-        at = read::named_inode(view, at)?.parent;
+/// Returns whether `directory` is in the subtree whose root is `top`. Fails with `Invalid` if it is nested too deeply.
+fn lies_within(view: &dyn ReadView, directory: InodeId, top: InodeId) -> Result<bool, Fault> {
+    match ancestry::search(view, directory, |at| Ok((at == top).then_some(())))? {
+        Search::Found(()) => Ok(true),
+        Search::NotFound => Ok(false),
+        Search::TooDeep => Err(FsError::Invalid.into()),
     }
-    Err(FsError::Invalid.into())
 }
 
 fn check_replaceable(view: &dyn ReadView, source: &Entry, target: &Entry) -> Result<(), Fault> {

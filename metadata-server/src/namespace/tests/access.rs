@@ -10,13 +10,13 @@ use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode, Renam
 use cairn_proto::protocol::revocation::Revocation;
 
 use super::machine::{Machine, named};
-use crate::namespace::access;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::tokens;
+use crate::namespace::{access, ancestry};
 
 fn lies(machine: &Machine, inode: InodeId, folder: InodeId) -> bool {
-    access::lies_within(&machine.base, inode, folder, &|_| false).unwrap()
+    ancestry::lies_within(&machine.base, inode, folder, &|_| false).unwrap()
 }
 
 #[test]
@@ -30,20 +30,20 @@ fn where_an_inode_lies_follows_links_and_moves() {
     let file = make(deep, "file", NewNode::File);
     assert!(lies(&machine, file, one) && lies(&machine, deep, one) && lies(&machine, file, deep));
     assert!(!lies(&machine, file, two) && !lies(&machine, one, two) && !lies(&machine, one, deep));
-    assert_eq!(access::path_of(&machine.base, file).unwrap().unwrap(), b"/one/deep/file");
-    let moves = access::moves(&machine.base).unwrap();
+    assert_eq!(ancestry::path_of(&machine.base, file).unwrap().unwrap(), b"/one/deep/file");
+    let moves = ancestry::moves(&machine.base).unwrap();
 
     machine.mutate(session, Mutation::Link { inode: file, parent: two, name: named("link") }).unwrap();
     assert!(lies(&machine, file, one) && lies(&machine, file, two), "by either name");
     machine.mutate(session, Mutation::Unlink { parent: deep, name: named("file") }).unwrap();
     assert!(!lies(&machine, file, one) && lies(&machine, file, two));
-    assert!(access::moves(&machine.base).unwrap() > moves, "who remembers it looks again");
+    assert!(ancestry::moves(&machine.base).unwrap() > moves, "who remembers it looks again");
 
     let (new_parent, mode) = (two, RenameMode::Replace);
     let (name, new_name) = (named("deep"), named("moved"));
     machine.mutate(session, Mutation::Rename { parent: one, name, new_parent, new_name, mode }).unwrap();
     assert!(lies(&machine, deep, two) && !lies(&machine, deep, one));
-    assert_eq!(access::path_of(&machine.base, deep).unwrap().unwrap(), b"/two/moved");
+    assert_eq!(ancestry::path_of(&machine.base, deep).unwrap().unwrap(), b"/two/moved");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn names_from_before_the_level_are_recorded_in_steps() {
     assert!(!lies(&machine, files[3], folder));
     machine.act(Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
     let mut steps = 0;
-    while !access::names_are_indexed(&machine.base).unwrap() {
+    while !ancestry::names_are_indexed(&machine.base).unwrap() {
         machine.act(Action::IndexNames { limit: 3 });
         steps += 1;
     }

@@ -2,6 +2,7 @@
 
 mod access;
 mod acls;
+mod ancestry;
 mod backups;
 mod block_gc;
 mod cluster_state;

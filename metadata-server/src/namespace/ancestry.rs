@@ -1,0 +1,170 @@
+//! Walks from an inode towards the root. A directory records its parent, and [`search`] follows these links. A file can
+//! have several parents, which [`entries_of`] finds in the index of directory entries. [`path`] also collects the names
+//! along the way.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use cairn_proto::ids::InodeId;
+
+use super::fault::corrupt;
+use super::keys::{self, Counter, KeyFields};
+use super::read::{self, Direction};
+use super::records::{self, Entry, Indexed, OrderedEntry};
+use crate::storage::{ReadView, StorageError};
+
+/// The maximum number of directories that a walk visits. The limit affects the result of `apply`, so changing it
+/// requires a new feature level.
+pub(super) const MAX_DEPTH: usize = 65_536;
+
+/// The result of a [`search`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Search<T> {
+    /// The value for the nearest directory that has one.
+    Found(T),
+    /// No directory up to and including the root has a value.
+    NotFound,
+    /// The search stopped after [`MAX_DEPTH`] directories.
+    TooDeep,
+}
+
+impl<T> Search<T> {
+    /// Returns the value that was found.
+    pub(super) fn found(self) -> Option<T> {
+        match self {
+            Self::Found(value) => Some(value),
+            Self::NotFound | Self::TooDeep => None,
+        }
+    }
+}
+
+/// Visits an existing directory and then its ancestors, until `visit` returns a value.
+pub(super) fn search<T>(
+    view: &dyn ReadView,
+    mut directory: InodeId,
+    mut visit: impl FnMut(InodeId) -> Result<Option<T>, StorageError>,
+) -> Result<Search<T>, StorageError> {
+    for _ in 0..MAX_DEPTH {
+        if let Some(value) = visit(directory)? {
+            return Ok(Search::Found(value));
+        }
+        if directory == InodeId::ROOT {
+            return Ok(Search::NotFound);
+        }
+        directory = read::named_inode(view, directory)?.parent;
+    }
+    Ok(Search::TooDeep)
+}
+
+/// Returns whether an inode is the directory `top` or has an entry in or below it. An inode that is nested more than
+/// 65,536 directories below `top` counts as outside. `is_known` may return true for directories that are already known
+/// to be within `top`, which ends the search early.
+pub fn lies_within(
+    view: &dyn ReadView,
+    inode: InodeId,
+    top: InodeId,
+    is_known: &dyn Fn(InodeId) -> bool,
+) -> Result<bool, StorageError> {
+    if top == InodeId::ROOT || inode == top {
+        return Ok(true);
+    }
+    let reaches_top = |parent| {
+        search(view, parent, |at| Ok((at == top || is_known(at)).then_some(()))).map(|end| end == Search::Found(()))
+    };
+    match read::inode(view, inode)? {
+        None => Ok(false),
+        Some(directory) if directory.is_directory() => reaches_top(directory.parent),
+        Some(_) => {
+            for (parent, _) in entries_of(view, inode, usize::MAX)? {
+                if reaches_top(parent)? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        }
+    }
+}
+
+/// Builds the path of an inode from at most `max_names` names. `entry_of` returns the directory and the name of an
+/// inode, or `None` to end the walk. Returns the inode at which the walk ended, and the path below that inode.
+pub(super) fn path<E>(
+    inode: InodeId,
+    max_names: usize,
+    mut entry_of: impl FnMut(InodeId) -> Result<Option<(InodeId, Bytes)>, E>,
+) -> Result<(InodeId, Vec<u8>), E> {
+    let (mut top, mut names) = (inode, Vec::new());
+    while top != InodeId::ROOT
+        && names.len() < max_names
+        && let Some((parent, name)) = entry_of(top)?
+    {
+        names.push(name);
+        top = parent;
+    }
+    Ok((top, names.iter().rev().flat_map(|name| b"/".iter().chain(name)).copied().collect()))
+}
+
+/// Returns an absolute path of an inode, which is empty for the root. Returns `None` if the inode has no directory
+/// entry, its entries are not indexed yet, or it is nested too deeply.
+pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, StorageError> {
+    let (top, path) = path::<StorageError>(inode, MAX_DEPTH - 1, |at| {
+        let Some((parent, cookie)) = entries_of(view, at, 1)?.pop() else { return Ok(None) };
+        Ok(Some((parent, name_at(view, parent, cookie)?)))
+    })?;
+    Ok((top == InodeId::ROOT).then_some(path))
+}
+
+/// Returns the first `limit` directory entries of an inode, each as its directory and its cookie.
+pub(super) fn entries_of(
+    view: &dyn ReadView,
+    inode: InodeId,
+    limit: usize,
+) -> Result<Vec<(InodeId, u64)>, StorageError> {
+    let mut entries = Vec::new();
+    read::scan(view, keys::names_of(inode), Direction::Forward, &mut |key, _| {
+        let mut fields = KeyFields::of(key);
+        fields.u64()?;
+        entries.push((InodeId(fields.u64()?), fields.u64()?));
+        fields.end()?;
+        Ok(if entries.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(entries)
+}
+
+/// Returns the name of an entry that [`entries_of`] has returned.
+pub(super) fn name_at(view: &dyn ReadView, parent: InodeId, cookie: u64) -> Result<Bytes, StorageError> {
+    match read::latest::<OrderedEntry>(view, &keys::entry_order(parent, cookie))? {
+        Some((_, entry)) => Ok(Bytes::copy_from_slice(&entry.name)),
+        None => Err(corrupt(format!("the indexed entry {cookie} of directory {parent} does not exist"))),
+    }
+}
+
+/// Returns the parent and the name of a directory. This scans the parent's entries, so it is slow, but it also works
+/// before the entries are indexed.
+pub(super) fn scan_for_entry(
+    view: &dyn ReadView,
+    directory: InodeId,
+) -> Result<Option<(InodeId, Bytes)>, StorageError> {
+    let Some(inode) = read::inode(view, directory)? else { return Ok(None) };
+    let mut found = None;
+    read::scan(view, keys::prefix_range(keys::entry(inode.parent, b"")), Direction::Forward, &mut |key, value| {
+        let (_, entry) = records::decode_versioned::<Entry>(value)?;
+        if entry.inode != directory {
+            return Ok(ControlFlow::Continue(()));
+        }
+        let mut fields = KeyFields::of(key);
+        fields.u64()?;
+        found = Some((inode.parent, Bytes::copy_from_slice(fields.rest())));
+        Ok(ControlFlow::Break(()))
+    })?;
+    Ok(found)
+}
+
+/// Returns whether `Action::IndexNames` has no work left.
+pub fn names_are_indexed(view: &dyn ReadView) -> Result<bool, StorageError> {
+    Ok(read::plain::<Indexed>(view, &keys::indexed())?.is_none())
+}
+
+/// Returns a counter that increases whenever an inode that still exists may have left a directory.
+pub fn moves(view: &dyn ReadView) -> Result<u64, StorageError> {
+    read::counter(view, Counter::Moves, 0)
+}

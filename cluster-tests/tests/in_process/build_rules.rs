@@ -38,7 +38,7 @@ fn a_machine_that_only_mounts_needs_no_rocksdb() {
 fn what_another_checkout_has_built_is_built_again() {
     let directory = tempfile::tempdir().expect("temporary directory");
     let target = directory.path().join("target");
-    let [own, dependency] = ["cairn-common-1", "tokio-1"].map(|name| target.join("release/.fingerprint").join(name));
+    let [own, dependency] = ["cairn-proto-1", "tokio-1"].map(|name| target.join("release/.fingerprint").join(name));
     let keeps_own_crates = |checkout: &str| {
         let script = directory.path().join(checkout).join("deploy/common.sh");
         for path in [script.parent().expect("deploy"), &own, &dependency] {

@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cairn_cluster_tests::house_rules::{SourceFile, circles, refused_words, retired_in_document, retired_in_source};
+use cairn_cluster_tests::house_rules::{
+    SourceFile, circles, refused_words, retired_in_document, retired_in_source, scattered_types,
+};
 
 /// Folders of the workspace that hold Rust code.
 const CRATES: &[&str] =
@@ -40,7 +42,7 @@ const PURE: &[&str] = &[
 ];
 const EVERYWHERE: &[&str] = &[""];
 const SERVERS_AND_MOUNT: &[&str] =
-    &["common/src/", "metadata-server/src/", "chunk-server/src/", "fuse-client/src/", "control/src/"];
+    &["common/", "metadata-server/src/", "chunk-server/src/", "fuse-client/src/", "control/src/"];
 /// Test code throughout: it may do what programs may not.
 const TESTS: &str = "cluster-tests/";
 
@@ -134,16 +136,16 @@ const BANS: &[Ban] = &[
     },
     Ban {
         word: "crate::filesystem",
-        within: &["fuse-client/src/"],
+        within: &["common/client/src/"],
         except: &[
             "common/client/src/filesystem",
-            "fuse-client/src/fuse_adapter",
-            "fuse-client/src/main.rs",
+            "common/client/src/paths",
             "common/client/src/serving.rs",
             "common/client/src/startup.rs",
         ],
         instead: MOUNT_LAYERS,
     },
+    Ban { word: "crate::backend", within: &["common/client/src/cluster/"], except: &[], instead: MOUNT_LAYERS },
     Ban {
         word: "crate::open_files",
         within: &["common/client/src/blocks/", "common/client/src/lease/", "common/client/src/backend.rs"],
@@ -304,33 +306,49 @@ fn files_are_short() {
     fail_if_any(&faults);
 }
 
+/// Each crate's directory, and the other Cairn crates that it may depend on. `cluster-tests` and `cairn` may use all.
+const DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("common/commit-id", &[]),
+    ("common/proto", &[]),
+    ("common/admin", &["proto"]),
+    ("common/runtime", &["proto", "commit-id"]),
+    ("common/net", &["proto", "runtime"]),
+    ("common/client", &["proto", "runtime", "net"]),
+    ("metadata-server", &["proto", "runtime", "net", "admin"]),
+    ("chunk-server", &["proto", "runtime", "net"]),
+    ("fuse-client", &["proto", "runtime", "net", "client"]),
+    ("control", &["proto", "runtime", "net", "admin"]),
+];
+
 #[test]
-fn crates_depend_only_on_common() {
+fn crates_have_only_the_allowed_dependencies() {
     let mut faults = Vec::new();
-    for folder in CRATES {
-        let path = format!("{folder}/Cargo.toml");
+    for entry in std::fs::read_dir(root().join("common")).expect("a directory") {
+        let directory = format!("common/{}", entry.expect("an entry").file_name().to_string_lossy());
+        if !DEPENDENCIES.iter().any(|(listed, _)| *listed == directory) {
+            faults.push(format!("{directory} is missing from the table of dependencies"));
+        }
+    }
+    for (directory, allowed) in DEPENDENCIES {
+        let path = format!("{directory}/Cargo.toml");
         let manifest: toml::Table =
             std::fs::read_to_string(root().join(&path)).expect("manifest").parse().expect("manifest is TOML");
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let Some(toml::Value::Table(dependencies)) = manifest.get(section) else { continue };
-            for name in dependencies.keys().filter(|name| name.starts_with("cairn-")) {
-                let allowed = match *folder {
-                    // A procedural macro must be a crate of its own.
-                    "common" => name == "cairn-commit-id",
-                    // Only tests look at more than one crate, and the package that has all programs and no code.
-                    "cluster-tests" | "cairn" => true,
-                    _ => name == "cairn-common",
-                };
-                if !allowed {
-                    faults.push(format!(
-                        "{path}: [{section}] {name}: crates depend only on cairn-common, common only on its macro; \
-                         what two need moves to common"
-                    ));
+            for name in dependencies.keys().filter_map(|name| name.strip_prefix("cairn-")) {
+                if !allowed.contains(&name) {
+                    faults.push(format!("{path}: [{section}] cairn-{name} is not allowed, only {allowed:?}"));
                 }
             }
         }
     }
     fail_if_any(&faults);
+}
+
+#[test]
+fn no_type_of_the_client_is_spread_over_many_files() {
+    let files = sources();
+    fail_if_any(&scattered_types(files.iter().filter(|file| file.path.starts_with("common/client/")), 3));
 }
 
 #[test]
@@ -430,15 +448,15 @@ fn the_rules_bite() {
         ("fuse-client/src/x.rs", "//! X.\nuse fuser::FileAttr;\n"),
         ("chunk-server/src/x.rs", "//! X.\nfn f() { std::fs::write(\"a\", b\"b\"); }\n"),
         ("metadata-server/src/raft/x.rs", "//! X.\nfn f() { tokio::task::spawn_blocking(g); }\n"),
-        ("common/src/x.rs", "//! X.\nfn f() -> anyhow::Result<()> { todo!() }\n"),
+        ("common/net/src/x.rs", "//! X.\nfn f() -> anyhow::Result<()> { todo!() }\n"),
     ]);
     for (path, text) in broken {
         assert!(!bans_broken(&SourceFile::parse(path, text)).is_empty(), "{path} should be refused: {text}");
     }
-    let unwrap = SourceFile::parse("common/src/x.rs", "//! X.\nfn f() { g().unwrap(); }\n");
+    let unwrap = SourceFile::parse("common/net/src/x.rs", "//! X.\nfn f() { g().unwrap(); }\n");
     assert_eq!(unexplained_unwraps(&unwrap).len(), 1);
     let explained =
-        SourceFile::parse("common/src/x.rs", "//! X.\n// Never empty: pushed above.\nfn f() { g().unwrap(); }\n");
+        SourceFile::parse("common/net/src/x.rs", "//! X.\n// Never empty: pushed above.\nfn f() { g().unwrap(); }\n");
     assert!(unexplained_unwraps(&explained).is_empty());
     let fine = "//! rocksdb::DB in a comment.\nfn f() { let s = \"todo!()\"; }\n#[cfg(test)]\nmod tests { use rocksdb::DB; }\n";
     assert!(bans_broken(&SourceFile::parse("control/src/x.rs", fine)).is_empty());

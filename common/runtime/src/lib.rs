@@ -6,6 +6,7 @@ pub mod backing_device;
 pub mod blocking;
 pub mod config;
 pub mod durable_file;
+pub mod help_text;
 pub mod listen_address;
 pub mod locked_storage;
 pub mod page_cache;

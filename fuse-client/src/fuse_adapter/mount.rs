@@ -40,7 +40,7 @@ pub fn mount(adapter: FuseAdapter, path: &Path) -> io::Result<Mounted> {
     adapter.unmount_guard.mounted(path.clone());
     let adapter = Guarded::new(adapter);
     let readers = adapter.readers();
-    let session = mount_call::mount(adapter, &path, &filesystem.settings).map_err(mount_point::explained)?;
+    let session = mount_call::mount(adapter, &path, filesystem.settings()).map_err(mount_point::explained)?;
     // Requests are served only after `spawn` below, so the kernel has cached nothing yet.
     kernel.mounted(Notifier::new(&session)?);
     kernel.releases.mounted(session.as_fd().try_clone_to_owned()?, readers.clone());

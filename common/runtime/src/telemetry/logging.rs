@@ -1,5 +1,5 @@
 //! Sets up logging. Each event is written to stderr as one line with a UTC timestamp. `CAIRN_LOG` sets the filter, in
-//! the syntax of `RUST_LOG` (`info`, `debug`, `cairn_common=trace,info`), and `CAIRN_LOG_FORMAT=json` selects JSON
+//! the syntax of `RUST_LOG` (`info`, `debug`, `cairn_net=trace,info`), and `CAIRN_LOG_FORMAT=json` selects JSON
 //! lines.
 //!
 //! The levels are used as follows:

@@ -18,6 +18,7 @@ pub mod lock_table;
 pub mod on_behalf_of;
 pub mod open_files;
 pub mod operation_log;
+pub mod paths;
 pub mod recent_recalls;
 pub mod serving;
 pub mod settings;

@@ -12,6 +12,8 @@ use cairn_proto::limits::ATTEMPT_TIMEOUT;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::{Service, ServiceError};
 
+use crate::compat;
+
 /// The delay before trying another server, if the last one did not name a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -52,8 +54,19 @@ impl MetadataLeader {
         self.route.learn(servers);
     }
 
-    /// Sends a request to the leader, trying the servers in turn until the timeout `bound` expires.
+    /// Sends a request to the leader, trying the servers in turn until the timeout `bound` expires. If the leader is
+    /// too old for the request, an older equivalent is sent with a new timeout.
     pub async fn call(&self, message: &ChunkControlRequest, bound: Duration) -> Result<ChunkControlReply, LeaderError> {
+        let mut reply = self.send(message, bound).await;
+        if let Err(LeaderError::Refused(TransportError::TooOld { .. })) = reply
+            && let Some(older) = compat::older_request(message)
+        {
+            reply = self.send(&older, bound).await;
+        }
+        reply.map(compat::current_reply)
+    }
+
+    async fn send(&self, message: &ChunkControlRequest, bound: Duration) -> Result<ChunkControlReply, LeaderError> {
         let began = Instant::now();
         let id = RequestId::random();
         loop {

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_net::transport::TransportError;
 use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
 use cairn_proto::limits::CHUNK_HEARTBEAT_INTERVAL;
 use cairn_proto::partition_table::PartitionTable;
@@ -138,8 +137,11 @@ impl Reporter {
                 tracing::error!("cannot determine the state of the disks");
                 continue;
             };
-            match self.send(heartbeat).await.inspect_err(|_| self.set_registered(false)) {
-                Ok(ChunkControlReply::Heard { table, tasks, register }) => {
+            let (address, sync_micros) = (self.introduction.address, self.sync_micros());
+            let report = ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat };
+            match self.leader.call(&report, REPORT_BOUND).await.inspect_err(|_| self.set_registered(false)) {
+                Ok(ChunkControlReply::HeardFrom { table, tasks, register, servers, .. }) => {
+                    self.leader.learn(&servers);
                     if register {
                         tracing::info!("the metadata leader does not know this server; registering again");
                         return;
@@ -174,23 +176,6 @@ impl Reporter {
             Some((disk, u32::try_from(took.as_micros()).unwrap_or(u32::MAX)))
         });
         disks.collect()
-    }
-
-    /// Sends a heartbeat. For an older leader, it falls back to the message without the server's address.
-    async fn send(&self, heartbeat: Heartbeat) -> Result<ChunkControlReply, LeaderError> {
-        let (address, sync_micros) = (self.introduction.address, self.sync_micros());
-        let report = ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat };
-        match (self.leader.call(&report, REPORT_BOUND).await, report) {
-            (Ok(ChunkControlReply::HeardFrom { table, tasks, register, servers, .. }), _) => {
-                self.leader.learn(&servers);
-                Ok(ChunkControlReply::Heard { table, tasks, register })
-            }
-            (
-                Err(LeaderError::Refused(TransportError::TooOld { .. })),
-                ChunkControlRequest::HeartbeatFrom { heartbeat, .. },
-            ) => self.leader.call(&ChunkControlRequest::Heartbeat(heartbeat), REPORT_BOUND).await,
-            (answer, _) => answer,
-        }
     }
 
     /// Returns whether the partition table lists this server's disks at another address. That happens if a clone of the

@@ -6,14 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_net::membership::table_cache::TableCache;
-use cairn_net::transport::TransportError;
 use cairn_proto::ids::TableEpoch;
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 
-use super::leader::{LeaderError, MetadataLeader};
+use super::leader::MetadataLeader;
 
 /// How long a request that refers to a newer table waits for that table to be fetched.
 const FETCH_BOUND: Duration = Duration::from_secs(1);
@@ -81,15 +80,13 @@ impl TableKeeper {
         if known >= epoch {
             return;
         }
-        let answer = match self.leader.call(&ChunkControlRequest::WholeTable { known }, FETCH_BOUND).await {
-            Ok(ChunkControlReply::WholeTable(table)) => Ok(ChunkControlReply::Table(Some((*table).into()))),
-            Err(LeaderError::Refused(TransportError::TooOld { .. })) => {
-                self.leader.call(&ChunkControlRequest::PartitionTable { known }, FETCH_BOUND).await
-            }
-            answer => answer,
-        };
-        match answer {
-            Ok(ChunkControlReply::Table(Some(table))) if usable(&table) => {
+        match self.leader.call(&ChunkControlRequest::WholeTable { known }, FETCH_BOUND).await {
+            Ok(ChunkControlReply::WholeTable(table)) => {
+                let table = PartitionTable::from(*table);
+                if !usable(&table) {
+                    tracing::error!(rows = table.rows.len(), "received an invalid partition table");
+                    return;
+                }
                 tracing::info!(epoch = %table.epoch, rows = table.rows.len(), "received a new partition table");
                 let _waits_for_judgement = self.is_judging.read();
                 self.cache.install(table);

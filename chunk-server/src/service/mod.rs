@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use cairn_net::identity::Gate;
 use cairn_net::transport::local::PendingConnections;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
-use cairn_proto::ids::{Generation, Incarnation};
+use cairn_proto::ids::Incarnation;
 use cairn_proto::limits::{MAX_BLOCK_BYTES, MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES, VERIFY_GROUP_BYTES};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange};
 use cairn_proto::protocol::programs::Program;
@@ -25,6 +25,7 @@ use tokio::task::JoinError;
 
 use self::block_gc::Collection;
 use crate::collector::Generations;
+use crate::compat;
 use crate::disk_set::DiskSet;
 use crate::re_replication::{Replicator, Traffic};
 use crate::report::TableKeeper;
@@ -91,9 +92,7 @@ impl ChunkService {
         match message {
             ChunkRequest::Put { table, blocks } => {
                 check_count(blocks.len())?;
-                let nothing = vec![Generation(0); blocks.len()];
-                let stored = self.put(table, blocks, nothing, incoming.payload).await?;
-                Answer::message(&ChunkReply::Put(stored.into_iter().map(|(outcome, _)| outcome).collect()))
+                compat::put(blocks, |blocks, at_least| self.put(table, blocks, at_least, incoming.payload)).await
             }
             ChunkRequest::PutNewer { table, blocks, at_least } => {
                 check_count(blocks.len())?;

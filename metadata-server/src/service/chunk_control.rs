@@ -9,16 +9,15 @@ use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::NodeState;
 use cairn_proto::protocol::availability::Availability;
-use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Heartbeat, Registration};
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Registration};
 
 use super::metadata::newer_table;
-use super::{admission, status};
+use super::{admission, compat, heartbeats, status};
 use crate::leader::access::access_lists;
-use crate::leader::context::{Context, broken, unexpected};
+use crate::leader::context::{Context, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
-use crate::leader::replication::{availability, drain, repair};
+use crate::leader::replication::{availability, drain};
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::{access, cluster};
 
 /// Handles one request from a chunk server.
 pub(super) async fn handle(
@@ -32,51 +31,27 @@ pub(super) async fn handle(
         ChunkControlRequest::Register(registration) => {
             register(context, &leader, peer, incoming.request, registration).await
         }
-        ChunkControlRequest::Heartbeat(heartbeat) => heard(context, &leader, peer, incoming.request, heartbeat).await,
         ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat } => {
-            if leader.chunk_servers.is_elsewhere(heartbeat.node, address) {
-                // A server at another address has taken over this identity, so the report is ignored.
-                let (table, tasks) = (heartbeat.table, Vec::new());
-                return Ok(ChunkControlReply::HeardFrom {
-                    table,
-                    tasks,
-                    register: true,
-                    revocations: 0,
-                    servers: Vec::new(),
-                });
-            }
-            let node = heartbeat.node;
-            let answer = heard(context, &leader, peer, incoming.request, heartbeat).await;
-            leader.chunk_servers.synced_in(node, sync_micros);
-            let revocations = access::revocation_count(&*context.group.view()).map_err(broken)?;
-            Ok(match answer? {
-                ChunkControlReply::Heard { table, tasks, register } => ChunkControlReply::HeardFrom {
-                    table,
-                    tasks,
-                    register,
-                    revocations,
-                    servers: context.group.addresses(),
-                },
-                other => other,
-            })
+            heartbeats::handle(context, &leader, peer, incoming.request, address, sync_micros, heartbeat).await
         }
         ChunkControlRequest::MayRemoveDisk(uuid) => {
             drain::check_disk_removal(context, &leader, &peer.name, uuid).await?;
             Ok(ChunkControlReply::Removable)
         }
         ChunkControlRequest::MayStop => without(context, &leader, &peer.name).await,
-        ChunkControlRequest::Revocations => {
-            let view = context.group.view();
-            let count = access::revocation_count(&*view).map_err(broken)?;
-            let revoked = access::revocations(&*view).map_err(broken)?;
-            let revoked = revoked.into_iter().map(|(revocation, _)| revocation).collect();
-            Ok(ChunkControlReply::Revocations { count, revoked })
-        }
-        ChunkControlRequest::PartitionTable { known } => Ok(ChunkControlReply::Table(table(context, &leader, known)?)),
         ChunkControlRequest::WholeTable { known } => Ok(match table(context, &leader, known)? {
             Some(table) => ChunkControlReply::WholeTable(Box::new(table.into())),
             None => ChunkControlReply::Table(None),
         }),
+        ChunkControlRequest::Heartbeat(heartbeat) => {
+            heartbeats::record(context, &leader, peer, incoming.request, heartbeat)
+                .await
+                .map(compat::v1::heartbeat_reply)
+        }
+        ChunkControlRequest::PartitionTable { known } => {
+            table(context, &leader, known).map(compat::v1::chunk_table_reply)
+        }
+        ChunkControlRequest::Revocations => compat::v2::revocations_reply(context),
     }
 }
 
@@ -140,39 +115,4 @@ async fn register(
         }
         other => Err(unexpected(&other)),
     }
-}
-
-async fn heard(
-    context: &Context,
-    leader: &Leader,
-    peer: &PeerIdentity,
-    request: RequestId,
-    heartbeat: Heartbeat,
-) -> Result<ChunkControlReply, ServiceError> {
-    let table = {
-        let view = context.group.view();
-        cluster::table_epoch(&*view).map_err(broken)?
-    };
-    let unknown = ChunkControlReply::Heard { table, tasks: Vec::new(), register: true };
-    let Heartbeat { node, incarnation, disks, damaged, repaired, .. } = heartbeat;
-    leader.second_group.look(table, &peer.name, &disks)?;
-    if !leader.chunk_servers.is_named(node, &peer.name)
-        || !leader.chunk_servers.report(node, incarnation, disks, context.clock.monotonic())
-    {
-        return Ok(unknown);
-    }
-    let own = leader.chunk_servers.disks_of(node);
-    let mine = |list: Vec<_>| list.into_iter().filter(|(_, disk)| own.contains(disk)).collect::<Vec<_>>();
-    // Both lists are replicated before the response is sent, because the chunk server does not report them again.
-    if !damaged.is_empty() {
-        let blocks = repair::record_findings(context, request, mine(damaged)).await?;
-        if blocks > 0 {
-            tracing::warn!(request = request.0, server = peer.name, blocks, "a chunk server reports damaged blocks");
-        }
-    }
-    if !repaired.is_empty() {
-        repair::record_reported(context, leader, request, mine(repaired)).await?;
-    }
-    let tasks = repair::tasks(context, leader, &own)?;
-    Ok(ChunkControlReply::Heard { table, tasks, register: false })
 }

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 
 use cairn_proto::ids::{InodeId, PoolId, RequestId};
 use cairn_proto::limits::MAX_REPLICAS;
+use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::folder_replicas::{MAX_FOLDERS, ReplicasReport};
-use cairn_proto::protocol::{Role, ServiceError, WireVersion};
 
-use crate::leader::cluster::members;
+use super::compat;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::drain;
@@ -38,7 +38,7 @@ pub(super) async fn set(
     }
     if let Some(replicas) = replicas.filter(|replicas| *replicas != leader.cluster.replicas) {
         check_disks(context, leader, replicas)?;
-        check_programs(context, leader).await?;
+        compat::v1::check_absent(context, leader).await?;
     }
     context.group.propose(request, Action::SetReplicas { folder, replicas }).await?;
     leader.disks_changed.notify_one();
@@ -69,34 +69,6 @@ fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), S
              already use, or wait until no partitions are moving"
                 .to_owned(),
         );
-    }
-    Ok(())
-}
-
-/// Checks that no process runs the first release, which cannot find blocks in a per-directory pool. Once such a pool
-/// exists, the leader rejects clients of that release.
-async fn check_programs(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
-    if !context.partition_table()?.folder_pools.is_empty() {
-        return Ok(());
-    }
-    for member in members::list(context, leader).await? {
-        let name = member.name;
-        match member.program {
-            Some(program) if program.wire == WireVersion::V1.to_string() => {
-                return refuse(format!(
-                    "{name} runs release {}, which does not support per-directory replication factors; update it",
-                    program.release
-                ));
-            }
-            None if member.role == Role::Mount => {
-                let reason = format!(
-                    "the client {name} has not reported that it supports per-directory replication factors; update \
-                     it if it runs release 0.1.0, evict its session if it no longer runs, or otherwise try again"
-                );
-                return Err(ServiceError::Unavailable { reason });
-            }
-            _ => {}
-        }
     }
     Ok(())
 }

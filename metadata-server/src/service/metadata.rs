@@ -15,12 +15,12 @@ use tokio::time::Instant;
 
 use super::audit::Author;
 use super::checks;
+use super::compat;
 use super::folder_replicas;
 use super::lock_releases::await_releases;
 use super::lock_wait;
 use super::moved_directories;
 use super::mutations::{self, MutationRequest};
-use super::old_commits;
 use super::operation_log;
 use super::queries::{self, QueryRequest};
 use super::scope;
@@ -55,7 +55,7 @@ pub(super) async fn handle(
         MetadataRequest::Grant { .. } => {
             MetadataReply::Grant(KnownGrant { grant, is_subdirectory: grant.folder != InodeId::ROOT })
         }
-        MetadataRequest::Rights { .. } => MetadataReply::Rights { read_only: grant.read_only },
+        MetadataRequest::Rights { .. } => compat::v2::rights_reply(grant),
         MetadataRequest::PoolOf { inodes, .. } => MetadataReply::Pool(
             folder_replicas::pool_of(&*context.group.view(), grant.folder, &inodes).map_err(broken)?,
         ),
@@ -100,8 +100,8 @@ async fn answer(
             if matches!(mutation, Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::Hold { .. }) {
                 operation_log::check(context, &mutation).await?;
             }
-            let is_old = matches!(mutation, Mutation::Commit { .. });
-            let mutation = old_commits::proposable(context, mutation).await?;
+            let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
+            let mutation = compat::v1::translate_commit(context, mutation).await?;
             // A request with a ticket waits in the queue, where the release wakes it.
             if let Mutation::SetLock { lock, ticket: 0, .. } = &mutation {
                 await_releases(context, &leader, deadline, stamp.session, lock).await?;
@@ -110,7 +110,7 @@ async fn answer(
             let author = Author { certificate: peer.name.clone(), from: incoming.from, user };
             let sent = MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for };
             let reply = mutations::mutate(context, &leader, request, deadline, sent).await?;
-            if is_old { old_commits::answered(context, &leader, reply).await } else { Ok(reply) }
+            if is_v1_commit { compat::v1::commit_reply(context, &leader, reply).await } else { Ok(reply) }
         }
         MetadataRequest::Query { session, query, lease } => {
             leader.sessions.renew_if_known(session, received);
@@ -155,14 +155,7 @@ async fn answer(
             leader.locks.leave(context, (session, ticket));
             Ok(MetadataReply::Done)
         }
-        MetadataRequest::PartitionTable { known } => match newer_table(context, known)? {
-            Some(table) if !table.folder_pools.is_empty() => {
-                let reason = "some directories have their own replication factor, which this client does not support; \
-                     update it";
-                Err(ServiceError::Forbidden { reason: reason.to_owned() })
-            }
-            table => Ok(MetadataReply::Table(table)),
-        },
+        MetadataRequest::PartitionTable { known } => compat::v1::client_table_reply(newer_table(context, known)?),
         MetadataRequest::WholeTable { known } => Ok(match newer_table(context, known)? {
             Some(table) => MetadataReply::WholeTable(Box::new(table.into())),
             None => MetadataReply::Table(None),

@@ -1,7 +1,9 @@
 //! The errors of client calls. Each variant maps to one errno (`common/client/src/errno.rs`).
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use cairn_net::transport::TransportError;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::FsError;
@@ -67,4 +69,9 @@ pub enum ClientError {
         /// A description of the unexpected response.
         reason: String,
     },
+}
+
+/// Returns the error for a chunk server's response that does not have one outcome for each block.
+pub(super) fn mismatched_outcomes(address: SocketAddr) -> TransportError {
+    TransportError::Invalid { address, reason: "the results do not match the blocks that were sent".into() }
 }

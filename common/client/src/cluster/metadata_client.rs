@@ -29,7 +29,7 @@ use cairn_proto::clock::Clock;
 use cairn_proto::ids::{CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::access::{Grant, KnownGrant};
+use cairn_proto::protocol::access::KnownGrant;
 use cairn_proto::protocol::locks::{LockRequest, LockWait};
 use cairn_proto::protocol::metadata::{
     Attributes, LeaseGrant, MetadataReply, MetadataRequest, Mutation, Query, QueryResult,
@@ -138,23 +138,13 @@ impl MetadataClient {
         &self.session.grant
     }
 
-    /// Fetches the grant of the client's certificate. A leader of release 0.2.0 reports only whether the grant is
-    /// read-only, and older leaders do not support grants.
+    /// Fetches the grant of the client's certificate.
     pub async fn grant(&self) -> Result<KnownGrant, ClientError> {
-        let session = self.session.id;
-        for message in [MetadataRequest::Grant { session }, MetadataRequest::Rights { session }] {
-            let deadline = self.session.channel.deadline();
-            match self.session.call("fetch the grant", RequestId::random(), &message, deadline).await {
-                Ok(MetadataReply::Grant(known)) => return Ok(known),
-                Ok(MetadataReply::Rights { read_only }) => {
-                    return Ok(KnownGrant { grant: Grant { read_only, ..Grant::ALL }, ..KnownGrant::ALL });
-                }
-                Ok(other) => return Err(unexpected("fetch the grant", &other)),
-                Err(ClientError::TooOld { .. }) => {}
-                Err(error) => return Err(error),
-            }
+        let message = MetadataRequest::Grant { session: self.session.id };
+        match self.session.call_or_fall_back("fetch the grant", message).await? {
+            MetadataReply::Grant(known) => Ok(known),
+            other => Err(unexpected("fetch the grant", &other)),
         }
-        Ok(KnownGrant::ALL)
     }
 
     /// Returns the pool for new blocks of a file (see [`MetadataRequest::PoolOf`]). Falls back to the default pool if

@@ -5,6 +5,7 @@ pub mod block_read;
 pub mod block_write;
 mod channel;
 pub mod chunk_client;
+mod compat;
 mod distances;
 mod duplicates;
 pub mod error;

@@ -11,6 +11,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::compat;
+use super::error::mismatched_outcomes;
 use super::link_rate::LinkRate;
 use super::server_health::ServerHealth;
 use cairn_net::transport::patience::Patience;
@@ -123,7 +125,7 @@ impl PutQueues {
             let message = ChunkRequest::Fetch { table, block: job.description(), at_least, from };
             let answer = match queues.ask(address, job.request, &message, Vec::new()).await {
                 Ok(ChunkReply::PutNewer(outcomes)) if outcomes.len() == 1 => Ok(outcomes[0]),
-                Ok(_) => Err(other_outcomes(address)),
+                Ok(_) => Err(mismatched_outcomes(address)),
                 Err(error) => Err(error),
             };
             let _ = job.outcome.send(answer);
@@ -159,12 +161,18 @@ impl PutQueues {
         let at_least: Vec<Generation> = batch.iter().map(|job| job.at_least).collect();
         let message = ChunkRequest::PutNewer { table, blocks, at_least };
         let sending = self.link.begin();
-        let answer = match self.ask(address, id, &message, payload.clone()).await {
-            Ok(ChunkReply::PutNewer(outcomes)) if outcomes.len() == batch.len() => Ok(outcomes),
-            Ok(_) => Err(other_outcomes(address)),
-            Err(TransportError::TooOld { .. }) => self.send_old(address, id, message, payload).await,
-            Err(error) => Err(error),
+        let reply = match (self.ask(address, id, &message, payload.clone()).await, message) {
+            (Err(TransportError::TooOld { .. }), ChunkRequest::PutNewer { table, blocks, at_least }) => {
+                let newest = Generation(self.newest.load(Ordering::Relaxed));
+                let send = |message, payload| async move { self.ask(address, id, &message, payload).await };
+                compat::put(address, compat::Put { table, blocks, at_least, payload }, newest, send).await
+            }
+            (reply, _) => reply,
         };
+        let answer = reply.and_then(|reply| match reply {
+            ChunkReply::PutNewer(outcomes) if outcomes.len() == batch.len() => Ok(outcomes),
+            _ => Err(mismatched_outcomes(address)),
+        });
         match answer {
             Ok(outcomes) => {
                 sending.arrived(bytes);
@@ -203,38 +211,6 @@ impl PutQueues {
             }),
         }
     }
-
-    /// Sends a put to an older chunk server that does not support generations. Such a server never deletes blocks, so
-    /// its replicas count as having the newest generation that was known before the put. This does not hold if the
-    /// server was upgraded during the put, so the put fails in that case.
-    async fn send_old(
-        &self,
-        address: SocketAddr,
-        id: RequestId,
-        message: ChunkRequest,
-        payload: Vec<Bytes>,
-    ) -> Result<Vec<(PutOutcome, Generation)>, TransportError> {
-        let ChunkRequest::PutNewer { table, blocks, at_least } = message else { return Err(other_outcomes(address)) };
-        let known = Generation(self.newest.load(Ordering::Relaxed));
-        let Some(disk) = blocks.first().map(|block| block.disk) else { return Ok(Vec::new()) };
-        let outcomes = match self.ask(address, id, &ChunkRequest::Put { table, blocks }, payload).await? {
-            ChunkReply::Put(outcomes) if outcomes.len() == at_least.len() => outcomes,
-            _ => return Err(other_outcomes(address)),
-        };
-        let probe = ChunkRequest::Held { table, disk, blocks: Vec::new() };
-        if !matches!(self.ask(address, id, &probe, Vec::new()).await, Err(TransportError::TooOld { .. })) {
-            return Err(TransportError::NoAnswer { address, reason: "the server was upgraded in the meantime".into() });
-        }
-        let age = |(outcome, at_least): (PutOutcome, Generation)| match outcome {
-            PutOutcome::Durable => (outcome, known.max(at_least)),
-            _ => (outcome, Generation(0)),
-        };
-        Ok(outcomes.into_iter().zip(at_least).map(age).collect())
-    }
-}
-
-fn other_outcomes(address: SocketAddr) -> TransportError {
-    TransportError::Invalid { address, reason: "the results do not match the blocks that were sent".into() }
 }
 
 fn next_batch(waiting: &mut VecDeque<PutJob>) -> Vec<PutJob> {

@@ -8,6 +8,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::channel::Channel;
+use super::compat;
 use super::error::ClientError;
 use super::lease_clock::LeaseClock;
 use super::sender_memory::SenderMemory;
@@ -83,6 +84,17 @@ impl Session {
         result
     }
 
+    /// Sends a request for which an older leader may need an older equivalent. Each attempt has its own timeout.
+    pub(super) async fn call_or_fall_back(
+        &self,
+        what: &'static str,
+        message: MetadataRequest,
+    ) -> Result<MetadataReply, ClientError> {
+        let send =
+            |message| async move { self.call(what, RequestId::random(), &message, self.channel.deadline()).await };
+        compat::call(message, send).await
+    }
+
     pub(super) async fn done(
         &self,
         what: &'static str,
@@ -123,11 +135,8 @@ impl Session {
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {
                     tracing::warn!(%request, slot = %slot.id, tried, "no response to a mutation yet; sending it again");
                 }
-                Err(ClientError::TooOld { .. }) if user.is_some() => user = None,
                 // This retry also keeps the stamp, because it is still the same mutation.
-                Err(ClientError::TooOld { .. }) if matches!(mutation, Mutation::CommitStored { .. }) => {
-                    mutation = mutation.for_old_servers();
-                }
+                Err(ClientError::TooOld { .. }) if compat::downgrade(&mut mutation, &mut user) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -140,16 +149,11 @@ impl Session {
         if have.epoch > known {
             return Ok(have);
         }
-        let ask = async |message| {
-            self.call("fetch the partition table", RequestId::random(), &message, self.channel.deadline()).await
-        };
-        let reply = match ask(MetadataRequest::WholeTable { known: have.epoch }).await {
-            Err(ClientError::TooOld { .. }) => ask(MetadataRequest::PartitionTable { known: have.epoch }).await,
-            reply => reply,
-        };
-        match reply? {
+        match self
+            .call_or_fall_back("fetch the partition table", MetadataRequest::WholeTable { known: have.epoch })
+            .await?
+        {
             MetadataReply::WholeTable(table) => Ok(self.tables.install((*table).into())),
-            MetadataReply::Table(Some(table)) => Ok(self.tables.install(table)),
             MetadataReply::Table(None) => Ok(have),
             other => Err(unexpected("fetch the partition table", &other)),
         }

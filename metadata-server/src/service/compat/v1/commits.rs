@@ -22,18 +22,21 @@ use crate::namespace::feature_level::Feature;
 
 /// An older client that must put blocks again first waits for a newer partition table. The leader creates one for it,
 /// but at most once in this interval.
-const TABLE_INTERVAL: Duration = Duration::from_millis(200);
+const NEW_TABLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns the mutation to propose. A commit is converted to a form that this cluster can store and that has all
 /// required information.
-pub(super) async fn proposable(context: &Context, mutation: Mutation) -> Result<Mutation, ServiceError> {
+pub(in crate::service) async fn translate_commit(
+    context: &Context,
+    mutation: Mutation,
+) -> Result<Mutation, ServiceError> {
     match mutation {
         // The Raft log must not contain entries that a server of an earlier release in the group cannot read.
         Mutation::CommitStored { .. } if !context.features()?.has(Feature::BlockGc) => Ok(mutation.for_old_servers()),
         Mutation::Commit { inode, mut extents, append, minimum_size, mtime, clear_suid_sgid }
             if context.features()?.has(Feature::BlockGc) =>
         {
-            let generations = ask_owners(context, &mut extents).await?;
+            let generations = query_owners(context, &mut extents).await?;
             Ok(match generations {
                 Some(generations) => {
                     Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid }
@@ -47,7 +50,7 @@ pub(super) async fn proposable(context: &Context, mutation: Mutation) -> Result<
 
 /// Converts the response to a form that an older client understands. If the client must put blocks again, also creates
 /// the newer partition table that it waits for.
-pub(super) async fn answered(
+pub(in crate::service) async fn commit_reply(
     context: &Context,
     leader: &Leader,
     mut reply: MetadataReply,
@@ -55,7 +58,7 @@ pub(super) async fn answered(
     if let MetadataReply::Mutated { result: result @ Err(FsError::PutNewer(_) | FsError::PutAgain), .. } = &mut reply {
         *result = Err(FsError::PutAgain);
         if context.features()?.has(Feature::BlockGc)
-            && leader.collection.may_renew_table(context.clock.monotonic(), TABLE_INTERVAL)
+            && leader.collection.may_renew_table(context.clock.monotonic(), NEW_TABLE_INTERVAL)
         {
             let epoch = context.partition_table()?.epoch;
             rebalance::renew(context, epoch).await?;
@@ -71,7 +74,7 @@ type OwnerRequests = BTreeMap<DiskId, Vec<(BlockId, Generation, usize)>>;
 /// Determines which owners have each block, and returns the generation of the oldest usable replica for each extent.
 /// Marks the other owners as missed. Returns None, and leaves the extents unchanged, if a block is not on a write
 /// quorum.
-async fn ask_owners(context: &Context, extents: &mut [NewExtent]) -> Result<Option<Vec<Generation>>, ServiceError> {
+async fn query_owners(context: &Context, extents: &mut [NewExtent]) -> Result<Option<Vec<Generation>>, ServiceError> {
     let table = context.partition_table()?;
     let (newest, requests) = {
         let view = context.group.view();

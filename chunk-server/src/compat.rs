@@ -1,0 +1,38 @@
+//! Supports the clients and metadata servers of release 0.1.0, which use `cairn/1`. The rest of the server handles only
+//! current messages.
+
+use cairn_net::transport::Answer;
+use cairn_proto::ids::Generation;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::{ChunkReply, PutBlock, PutOutcome};
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+
+/// Serves a `Put`, which has no generations in its request or its response. `store` stores the blocks.
+pub(crate) async fn put<F: Future<Output = Result<Vec<(PutOutcome, Generation)>, ServiceError>>>(
+    blocks: Vec<PutBlock>,
+    store: impl FnOnce(Vec<PutBlock>, Vec<Generation>) -> F,
+) -> Result<Answer, ServiceError> {
+    let at_least = vec![Generation(0); blocks.len()];
+    let stored = store(blocks, at_least).await?;
+    Answer::message(&ChunkReply::Put(stored.into_iter().map(|(outcome, _)| outcome).collect()))
+}
+
+/// Returns the equivalent request for a leader that is too old for this one, if there is one.
+pub(crate) fn older_request(message: &ChunkControlRequest) -> Option<ChunkControlRequest> {
+    match message {
+        ChunkControlRequest::HeartbeatFrom { heartbeat, .. } => Some(ChunkControlRequest::Heartbeat(heartbeat.clone())),
+        ChunkControlRequest::WholeTable { known } => Some(ChunkControlRequest::PartitionTable { known: *known }),
+        _ => None,
+    }
+}
+
+/// Converts the response of an older leader to its current equivalent.
+pub(crate) fn current_reply(reply: ChunkControlReply) -> ChunkControlReply {
+    match reply {
+        ChunkControlReply::Heard { table, tasks, register } => {
+            ChunkControlReply::HeardFrom { table, tasks, register, revocations: 0, servers: Vec::new() }
+        }
+        ChunkControlReply::Table(Some(table)) => ChunkControlReply::WholeTable(Box::new(table.into())),
+        other => other,
+    }
+}

@@ -1,0 +1,122 @@
+//! Falls back to older requests when a server runs an earlier release. The transport fails with `TooOld` instead of
+//! sending a request that the server does not support. The functions here then send the older equivalent and convert
+//! the response, so their callers handle only current messages. Only `Rights` is needed for servers with `cairn/2`;
+//! everything else is for servers with `cairn/1`.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use cairn_net::transport::TransportError;
+use cairn_proto::ids::{Generation, TableEpoch};
+use cairn_proto::protocol::access::{Grant, KnownGrant};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutBlock, PutOutcome};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation};
+
+use super::error::{ClientError, mismatched_outcomes};
+
+/// Sends a request to the metadata leader with `send`, and falls back to its predecessors if necessary.
+pub(super) async fn call<F: Future<Output = Result<MetadataReply, ClientError>>>(
+    mut message: MetadataRequest,
+    send: impl Fn(MetadataRequest) -> F,
+) -> Result<MetadataReply, ClientError> {
+    loop {
+        match send(message.clone()).await {
+            Err(error @ ClientError::TooOld { .. }) => match message {
+                MetadataRequest::WholeTable { known } => message = MetadataRequest::PartitionTable { known },
+                MetadataRequest::Grant { session } => message = MetadataRequest::Rights { session },
+                // This leader does not support grants, so it restricts nothing.
+                MetadataRequest::Rights { .. } => return Ok(MetadataReply::Grant(KnownGrant::ALL)),
+                _ => return Err(error),
+            },
+            Ok(MetadataReply::Rights { read_only }) => {
+                let grant = Grant { read_only, ..Grant::ALL };
+                return Ok(MetadataReply::Grant(KnownGrant { grant, ..KnownGrant::ALL }));
+            }
+            Ok(MetadataReply::Table(Some(table))) => return Ok(MetadataReply::WholeTable(Box::new(table.into()))),
+            reply => return reply,
+        }
+    }
+}
+
+/// Removes one thing from a mutation that a leader with `cairn/1` does not support: first the user for the audit log,
+/// and then the generations of a commit. Returns false if there is nothing left to remove.
+pub(super) fn downgrade(mutation: &mut Mutation, user: &mut Option<u32>) -> bool {
+    if user.take().is_some() {
+        return true;
+    }
+    let has_generations = matches!(mutation, Mutation::CommitStored { .. });
+    if has_generations {
+        *mutation = mutation.clone().for_old_servers();
+    }
+    has_generations
+}
+
+/// The contents of a `PutNewer` request.
+pub(super) struct Put {
+    pub(super) table: TableEpoch,
+    pub(super) blocks: Vec<PutBlock>,
+    pub(super) at_least: Vec<Generation>,
+    pub(super) payload: Vec<Bytes>,
+}
+
+/// Sends a put with `send` to a chunk server that does not support generations. Such a server never deletes blocks, so
+/// its replicas count as having the generation `newest`, which was known before the put. This does not hold if the
+/// server was upgraded during the put, so the put fails in that case.
+pub(super) async fn put<F: Future<Output = Result<ChunkReply, TransportError>>>(
+    address: SocketAddr,
+    Put { table, blocks, at_least, payload }: Put,
+    newest: Generation,
+    send: impl Fn(ChunkRequest, Vec<Bytes>) -> F,
+) -> Result<ChunkReply, TransportError> {
+    let Some(disk) = blocks.first().map(|block| block.disk) else { return Ok(ChunkReply::PutNewer(Vec::new())) };
+    let outcomes = match send(ChunkRequest::Put { table, blocks }, payload).await? {
+        ChunkReply::Put(outcomes) if outcomes.len() == at_least.len() => outcomes,
+        _ => return Err(mismatched_outcomes(address)),
+    };
+    let probe = ChunkRequest::Held { table, disk, blocks: Vec::new() };
+    if !matches!(send(probe, Vec::new()).await, Err(TransportError::TooOld { .. })) {
+        return Err(TransportError::NoAnswer { address, reason: "the server was upgraded in the meantime".into() });
+    }
+    let with_generation = |(outcome, at_least): (PutOutcome, Generation)| match outcome {
+        PutOutcome::Durable => (outcome, newest.max(at_least)),
+        _ => (outcome, Generation(0)),
+    };
+    Ok(ChunkReply::PutNewer(outcomes.into_iter().zip(at_least).map(with_generation).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::ids::SessionId;
+    use cairn_proto::partition_table::PartitionTable;
+    use cairn_proto::protocol::{Versioned, WireVersion};
+
+    use super::*;
+
+    /// Sends a request to a leader that supports the wire versions up to `newest`.
+    async fn call_leader(newest: WireVersion, message: MetadataRequest) -> Result<MetadataReply, ClientError> {
+        let send = |message: MetadataRequest| async move {
+            match message {
+                _ if message.wire_version() > newest => Err(ClientError::TooOld { reason: String::new() }),
+                MetadataRequest::Rights { .. } => Ok(MetadataReply::Rights { read_only: true }),
+                MetadataRequest::PartitionTable { .. } => Ok(MetadataReply::Table(Some(PartitionTable::default()))),
+                other => panic!("unexpected request {other:?}"),
+            }
+        };
+        call(message, send).await
+    }
+
+    #[tokio::test]
+    async fn the_responses_of_older_leaders_arrive_in_their_current_form() {
+        let session = SessionId(1);
+        let grant = |newest| call_leader(newest, MetadataRequest::Grant { session });
+        let read_only = KnownGrant { grant: Grant { read_only: true, ..Grant::ALL }, ..KnownGrant::ALL };
+        assert_eq!(grant(WireVersion::V2).await.unwrap(), MetadataReply::Grant(read_only));
+        assert_eq!(grant(WireVersion::V1).await.unwrap(), MetadataReply::Grant(KnownGrant::ALL));
+
+        let table = call_leader(WireVersion::V1, MetadataRequest::WholeTable { known: TableEpoch(0) }).await;
+        assert_eq!(table.unwrap(), MetadataReply::WholeTable(Box::new(PartitionTable::default().into())));
+
+        let without_predecessor = call_leader(WireVersion::V1, MetadataRequest::StillSending { session }).await;
+        assert!(matches!(without_predecessor, Err(ClientError::TooOld { .. })));
+    }
+}

@@ -1,0 +1,63 @@
+//! Supports the clients and servers of release 0.1.0, which use `cairn/1`.
+
+mod commits;
+
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::chunk_control::ChunkControlReply;
+use cairn_proto::protocol::metadata::MetadataReply;
+use cairn_proto::protocol::{Role, ServiceError, WireVersion};
+
+use crate::leader::cluster::members;
+use crate::leader::context::Context;
+use crate::leader::leadership::Leader;
+use crate::service::heartbeats::Instructions;
+pub(in crate::service) use commits::{commit_reply, translate_commit};
+
+/// Builds the response to a client's `PartitionTable` request, which cannot contain directory pools.
+pub(in crate::service) fn client_table_reply(table: Option<PartitionTable>) -> Result<MetadataReply, ServiceError> {
+    if table.as_ref().is_some_and(|table| !table.folder_pools.is_empty()) {
+        let reason =
+            "some directories have their own replication factor, which this client does not support; update it";
+        return Err(ServiceError::Forbidden { reason: reason.to_owned() });
+    }
+    Ok(MetadataReply::Table(table))
+}
+
+/// Builds the response to a chunk server's `PartitionTable` request. Its encoding omits the directory pools.
+pub(in crate::service) fn chunk_table_reply(table: Option<PartitionTable>) -> ChunkControlReply {
+    ChunkControlReply::Table(table)
+}
+
+/// Builds the response to a `Heartbeat`.
+pub(in crate::service) fn heartbeat_reply(Instructions { table, tasks, register }: Instructions) -> ChunkControlReply {
+    ChunkControlReply::Heard { table, tasks, register }
+}
+
+/// Checks that no process runs the first release, which cannot find blocks in a per-directory pool. Once such a pool
+/// exists, the leader rejects clients of that release.
+pub(in crate::service) async fn check_absent(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
+    if !context.partition_table()?.folder_pools.is_empty() {
+        return Ok(());
+    }
+    for member in members::list(context, leader).await? {
+        let name = member.name;
+        match member.program {
+            Some(program) if program.wire == WireVersion::V1.to_string() => {
+                let reason = format!(
+                    "{name} runs release {}, which does not support per-directory replication factors; update it",
+                    program.release
+                );
+                return Err(ServiceError::Invalid { reason });
+            }
+            None if member.role == Role::Mount => {
+                let reason = format!(
+                    "the client {name} has not reported that it supports per-directory replication factors; update \
+                     it if it runs release 0.1.0, evict its session if it no longer runs, or otherwise try again"
+                );
+                return Err(ServiceError::Unavailable { reason });
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,4 +1,4 @@
-# An example for Prometheus. The addresses are those of `metrics` in the programs' configurations.
+# An example Prometheus configuration. Each target is the `metrics` address in the configuration of a server or client.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -7,7 +7,7 @@ rule_files:
   - cairn-alerts.yaml
 
 scrape_configs:
-  # The alerts and the dashboard expect this job name. Add a further cluster to the same job, with another label.
+  # The alerts and the dashboard expect this job name. Add other clusters to this job with different `cluster` labels.
   - job_name: cairn
     static_configs:
       - labels: { cluster: main }

@@ -36,7 +36,7 @@ fn every_metadata_server_shows_the_cluster() {
     let follower = cluster.follower();
     for server in [cluster.leader(), follower.clone()] {
         let page = seen(&cluster, &server);
-        for part in ["chunk3", "meta2", "leads", "Copies of each block", "Metadata entries a second"] {
+        for part in ["chunk3", "meta2", ">leader", "Replication factor", "Metadata commits per second"] {
             assert!(page.contains(part), "{part} is not on the page of {server}: {page}");
         }
         assert!(page.contains("&lt;img src=x") && !page.contains("<img"), "a name is text: {page}");

@@ -4,17 +4,17 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# Everything that is built lies here, outside of the source tree.
+# All build output goes to this directory, outside the source tree.
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/cairn/target}"
 BIN="$CARGO_TARGET_DIR/release"
 MIN_RUST=1.95
-# The space that a first build needs, with some reserve.
+# The space that a first build needs, with a margin.
 MIN_FREE_GIB=6
 
 if [ -t 1 ]; then BOLD=$'\e[1m' PLAIN=$'\e[0m'; else BOLD='' PLAIN=''; fi
 STEP='' STEP_START=0 STEP_TIMES=()
 
-# step TEXT: ends the step before, with its duration, and begins one.
+# step TEXT: prints the duration of the previous step, and starts a new step.
 step() {
     step_done
     STEP=$1 STEP_START=$SECONDS
@@ -38,7 +38,7 @@ print_step_times() {
 
 say() { printf '    %s\n' "$*"; }
 
-# refuse REASON WHAT-TO-DO: ends the script before it has changed anything.
+# refuse REASON ADVICE: prints an error and exits.
 refuse() {
     printf '\n%s: %s\n  %s\n' "$(basename "$0")" "$1" "$2" >&2
     exit 1
@@ -47,7 +47,7 @@ refuse() {
 # absolute PATH: resolves a path against the caller's working directory.
 absolute() { (cd "$OLDPWD" && realpath -m "$1"); }
 
-# as_root COMMAND…: runs it as root, or fails if there is no way to.
+# as_root COMMAND…: runs the command as root, using sudo if necessary.
 as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
 }
@@ -69,9 +69,9 @@ check_fuse() {
     [ -e /dev/fuse ] || { may_be_root && as_root modprobe fuse 2>/dev/null; } || true
     [ -e /dev/fuse ] || refuse "/dev/fuse is missing: this kernel or container has no FUSE" \
         "Load the module (modprobe fuse), or start the container with --device /dev/fuse --cap-add SYS_ADMIN."
-    # The only test that tells: a container may show the device and forbid it.
+    # A container may show the device but deny access to it, so try to open it.
     (exec 3<>/dev/fuse) 2>/dev/null || refuse "/dev/fuse cannot be opened by $(id -un)" \
-        "Run as root, or allow it: in a container --device /dev/fuse --cap-add SYS_ADMIN."
+        "Run this as root. In a container, allow access with --device /dev/fuse --cap-add SYS_ADMIN."
 }
 
 check_space() {
@@ -79,8 +79,8 @@ check_space() {
     local free
     free=$(df --output=avail -BG "$CARGO_TARGET_DIR" | tail -1 | tr -dc 0-9)
     [ -x "$BIN/cairn-meta" ] || [ "$free" -ge $MIN_FREE_GIB ] || refuse \
-        "$CARGO_TARGET_DIR has $free GiB free; the build needs $MIN_FREE_GIB" \
-        "Make room, or name another folder: CARGO_TARGET_DIR=DIR $0"
+        "$CARGO_TARGET_DIR has $free GiB free; the build needs $MIN_FREE_GIB GiB" \
+        "Free some space, or choose another directory: CARGO_TARGET_DIR=DIR $0"
 }
 
 # packages NAME…: installs the Debian packages that are missing.
@@ -94,9 +94,9 @@ packages() {
         return
     fi
     command -v apt-get >/dev/null || refuse "these packages are missing, and there is no apt-get: ${missing[*]}" \
-        "Install them (a C++ compiler, libclang, FUSE 3) in your system's way, then run this again."
+        "Install them (a C++ compiler, libclang, FUSE 3) with your system's package manager, then run this again."
     may_be_root || refuse "these packages are missing: ${missing[*]}" \
-        "You are neither root nor have sudo. Let an administrator run: apt-get install ${missing[*]}"
+        "You are not root, and sudo is not installed. Ask an administrator to run: apt-get install ${missing[*]}"
     say "installing ${missing[*]}"
     as_root apt-get update -q
     as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${missing[@]}"

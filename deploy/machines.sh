@@ -1,21 +1,21 @@
-# Shared by deploy/test-packages and deploy/test-administration: machines that systemd starts in here, each in namespaces
-# of its own, and gone when the script ends. Sourced after common.sh, not run.
-# Shells of the machines expand what is in single quotes.
+# Test machines for deploy/test-packages and deploy/test-administration. Each machine is a systemd instance in its own
+# namespaces, and is removed when the script exits. Source this file after common.sh.
+# Text in single quotes is expanded by a shell on a test machine.
 # shellcheck shell=bash disable=SC2016
 
-# Units that are of no use there, or would touch the machine around.
+# These units are useless on a test machine, or would affect the host.
 MASKED=(systemd-{udevd,udev-trigger,logind,sysctl,modules-load,random-seed,update-utmp,tmpfiles-setup,tmpfiles-setup-dev})
 MASKED+=(console-getty getty@)
-# For each machine that runs, the process whose child is its systemd.
+# Maps each running machine to the parent process of its systemd.
 declare -A RUNNING=()
 
-# begin_machines COMMAND…: starts the script again with this command, with mounts of its own, which end with it.
+# begin_machines COMMAND…: restarts the script with this command in a private mount namespace.
 begin_machines() {
     if [ -z "${CAIRN_OWN_MOUNTS:-}" ]; then
-        [ "$(id -u)" = 0 ] || refuse "this needs root" "Run: sudo $0"
+        [ "$(id -u)" = 0 ] || refuse "this script must run as root" "Run: sudo $0"
         CAIRN_OWN_MOUNTS=1 exec unshare --mount --propagation private "$@"
     fi
-    # Those of others must not be kept alive by copies here.
+    # The copies in this namespace must not keep the FUSE mounts of other processes alive.
     awk '$3 ~ /^fuse/ {print $2}' /proc/mounts | while read -r point; do umount -i -l "$point" || true; done
     WORK=$(mktemp -d "${TMPDIR:-/tmp}/cairn-machines.XXXXXX")
     LOG="$WORK/log" GROUP="$WORK/groups/cairn-machines-$$"
@@ -54,36 +54,36 @@ remove_groups() {
     done
 }
 
-# first_process MACHINE: prints its systemd.
+# first_process MACHINE: prints the process ID of the machine's systemd.
 first_process() {
     local first _
     read -r first _ <"/proc/${RUNNING[$1]}/task/${RUNNING[$1]}/children" || true
     echo "$first"
 }
 
-# on MACHINE COMMAND…: runs it there.
+# on MACHINE COMMAND…: runs the command on the machine.
 on() {
     nsenter -t "$(first_process "$1")" -m -u -i -n -p -C -- env -C / PATH=/usr/sbin:/usr/bin:/sbin:/bin "${@:2}"
 }
 
-# must MACHINE WHAT COMMAND…: what has to succeed there, within five minutes. What it has said is in $LOG.
+# must MACHINE DESCRIPTION COMMAND…: runs a command that must succeed within five minutes. Its output goes to $LOG.
 must() {
-    on "$1" timeout 300 "${@:3}" >"$LOG" 2>&1 || refuse "not so: $2" "This failed on $1: ${*:3}"
+    on "$1" timeout 300 "${@:3}" >"$LOG" 2>&1 || refuse "check failed: $2" "This command failed on $1: ${*:3}"
     say "$2"
 }
 
-# soon MACHINE WHAT COMMAND…: what has to succeed within two minutes.
+# soon MACHINE DESCRIPTION COMMAND…: repeats a command until it succeeds, for at most two minutes.
 soon() {
     local end=$((SECONDS + 120))
     until on "$1" "${@:3}" >"$LOG" 2>&1; do
-        [ $SECONDS -lt $end ] || refuse "not so within two minutes: $2" "This failed on $1: ${*:3}"
+        [ $SECONDS -lt $end ] || refuse "check still fails after two minutes: $2" "This command failed on $1: ${*:3}"
         sleep 0.2
     done
     say "$2"
 }
 
-# take_packages FOLDER: the newest ones there go to /packages/old of every machine, and the same with a higher version to
-# /packages/new.
+# take_packages DIRECTORY: provides the newest packages in the directory as /packages/old on every machine, and copies
+# with a higher version number as /packages/new.
 take_packages() {
     local package file newest unpacked="$WORK/unpacked"
     mkdir -p "$WORK"/packages/{old,new}
@@ -99,8 +99,8 @@ take_packages() {
     done
 }
 
-# make_machine MACHINE [SUITE]: its files, in $WORK/MACHINE: a new Debian with systemd, or the files of this machine below
-# others that take all changes.
+# make_machine MACHINE [SUITE]: creates the machine's root file system in $WORK/MACHINE. With SUITE, this is a new
+# Debian installation. Otherwise it is a writable overlay over the host's files.
 make_machine() {
     local root="$WORK/$1" unit
     mkdir "$root"
@@ -112,9 +112,9 @@ make_machine() {
         mount -t tmpfs tmpfs "$root"
         mkdir "$root"/{upper,work}
         mount -t overlay -o "lowerdir=/,upperdir=$root/upper,workdir=$root/work" overlay "$root"
-        # Images of containers forbid packages to stop a service.
+        # The policy-rc.d of a container image would prevent packages from stopping services.
         rm -rf "$root"/{etc/cairn,var/lib/cairn,usr/sbin/policy-rc.d} "$root"/etc/systemd/system/*.wants
-        # The index of manual pages takes longer than all else.
+        # Updating the index of manual pages would take longer than the rest of the installation.
         rm -f "$root/var/lib/man-db/auto-update"
     fi
     rm -f "$root/etc/hostname"
@@ -127,7 +127,7 @@ make_machine() {
     mount --rbind /dev "$root/dev"
 }
 
-# power_on MACHINE: it has no network but loopback, and starts no service that is enabled.
+# power_on MACHINE: starts the machine with only a loopback interface, and without starting its enabled services.
 power_on() {
     remove_groups "$GROUP/$1"
     mkdir "$GROUP/$1"
@@ -148,37 +148,37 @@ power_on() {
         '
     ) </dev/null >"$WORK/$1.console" 2>&1 &
     RUNNING[$1]=$!
-    soon "$1" "$1 runs" sh -c '[ -d /packages ] && systemctl is-system-running | grep -E "running|degraded"'
+    soon "$1" "$1 is running" sh -c '[ -d /packages ] && systemctl is-system-running | grep -E "running|degraded"'
 }
 
-# boot MACHINE ADDRESS/PREFIX: starts a machine again, with the services that are enabled. It does not wait for them.
+# boot MACHINE ADDRESS/PREFIX: starts a machine and its enabled services, without waiting for the services.
 boot() {
     power_on "$1"
     plug_in "$1" "$2"
     must "$1" "$1 starts its services" systemctl start --no-block multi-user.target remote-fs.target
 }
 
-# shut_down MACHINE: stops all units in their order.
+# shut_down MACHINE: stops all units in dependency order.
 shut_down() {
     local end=$((SECONDS + 300))
     # The command may be killed with the machine.
     on "$1" systemctl exit >"$LOG" 2>&1 || true
     while kill -0 "${RUNNING[$1]}" 2>/dev/null; do
-        [ $SECONDS -lt $end ] || refuse "$1 does not shut down" "Its journal follows."
+        [ $SECONDS -lt $end ] || refuse "$1 did not shut down" "Its journal follows."
         sleep 0.2
     done
     power_off "$1"
     say "$1 is off"
 }
 
-# power_off MACHINE: with process 1 the kernel ends all others.
+# power_off MACHINE: kills the machine's process 1, which makes the kernel kill all its other processes.
 power_off() {
     kill -KILL "${RUNNING[$1]}" 2>/dev/null || true
     wait "${RUNNING[$1]}" 2>/dev/null || true
     unset "RUNNING[$1]"
 }
 
-# plug_in MACHINE ADDRESS/PREFIX: connects it to a switch that has no way to any other network.
+# plug_in MACHINE ADDRESS/PREFIX: connects the machine to a bridge that is isolated from all other networks.
 plug_in() {
     local switch=(nsenter --net="$WORK/switch")
     if [ ! -e "$WORK/switch" ]; then

@@ -1,5 +1,5 @@
-//! Writes the manual pages and the shell completions of all programs into a folder. They are made from the command
-//! lines that the programs themselves parse: `cargo run --release -p cairn --example manual FOLDER`.
+//! Writes the manual pages and the shell completions of all programs into a directory. They are generated from the
+//! programs' command-line definitions: `cargo run --release -p cairn --example manual DIRECTORY`.
 
 use std::fs::create_dir_all;
 use std::io;
@@ -9,18 +9,18 @@ use clap::{Command, CommandFactory, Parser};
 use clap_complete::{Shell, generate_to};
 use clap_mangen::Man;
 
-/// Programs for administrators.
+/// The manual section for administration commands.
 const SECTION: &str = "8";
 
-/// Writes manual pages into FOLDER/man, and completions into FOLDER/bash, FOLDER/zsh and FOLDER/fish.
+/// Writes manual pages into DIRECTORY/man, and completions into DIRECTORY/bash, DIRECTORY/zsh and DIRECTORY/fish.
 #[derive(Parser)]
 struct Arguments {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 fn main() -> io::Result<()> {
-    let folder = Arguments::parse().folder;
-    let man = folder.join("man");
+    let directory = Arguments::parse().directory;
+    let man = directory.join("man");
     create_dir_all(&man)?;
     let programs = [
         cairn_meta::arguments::Arguments::command(),
@@ -29,30 +29,30 @@ fn main() -> io::Result<()> {
         cairn_control::command(),
     ];
     for program in programs {
-        complete(&program, &folder)?;
+        complete(&program, &directory)?;
         describe(program, &man)?;
     }
-    // Nobody types these: mount(8) and umount(8) do.
+    // The helpers need no completions, because only mount(8) and umount(8) run them.
     cairn_mount::mount_helper::commands().into_iter().try_for_each(|helper| describe(helper, &man))
 }
 
-fn complete(program: &Command, folder: &Path) -> io::Result<()> {
+fn complete(program: &Command, directory: &Path) -> io::Result<()> {
     for (shell, name) in [(Shell::Bash, "bash"), (Shell::Zsh, "zsh"), (Shell::Fish, "fish")] {
-        let folder = folder.join(name);
-        create_dir_all(&folder)?;
-        generate_to(shell, &mut program.clone(), program.get_name(), folder)?;
+        let directory = directory.join(name);
+        create_dir_all(&directory)?;
+        generate_to(shell, &mut program.clone(), program.get_name(), directory)?;
     }
     Ok(())
 }
 
 /// Writes a page for the command, and one for each of its subcommands.
-fn describe(command: Command, folder: &Path) -> io::Result<()> {
+fn describe(command: Command, directory: &Path) -> io::Result<()> {
     let mut command = command.disable_help_subcommand(true);
     command.build();
     for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
-        describe(subcommand.clone(), folder)?;
+        describe(subcommand.clone(), directory)?;
     }
     let source = format!("Cairn {}", env!("CARGO_PKG_VERSION"));
-    Man::new(command).section(SECTION).source(source).manual("Cairn").generate_to(folder)?;
+    Man::new(command).section(SECTION).source(source).manual("Cairn").generate_to(directory)?;
     Ok(())
 }

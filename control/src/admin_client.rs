@@ -395,6 +395,27 @@ pub(crate) fn empty_status() -> ClusterStatus {
     }
 }
 
+/// Returns a client whose leader runs release 0.2.0, for tests.
+#[cfg(test)]
+pub(crate) fn client_of_old_leader() -> AdminClient {
+    use cairn_net::transport::{Answer, Call};
+    use cairn_proto::protocol::{Versioned, WireVersion};
+
+    struct OldLeader;
+
+    #[async_trait::async_trait]
+    impl Transport for OldLeader {
+        async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+            match cairn_proto::codec::decode::<AdminRequest>(&call.header).unwrap().wire_version() {
+                needs @ WireVersion::V3 => Err(TransportError::TooOld { address, speaks: WireVersion::V2, needs }),
+                _ => Ok(Answer::message(&AdminReply::Status(Box::new(empty_status()))).unwrap()),
+            }
+        }
+    }
+
+    AdminClient::new(Arc::new(OldLeader), vec![SocketAddr::from(([127, 0, 0, 1], 1))].into())
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::HashMap;

@@ -54,33 +54,12 @@ async fn start(client: &AdminClient, servers: Vec<String>) -> Result<String, Con
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
-    use std::sync::Arc;
-
-    use async_trait::async_trait;
-    use cairn_net::transport::{Answer, Call, Transport, TransportError};
-    use cairn_proto::protocol::{Versioned, WireVersion};
-
     use super::*;
-    use crate::admin_client::empty_status;
-
-    /// A leader of release 0.2.0.
-    struct OldLeader;
-
-    #[async_trait]
-    impl Transport for OldLeader {
-        async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
-            match cairn_proto::codec::decode::<AdminRequest>(&call.header).unwrap().wire_version() {
-                needs @ WireVersion::V3 => Err(TransportError::TooOld { address, speaks: WireVersion::V2, needs }),
-                _ => Ok(Answer::message(&AdminReply::Status(Box::new(empty_status()))).unwrap()),
-            }
-        }
-    }
+    use crate::admin_client::client_of_old_leader;
 
     #[tokio::test]
     async fn an_older_leader_is_named_with_the_remedy() {
-        let client = AdminClient::new(Arc::new(OldLeader), vec![SocketAddr::from(([127, 0, 0, 1], 1))].into());
-        let error = start(&client, Vec::new()).await.unwrap_err().to_string();
+        let error = start(&client_of_old_leader(), Vec::new()).await.unwrap_err().to_string();
         assert!(error.contains("cannot start repair early: update the metadata servers"), "{error}");
     }
 }

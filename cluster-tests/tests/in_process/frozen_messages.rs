@@ -27,6 +27,7 @@ use cairn_proto::protocol::metadata::{
     QueryResult, RenameMode, SessionEvent, TimeChange, XattrMode,
 };
 use cairn_proto::protocol::weights::Weighed;
+use cairn_proto::protocol::workers::WorkerState;
 use cairn_proto::protocol::{FsError, Role, ServiceError, WireVersion};
 use serde::de::DeserializeOwned;
 use serde_reflection::{ContainerFormat, Error, Samples, Tracer, TracerConfig};
@@ -107,6 +108,7 @@ fn service_messages() -> Tracer {
         Weighed,
         RecordPolicy,
         AccessEntry,
+        WorkerState,
         AdminRequest,
         AdminReply,
         JoiningRequest,

@@ -1,37 +1,37 @@
-//! The leader's background tasks. They end expired sessions, adapt the partition table to the disks, backfill moving
-//! partitions, scan the repair queue, remove garbage records and delete blocks. All tasks stop when this server is no
-//! longer the leader, and the next leader can safely repeat any of their work.
+//! Starts the background workers when this server becomes the leader, and stops them when it loses the leadership.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::protocol::ServiceError;
 
-use super::access::{enforcement, key_records};
-use super::cluster::{backups, feature_level, gauges};
+use super::access::enforcement::{Enforcement, NameIndex};
+use super::access::key_records::KeyRecords;
+use super::cluster::backup_expiry::BackupExpiry;
+use super::cluster::feature_level::InitialFeatureLevel;
+use super::cluster::gauges::{self, Gauges};
 use super::context::{Context, broken};
-use super::gc::{collector, garbage, inventory};
-use super::leadership::{CurrentLeader, Leader};
-use super::replication::backfill::Backfill;
-use super::replication::rebalance::Rebalance;
-use super::replication::{conversion, repair};
-use super::sessions::session_end;
+use super::gc::collector::{Condemner, Deleter};
+use super::gc::garbage::ExtentCollector;
+use super::gc::inventory::Inventory;
+use super::leadership::{CurrentLeader, Leader, Term};
+use super::replication::conversion::Conversion;
+use super::replication::placement::Placement;
+use super::replication::repair::RepairScan;
+use super::replication::replica_count::ReplicaCount;
+use super::sessions::reserve_budget::ReserveBudget;
+use super::sessions::session_end::{SessionEviction, SessionExpiry};
+use super::workers::Runner;
 use crate::lease::LeaseTable;
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
 use crate::write_reserve::Ledger;
 
-/// The interval at which the disks are checked, even if there is no notification of a change.
-const PLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval between two steps while moves are in progress.
-const MOVE_INTERVAL: Duration = Duration::from_millis(250);
-/// The intervals between two scans of the repair queue, and between two pages of a scan.
-const WALK_INTERVAL: Duration = Duration::from_millis(250);
-const PAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before a retry after a possibly temporary error.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Starts and stops the leader's tasks whenever this server gains or loses the leadership. Runs until the server stops.
+/// Starts and stops the workers whenever this server gains or loses the leadership. Runs until the server stops.
 pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<CurrentLeader>) {
     let mut leadership = context.group.leadership();
     loop {
@@ -40,7 +40,7 @@ pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<Curren
             None => leadership.changed().await,
             Some(term) => {
                 tokio::select! {
-                    () = lead(&context, &current, term) => return,
+                    never = lead(&context, &current, term) => match never {},
                     changed = leadership.changed() => changed,
                 }
             }
@@ -54,8 +54,8 @@ pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<Curren
     }
 }
 
-/// Runs the leader's tasks for one term. Returns only if the group has shut down.
-async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) {
+/// Runs the workers for one term.
+async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Infallible {
     let leader = loop {
         match begin(context, term).await {
             Ok(leader) => break leader,
@@ -66,26 +66,27 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) {
         }
     };
     tracing::info!(term, "this server now leads the metadata group");
-    current.set(Some(leader.clone()));
-    tokio::join!(
-        session_end::expire_silent(context, &leader),
-        session_end::evict_stuck(context, &leader),
-        place(context, &leader),
-        leader.reserve.follow_disks(context, &leader.chunk_servers),
-        walk_repair_queue(context, &leader),
-        leader.copies.run(context, &leader.chunk_servers),
-        garbage::run(context, &leader),
-        collector::condemn(context, &leader),
-        collector::delete(context, &leader),
-        inventory::run(context, &leader),
-        conversion::run(context, &leader),
-        backups::forget_old(context, &leader.backups, &leader.second_group),
-        gauges::run(context, &leader),
-        feature_level::raise_while_empty(context),
-        enforcement::enforce(context, &leader),
-        enforcement::index_names(context),
-        key_records::record_first_uses(context, &leader),
-    );
+    let term = Term { context: context.clone(), leader };
+    let runner = Runner::new(&term, &*context.clock, &term.leader.workers)
+        .with(SessionExpiry::new(context))
+        .with(SessionEviction::default())
+        .with(Placement::default())
+        .with(ReserveBudget::default())
+        .with(RepairScan)
+        .with(ReplicaCount::default())
+        .with(ExtentCollector::default())
+        .with(Condemner::default())
+        .with(Deleter::default())
+        .with(Inventory::default())
+        .with(Conversion)
+        .with(BackupExpiry::default())
+        .with(Gauges::default())
+        .with(InitialFeatureLevel)
+        .with(Enforcement::default())
+        .with(NameIndex)
+        .with(KeyRecords);
+    current.set(Some(term.leader.clone()));
+    runner.run().await
 }
 
 /// Initializes the cluster if necessary, and builds the leader's in-memory state from the replicated state.
@@ -116,43 +117,4 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
     sessions.iter().for_each(|record| leader.sessions.learn(record.session, now));
     leader.reload_chunk_servers(context)?;
     Ok(leader)
-}
-
-/// Adapts the partition table to the disks.
-async fn place(context: &Arc<Context>, leader: &Leader) {
-    let (mut rebalance, mut backfill) = (Rebalance::default(), Backfill::default());
-    loop {
-        let moving = async {
-            let _changing = leader.table_changes.lock().await;
-            rebalance.step(context, leader).await?;
-            backfill.step(context, leader).await
-        };
-        let pause = match moving.await {
-            Ok(true) => MOVE_INTERVAL,
-            Ok(false) => PLACEMENT_INTERVAL,
-            Err(error) => {
-                tracing::warn!(%error, "cannot update the partition table yet; retrying");
-                PLACEMENT_INTERVAL
-            }
-        };
-        tokio::select! {
-            () = leader.disks_changed.notified() => {}
-            () = tokio::time::sleep(pause) => {}
-        }
-    }
-}
-
-/// Scans the repair queue for tasks for the chunk servers.
-async fn walk_repair_queue(context: &Context, leader: &Leader) {
-    loop {
-        let pause = match repair::walk(context, leader).await {
-            Ok(true) => WALK_INTERVAL,
-            Ok(false) => PAGE_INTERVAL,
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the repair queue; retrying");
-                WALK_INTERVAL
-            }
-        };
-        tokio::time::sleep(pause).await;
-    }
 }

@@ -23,10 +23,17 @@ use super::sessions::leases::Leases;
 use super::sessions::lock_waits::LockWaits;
 use super::sessions::release_checks::ReleaseChecks;
 use super::sessions::reserve::WriteReserve;
+use super::workers::status::WorkerStatuses;
 use crate::lease::LeaseTable;
 use crate::namespace::cluster::{self, ClusterRecord};
 use crate::raft::MetadataGroup;
 use crate::write_reserve::Ledger;
+
+/// The resources that workers use.
+pub(crate) struct Term {
+    pub(crate) context: Arc<Context>,
+    pub(crate) leader: Arc<Leader>,
+}
 
 /// The in-memory state of one leader's term.
 pub(crate) struct Leader {
@@ -62,10 +69,12 @@ pub(crate) struct Leader {
     pub(crate) copies: CopyCounter,
     /// A task holds this lock while it changes rows of the partition table, or needs them to stay unchanged.
     pub(crate) table_changes: Mutex<()>,
-    /// Wakes the placement task when the set of disks may have changed.
+    /// Wakes the placement worker when the set of disks may have changed.
     pub(crate) disks_changed: Notify,
     /// Detects that the chunk servers' data belongs to another group, in which case this group must not serve requests.
     pub(crate) second_group: SecondGroup,
+    /// The runs and errors of the background workers.
+    pub(crate) workers: WorkerStatuses,
     closed: watch::Sender<bool>,
 }
 
@@ -90,11 +99,12 @@ impl Leader {
             table_changes: Mutex::new(()),
             disks_changed: Notify::new(),
             second_group: SecondGroup::default(),
+            workers: WorkerStatuses::default(),
             closed: watch::channel(false).0,
         }
     }
 
-    /// Reloads the chunk server records from the state, and wakes the placement task if the disks have changed.
+    /// Reloads the chunk server records from the state, and wakes the placement worker if the disks have changed.
     pub(crate) fn reload_chunk_servers(&self, context: &Context) -> Result<(), ServiceError> {
         let records = {
             let view = context.group.view();

@@ -1,7 +1,7 @@
-//! The leader's in-memory state and background tasks. [`background`] starts and stops the tasks when the leadership
-//! changes. [`leadership`] contains the state for one term. That state is not replicated: the next leader rebuilds it
-//! from the replicated state and from the reports of servers and clients. The next leader can safely repeat any of the
-//! work.
+//! The leader's in-memory state and background work. [`background`] starts and stops the [`workers`] when the
+//! leadership changes. [`leadership`] contains the state for one term. That state is not replicated: the next leader
+//! rebuilds it from the replicated state and from the reports of servers and clients. The next leader can safely repeat
+//! any of the work.
 
 pub(crate) mod access;
 pub(crate) mod background;
@@ -13,3 +13,4 @@ pub(crate) mod options;
 pub(crate) mod replication;
 pub(crate) mod sessions;
 pub(crate) mod test_timeouts;
+pub(crate) mod workers;

@@ -1,4 +1,5 @@
-//! The options of the metadata service. The intervals are defined in one place, so that a test can shorten them.
+//! The options of the metadata service, including the timeouts and intervals that tests can shorten. All other
+//! intervals are constants next to the code that uses them.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ pub struct ServiceOptions {
     pub timings: ServiceTimings,
 }
 
-/// The timeouts and intervals of the leader.
+/// The adjustable timeouts and intervals of the leader.
 #[derive(Clone, Debug)]
 pub struct ServiceTimings {
     /// A session expires if its client sends no request for this long.

@@ -29,6 +29,7 @@ use crate::protocol::repair::RepairOutlook;
 use crate::protocol::revocation::Revocation;
 use crate::protocol::slow_disks::SlowDisk;
 use crate::protocol::weights::{Weighed, WeightStatus};
+use crate::protocol::workers::WorkerStatus;
 use crate::protocol::write_reserve::ReserveStatus;
 use crate::protocol::{Role, Versioned, WireVersion};
 
@@ -242,6 +243,8 @@ pub enum AdminRequest {
         /// The names of the servers. An empty list means all servers that are down.
         servers: Vec<String>,
     },
+    /// Lists the background workers (leader only). Response: `Workers`.
+    Workers,
 }
 
 impl Versioned for AdminRequest {
@@ -284,6 +287,7 @@ impl Versioned for AdminRequest {
             | Self::RequireKeyRecords
             | Self::RepairOutlook
             | Self::StartRepair { .. }
+            | Self::Workers
             | Self::AccessStatus => WireVersion::V3,
             _ => WireVersion::V1,
         }
@@ -619,4 +623,6 @@ pub enum AdminReply {
     RepairOutlook(RepairOutlook),
     /// The names of the chunk servers whose partitions are now being reassigned.
     RepairStarted(Vec<String>),
+    /// The leader's background workers.
+    Workers(Vec<WorkerStatus>),
 }

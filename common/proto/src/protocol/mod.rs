@@ -29,6 +29,7 @@ pub mod slow_disks;
 mod unnested;
 mod version;
 pub mod weights;
+pub mod workers;
 pub mod write_reserve;
 mod xattr_presence;
 

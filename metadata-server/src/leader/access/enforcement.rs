@@ -84,7 +84,7 @@ impl Worker for NameIndex {
     const INTERVAL: Duration = Duration::from_millis(250);
 
     async fn run(&mut self, Term { context, .. }: &Term) -> Result<Next, Failure> {
-        if access::names_are_indexed(&*context.group.view()).map_err(broken).map_err(Failure::expected)? {
+        if ancestry::names_are_indexed(&*context.group.view()).map_err(broken).map_err(Failure::expected)? {
             return Ok(Next::Idle);
         }
         context.propose(Action::IndexNames { limit: INDEXED_AT_ONCE }).await.map_err(Failure::expected)?;

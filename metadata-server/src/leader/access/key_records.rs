@@ -12,11 +12,9 @@ use cairn_proto::tunables::tunables;
 
 use super::access_lists;
 use crate::leader::context::{Context, unexpected};
-use crate::leader::leadership::Leader;
+use crate::leader::leadership::Term;
+use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, Outcome};
-
-/// How often the leader looks for keys without a record.
-const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns whether the cluster is at a feature level that records keys.
 pub(crate) fn are_recorded(list: &AccessList) -> bool {
@@ -69,16 +67,21 @@ pub(crate) async fn record_seen(context: &Context, only: Option<(Role, &str)>) -
     }
 }
 
-/// Records keys at their first use while this server is the leader.
-pub(crate) async fn record_first_uses(context: &Context, leader: &Leader) {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
+/// Records keys at their first use.
+pub(crate) struct KeyRecords;
+
+impl Worker for KeyRecords {
+    const NAME: &'static str = "key-records";
+    const TASK: &'static str = "record the keys of new certificates";
+    const INTERVAL: Duration = Duration::from_millis(250);
+    const WAITS_FIRST: bool = true;
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let list = context.access_lists.subscribe().borrow().whole.clone();
         if are_recorded(&list) && !unrecorded(context, &list).is_empty() {
             let _changing = leader.keys.lock.lock().await;
-            if let Err(error) = record_seen(context, None).await {
-                tracing::debug!(%error, "cannot record keys yet");
-            }
+            record_seen(context, None).await.map_err(Failure::expected)?;
         }
+        Ok(Next::Idle)
     }
 }

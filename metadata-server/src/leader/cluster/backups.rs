@@ -11,11 +11,9 @@ use cairn_proto::codec;
 use cairn_proto::ids::{BackupId, RequestId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::backups::{BackupHead, BackupPage};
-use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 
-use super::second_group::SecondGroup;
-use crate::leader::context::{Context, broken, read_state, unexpected};
+use crate::leader::context::{Context, read_state, unexpected};
 use crate::namespace::backups;
 use crate::namespace::command::{Action, Outcome};
 use crate::storage::ReadView;
@@ -23,11 +21,7 @@ use crate::storage::ReadView;
 /// The approximate size of the records in one page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
 /// A backup counts as abandoned if no page is read for this long. Until then, old versions of records stay on disk.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The interval between checks for expired and abandoned backups.
-const INTERVAL: Duration = Duration::from_secs(5);
-/// The pause between two commands that release blocks.
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Backups that are being read.
 #[derive(Default)]
@@ -41,6 +35,13 @@ struct Reading {
 }
 
 impl Backups {
+    /// Drops the views of abandoned backups, and returns the backups that are still being read.
+    pub(super) fn drop_abandoned(&self, now: Duration) -> BTreeSet<BackupId> {
+        let mut read = self.read.lock();
+        read.retain(|_, reading| now.saturating_sub(reading.asked) < PATIENCE);
+        read.keys().copied().collect()
+    }
+
     /// Returns the view of the state that a backup reads.
     fn view(&self, backup: BackupId, now: Duration) -> Result<Arc<dyn ReadView + Send + Sync>, ServiceError> {
         let mut read = self.read.lock();
@@ -104,64 +105,5 @@ pub(crate) async fn end(
         _ => return Err(ServiceError::Invalid { reason: format!("backup {backup} took too long and was discarded") }),
     }
     being_read.read.lock().remove(&backup);
-    Ok(())
-}
-
-/// Forgets backups that have expired or were abandoned, and releases the blocks that only they needed. Runs while this
-/// server is the leader.
-pub(crate) async fn forget_old(context: &Arc<Context>, being_read: &Backups, group: &SecondGroup) {
-    // The backups, each with whether it was complete, at the time of the last full scan of the retained blocks.
-    let mut settled = None;
-    loop {
-        if let Err(error) = look(context, being_read, group, &mut settled).await {
-            tracing::warn!(%error, "cannot remove the records of old metadata backups yet; retrying");
-        }
-        tokio::time::sleep(INTERVAL).await;
-    }
-}
-
-async fn look(
-    context: &Arc<Context>,
-    being_read: &Backups,
-    group: &SecondGroup,
-    settled: &mut Option<Vec<(BackupId, bool)>>,
-) -> Result<(), ServiceError> {
-    let (now, time) = (context.clock.monotonic(), context.group.clock().now());
-    let all = backups::all(&*context.group.view()).map_err(broken)?;
-    let read: BTreeSet<BackupId> = {
-        let mut read = being_read.read.lock();
-        read.retain(|_, reading| now.saturating_sub(reading.asked) < PATIENCE);
-        read.keys().copied().collect()
-    };
-    let mut kept = Vec::new();
-    for status in all {
-        // Another leader may have started the backup recently, and its reader will start again.
-        let is_given_up = !status.is_complete && !read.contains(&status.backup) && status.made.plus(PATIENCE) < time;
-        // If this group was superseded, its backup may be what the cluster was restored from.
-        if (status.until < time && group.is_confirmed()) || is_given_up {
-            tracing::info!(backup = %status.backup, made = %status.made, "stopped retaining blocks for a backup");
-            context.propose(Action::ForgetBackup { backup: status.backup }).await?;
-        } else {
-            kept.push((status.backup, status.is_complete));
-        }
-    }
-    if settled.as_ref() == Some(&kept) {
-        return Ok(());
-    }
-    let mut after = None;
-    loop {
-        let shared = context.clone();
-        let released = move || backups::released(&*shared.group.view(), after, tunables().blocks_per_command);
-        let (blocks, last) = read_state(released).await?;
-        if !blocks.is_empty() {
-            context.propose(Action::ReleaseBlocks { blocks }).await?;
-        }
-        if last.is_none() {
-            break;
-        }
-        after = last;
-        tokio::time::sleep(PAUSE).await;
-    }
-    *settled = Some(kept);
     Ok(())
 }

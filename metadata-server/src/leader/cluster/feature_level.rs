@@ -10,6 +10,8 @@ use cairn_proto::protocol::{Service, ServiceError};
 use futures::future::join_all;
 
 use crate::leader::context::{Context, broken};
+use crate::leader::leadership::Term;
+use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, Features, OFFERED_FEATURE_LEVEL};
@@ -17,8 +19,6 @@ use crate::raft::MemberStatus;
 
 /// The timeout of a request to a member.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause between two attempts to raise the level of a cluster without files.
-const RETRY: Duration = Duration::from_secs(1);
 
 /// Returns the capabilities of this server's release.
 pub(crate) fn abilities(context: &Context) -> Abilities {
@@ -61,14 +61,18 @@ pub(crate) async fn raise(context: &Context, request: RequestId) -> Result<Featu
 
 /// Raises the level automatically if the cluster has no files, so that a new cluster starts with all features. A
 /// cluster with files waits for its administrator, who may want to roll back to an older release.
-pub(crate) async fn raise_while_empty(context: &Context) {
-    while is_behind_and_empty(context).unwrap_or(true) {
-        match raise(context, RequestId::random()).await {
-            Ok(_) => return,
-            Err(error) => tracing::debug!(
-                %error, "cannot raise the feature level yet; retrying"),
+pub(crate) struct InitialFeatureLevel;
+
+impl Worker for InitialFeatureLevel {
+    const NAME: &'static str = "feature-level";
+    const TASK: &'static str = "raise the feature level of a cluster without files";
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn run(&mut self, Term { context, .. }: &Term) -> Result<Next, Failure> {
+        if is_behind_and_empty(context).unwrap_or(true) {
+            raise(context, RequestId::random()).await.map_err(Failure::expected)?;
         }
-        tokio::time::sleep(RETRY).await;
+        Ok(Next::Finished)
     }
 }
 

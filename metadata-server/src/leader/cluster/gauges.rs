@@ -7,22 +7,28 @@ use cairn_proto::ids::{DiskId, TableEpoch};
 use cairn_runtime::telemetry::metric_names as names;
 
 use crate::leader::context::Context;
-use crate::leader::leadership::Leader;
-use crate::leader::replication::redundancy;
+use crate::leader::leadership::{Leader, Term};
+use crate::leader::replication::replica_count;
 use crate::leader::sessions::reserve::WriteReserve;
+use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
 use crate::raft::MemberRole;
 
-/// The interval at which the gauges are updated.
-const INTERVAL: Duration = Duration::from_secs(2);
+/// Updates the gauges periodically.
+#[derive(Default)]
+pub(crate) struct Gauges {
+    counted: Partitions,
+}
 
-/// Updates the gauges while this server is the leader.
-pub(crate) async fn run(context: &Context, leader: &Leader) {
-    let mut counted = Partitions::default();
-    loop {
+impl Worker for Gauges {
+    const NAME: &'static str = "gauges";
+    const TASK: &'static str = "update the leader's metrics";
+    const INTERVAL: Duration = Duration::from_secs(2);
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         set(context, leader);
-        set_servers(context, leader, &mut counted);
-        tokio::time::sleep(INTERVAL).await;
+        set_servers(context, leader, &mut self.counted);
+        Ok(Next::Idle)
     }
 }
 
@@ -88,7 +94,7 @@ fn set_servers(context: &Context, leader: &Leader, counted: &mut Partitions) {
 /// Resets the gauges when this server stops being the leader. The next leader sets them. `replicas` is the highest
 /// replication factor.
 pub(crate) fn clear(replicas: u8) {
-    redundancy::set_gauges(&vec![0; usize::from(replicas)]);
+    replica_count::set_gauges(&vec![0; usize::from(replicas)]);
     metrics::gauge!(names::METADATA_QUORUM).set(0.0);
     metrics::gauge!(names::METADATA_SERVERS_DOWN).set(0.0);
     metrics::gauge!(names::CHUNK_SERVERS_DOWN).set(0.0);

@@ -1,5 +1,6 @@
 //! Concerns of the cluster as a whole: backups, the feature level, the releases of its members, and monitoring.
 
+pub(crate) mod backup_expiry;
 pub(crate) mod backups;
 pub(crate) mod data_directory;
 pub(crate) mod feature_level;

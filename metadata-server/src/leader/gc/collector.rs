@@ -1,5 +1,5 @@
 //! Deletes the blocks that no file references. The leader condemns them (marks them for deletion) in the replicated
-//! state, asks every owner to delete its replicas, and removes the records when all owners have done so. One loop
+//! state, asks every owner to delete its replicas, and removes the records when all owners have done so. One worker
 //! changes the state, and another sends the requests to the chunk servers.
 //!
 //! The rules are in [`crate::block_gc`] and `docs/design/chunk-store-and-gc.md`. Nothing is deleted until the cluster's
@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_net::transport::{TransportError, request};
@@ -19,12 +18,14 @@ use cairn_proto::protocol::{Service, ServiceError};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 
 use super::condemned_batches::{OPEN_MAX, Reach, Run};
 use crate::leader::context::{Context, broken, read_state};
-use crate::leader::leadership::Leader;
+use crate::leader::leadership::{Leader, Term};
 use crate::leader::replication::chunk_server_registry::Server;
+use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::condemned;
 use crate::namespace::feature_level::Feature;
@@ -37,10 +38,10 @@ const CONDEMN_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between batches while there are enough blocks to fill them. It limits the deletion rate, because
 /// deletion slows down applications.
 const CONDEMN_PAUSE: Duration = Duration::from_millis(300);
-/// The pause between checks while block garbage collection is disabled.
+/// The interval between checks while block garbage collection is disabled.
 const IDLE: Duration = Duration::from_secs(1);
-/// The pause after a step is this multiple of the step's duration, but at least `STEP` and at most `IDLE`.
-const REST: u32 = 4;
+/// The pace of condemning. It is throttled because the search for unreferenced blocks is slow after many deletions.
+const CONDEMN_PACE: Next = Next::Throttled { factor: 4, min: STEP };
 /// The maximum number of batches that one step closes.
 const CLOSED_PER_STEP: usize = 8;
 /// The interval at which every chunk server is sent the newest generation. A new generation is sent immediately,
@@ -53,67 +54,50 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The leader does not wait for a chunk server that has been unresponsive for this long.
 const SILENT: Duration = Duration::from_secs(10);
 
-/// Condemns blocks and closes finished batches while this server is the leader.
-pub(crate) async fn condemn(context: &Arc<Context>, leader: &Leader) {
-    let mut condemned = Condemned::default();
-    loop {
-        let begun = context.clock.monotonic();
-        let pause = match condemn_step(context, leader, &mut condemned).await {
-            // After many recent deletions, the search for more unreferenced blocks is slow.
-            Ok(true) => STEP.max((context.clock.monotonic().saturating_sub(begun) * REST).min(IDLE)),
-            Ok(false) => IDLE,
-            Err(error) => {
-                tracing::warn!(%error, "cannot mark unreferenced blocks for deletion yet; retrying");
-                IDLE
-            }
-        };
-        tokio::time::sleep(pause).await;
-    }
-}
-
-/// The progress of condemning blocks.
+/// Condemns blocks and closes finished batches.
 #[derive(Default)]
-struct Condemned {
+pub(crate) struct Condemner {
     /// The last block that was condemned because it had lost a reference.
     cursor: Option<BlockId>,
     /// The earliest time for the next batch.
     next: Duration,
 }
 
-/// Performs one step. Returns whether block garbage collection is enabled.
-async fn condemn_step(
-    context: &Arc<Context>,
-    leader: &Leader,
-    condemned: &mut Condemned,
-) -> Result<bool, ServiceError> {
-    if !context.features()?.has(Feature::BlockGc) {
-        return Ok(false);
+impl Worker for Condemner {
+    const NAME: &'static str = "gc-mark";
+    const TASK: &'static str = "mark unreferenced blocks for deletion";
+    const INTERVAL: Duration = IDLE;
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
+        if !context.features()?.has(Feature::BlockGc) {
+            return Ok(Next::Idle);
+        }
+        leader.second_group.check()?;
+        take_in_batches(context, leader)?;
+        for _ in 0..CLOSED_PER_STEP {
+            let due = leader.collection.batches.lock().to_close(context.clock.monotonic());
+            let Some(generation) = due else { break };
+            context.propose(Action::CloseCondemned { generation }).await?;
+            leader.collection.batches.lock().closed(generation);
+        }
+        if context.clock.monotonic() < self.next || leader.collection.batches.lock().len() >= OPEN_MAX {
+            return Ok(CONDEMN_PACE);
+        }
+        let mut blocks = leader.collection.take_discarded(tunables().blocks_per_command);
+        if blocks.len() < tunables().blocks_per_command {
+            let (shared, after, limit) = (context.clone(), self.cursor, tunables().blocks_per_command - blocks.len());
+            let found = read_state(move || condemned::unreferenced(&*shared.group.view(), after, limit)).await?;
+            self.cursor = if found.len() < limit { None } else { found.last().copied() };
+            blocks.extend(found);
+        }
+        if !blocks.is_empty() {
+            let pause = if blocks.len() < tunables().blocks_per_command { CONDEMN_INTERVAL } else { CONDEMN_PAUSE };
+            note(&context.propose(Action::CondemnBlocks { blocks }).await?);
+            leader.collection.condemned.notify_one();
+            self.next = context.clock.monotonic() + pause;
+        }
+        Ok(CONDEMN_PACE)
     }
-    leader.second_group.check()?;
-    take_in_batches(context, leader)?;
-    for _ in 0..CLOSED_PER_STEP {
-        let due = leader.collection.batches.lock().to_close(context.clock.monotonic());
-        let Some(generation) = due else { break };
-        context.propose(Action::CloseCondemned { generation }).await?;
-        leader.collection.batches.lock().closed(generation);
-    }
-    if context.clock.monotonic() < condemned.next || leader.collection.batches.lock().len() >= OPEN_MAX {
-        return Ok(true);
-    }
-    let mut blocks = leader.collection.take_discarded(tunables().blocks_per_command);
-    if blocks.len() < tunables().blocks_per_command {
-        let (shared, after, limit) = (context.clone(), condemned.cursor, tunables().blocks_per_command - blocks.len());
-        let found = read_state(move || condemned::unreferenced(&*shared.group.view(), after, limit)).await?;
-        condemned.cursor = if found.len() < limit { None } else { found.last().copied() };
-        blocks.extend(found);
-    }
-    if !blocks.is_empty() {
-        let pause = if blocks.len() < tunables().blocks_per_command { CONDEMN_INTERVAL } else { CONDEMN_PAUSE };
-        note(&context.propose(Action::CondemnBlocks { blocks }).await?);
-        leader.collection.condemned.notify_one();
-        condemned.next = context.clock.monotonic() + pause;
-    }
-    Ok(true)
 }
 
 /// Adds the blocks that a command has condemned to the metrics. Returns their generation.
@@ -162,34 +146,58 @@ struct Peer {
 
 type Answer = Result<ChunkReply, TransportError>;
 
-/// Sends delete requests to the chunk servers while this server is the leader.
-pub(crate) async fn delete(context: &Arc<Context>, leader: &Leader) {
-    let mut peers: BTreeMap<ChunkNodeId, Peer> = BTreeMap::new();
-    let mut exchanges = FuturesUnordered::new();
-    loop {
-        let (now, is_on) =
-            (context.clock.monotonic(), context.features().is_ok_and(|features| features.has(Feature::BlockGc)));
-        if is_on {
-            let servers = leader.chunk_servers.servers();
-            settle(leader, &servers, &peers, now);
-            // If the state cannot be read, `collect` reports that.
-            let newest = condemned::watermark(&*context.group.view()).unwrap_or_default().generation;
-            for server in servers.iter().filter(|server| is_there(server, now)) {
-                let peer = peers.entry(server.record.node).or_default();
-                if let Some((run, deletes)) = peer.next_request(leader, server, newest, now) {
-                    let (node, address) = (server.record.node, server.record.address);
-                    exchanges.push(async move { (node, run, collect(context, address, run, &deletes).await, deletes) });
-                }
+/// A request to a chunk server and its response.
+struct Exchange {
+    node: ChunkNodeId,
+    run: Run,
+    deletes: Vec<DeleteReplicas>,
+    answer: Answer,
+}
+
+/// Sends delete requests to the chunk servers. A run only starts the requests. They proceed while the worker waits, so
+/// that a slow server does not delay the others.
+#[derive(Default)]
+pub(crate) struct Deleter {
+    peers: BTreeMap<ChunkNodeId, Peer>,
+    exchanges: FuturesUnordered<BoxFuture<'static, Exchange>>,
+}
+
+impl Worker for Deleter {
+    const NAME: &'static str = "gc-delete";
+    const TASK: &'static str = "delete marked blocks from the chunk servers";
+    const INTERVAL: Duration = IDLE;
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
+        let now = context.clock.monotonic();
+        if !context.features().map_err(Failure::expected)?.has(Feature::BlockGc) {
+            return Ok(Next::Idle);
+        }
+        let servers = leader.chunk_servers.servers();
+        settle(leader, &servers, &self.peers, now);
+        // If the state cannot be read, `collect` reports that.
+        let newest = condemned::watermark(&*context.group.view()).unwrap_or_default().generation;
+        for server in servers.iter().filter(|server| is_there(server, now)) {
+            let peer = self.peers.entry(server.record.node).or_default();
+            if let Some((run, deletes)) = peer.next_request(leader, server, newest, now) {
+                let (context, node, address) = (context.clone(), server.record.node, server.record.address);
+                self.exchanges.push(Box::pin(async move {
+                    let answer = collect(&context, address, run, &deletes).await;
+                    Exchange { node, run, deletes, answer }
+                }));
             }
         }
-        let pause = tokio::time::sleep(if is_on { STEP } else { IDLE });
-        tokio::pin!(pause);
+        Ok(Next::After(STEP))
+    }
+
+    async fn wait(&mut self, Term { context, leader }: &Term, delay: Duration) {
+        let timer = tokio::time::sleep(delay);
+        tokio::pin!(timer);
         loop {
             tokio::select! {
-                () = &mut pause => break,
+                () = &mut timer => break,
                 () = leader.collection.condemned.notified() => break,
-                Some((node, run, answer, deletes)) = exchanges.next() => {
-                    let peer = peers.entry(node).or_default();
+                Some(Exchange { node, run, deletes, answer }) = self.exchanges.next() => {
+                    let peer = self.peers.entry(node).or_default();
                     peer.answered(leader, run, answer, &deletes, context.clock.monotonic());
                 }
             }

@@ -21,9 +21,10 @@ use cairn_proto::tunables::tunables;
 
 use super::collector;
 use crate::leader::context::{Context, broken, read_state};
-use crate::leader::leadership::Leader;
+use crate::leader::leadership::{Leader, Term};
 use crate::leader::replication::chunk_server_registry::Server;
 use crate::leader::replication::repair;
+use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, condemned, partition_blocks};
@@ -31,8 +32,6 @@ use crate::storage::{ReadView, StorageError};
 
 /// The pause between two pages.
 const PAGE_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause between two disks, and between two checks for a disk that is due.
-const INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout of a request for a page.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A chunk server that was unresponsive for this long may have missed deletes.
@@ -46,52 +45,48 @@ const AGAIN: Duration = Duration::from_secs(60);
 /// The delay before a disk is compared again if its server did not respond.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Compares disks while this server is the leader.
-pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
-    let mut rounds = Rounds::default();
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        // A group that the chunk servers' data does not belong to may know no file, and would condemn every block.
-        if !context.features().is_ok_and(|features| features.has(Feature::BlockGc))
-            || leader.second_group.check().is_err()
-        {
-            continue;
-        }
-        let (now, timings) = (context.clock.monotonic(), &context.options.timings);
-        let servers = leader.chunk_servers.servers();
-        rounds.note_silence(&servers, now);
-        if let Err(error) = condemn(context, leader, rounds.take_old(timings.orphan_age, now)).await {
-            tracing::warn!(
-                %error,
-                "cannot mark unreferenced blocks for deletion yet; the next round will find them again"
-            );
-        }
-        let Some((disk, address)) = rounds.next(&servers, now) else { continue };
-        let pause = match compare(context, leader, &mut rounds, disk, address).await {
-            Ok(true) => timings.inventory_interval,
-            Ok(false) => AGAIN,
-            Err(error) => {
-                tracing::debug!(
-                    %disk, %error,
-                    "cannot compare the inventory of a disk with the metadata; retrying later"
-                );
-                RETRY
-            }
-        };
-        rounds.due.insert(disk, context.clock.monotonic() + pause);
-    }
-}
-
-/// The schedule of the comparisons, and the unreferenced blocks that they have found.
+/// Compares at most one disk in each run, and condemns the unreferenced blocks that earlier runs have found.
 #[derive(Default)]
-struct Rounds {
+pub(crate) struct Inventory {
     /// The time of each disk's next comparison. A disk without an entry is due immediately.
     due: BTreeMap<DiskId, Duration>,
     /// The unreferenced blocks, each with the time at which it was first found and the disks that have it.
     orphans: BTreeMap<BlockId, (Duration, Vec<DiskId>)>,
 }
 
-impl Rounds {
+impl Worker for Inventory {
+    const NAME: &'static str = "inventory";
+    const TASK: &'static str = "find unreferenced and missing blocks on the disks";
+    const INTERVAL: Duration = Duration::from_millis(200);
+    const WAITS_FIRST: bool = true;
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
+        // A group that the chunk servers' data does not belong to may know no file, and would condemn every block.
+        if !context.features().map_err(Failure::expected)?.has(Feature::BlockGc) || leader.second_group.check().is_err()
+        {
+            return Ok(Next::Idle);
+        }
+        let (now, timings) = (context.clock.monotonic(), &context.options.timings);
+        let servers = leader.chunk_servers.servers();
+        self.note_silence(&servers, now);
+        // If this fails, the next comparison finds the blocks again.
+        let mut result = condemn(context, leader, self.take_old(timings.orphan_age, now)).await.map_err(Failure::new);
+        if let Some((disk, address)) = self.next(&servers, now) {
+            let delay = match compare(context, leader, self, disk, address).await {
+                Ok(true) => timings.inventory_interval,
+                Ok(false) => AGAIN,
+                Err(error) => {
+                    result = result.and(Err(Failure::expected(format!("disk {disk}: {error}"))));
+                    RETRY
+                }
+            };
+            self.due.insert(disk, context.clock.monotonic() + delay);
+        }
+        result.map(|()| Next::Idle)
+    }
+}
+
+impl Inventory {
     /// Makes the disks of unresponsive servers due as soon as their servers return.
     fn note_silence(&mut self, servers: &[Server], now: Duration) {
         for server in servers.iter().filter(|server| server.silence(now) > SILENT) {
@@ -184,7 +179,7 @@ fn strays(
 async fn compare(
     context: &Arc<Context>,
     leader: &Leader,
-    rounds: &mut Rounds,
+    inventory: &mut Inventory,
     disk: DiskId,
     address: SocketAddr,
 ) -> Result<bool, CompareError> {
@@ -202,7 +197,7 @@ async fn compare(
             Ok((differences(&*view, &table, disk, (&held, &going), range, room)?, room))
         })
         .await?;
-        rounds.note_orphans(disk, orphans, context.clock.monotonic());
+        inventory.note_orphans(disk, orphans, context.clock.monotonic());
         is_complete &= missing.len() < room;
         let damaged = missing.into_iter().map(|block| (block, disk)).collect();
         missed += repair::record_findings(context, RequestId::random(), damaged).await?;
@@ -420,7 +415,7 @@ mod tests {
     #[test]
     fn a_block_without_files_is_condemned_when_it_is_old_enough() {
         let second = Duration::from_secs(1);
-        let mut rounds = Rounds::default();
+        let mut rounds = Inventory::default();
         rounds.note_orphans(DiskId(1), vec![block(1), block(2)], second);
         rounds.note_orphans(DiskId(2), vec![block(1)], second * 5);
         assert!(rounds.take_old(second * 10, second * 10).is_empty());

@@ -20,14 +20,13 @@ use futures::StreamExt;
 use futures::future::try_join_all;
 
 use crate::leader::context::{Context, broken, read_state};
-use crate::leader::leadership::Leader;
+use crate::leader::leadership::{Leader, Term};
+use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, ConvertedBlocks};
 use crate::namespace::folder_pools;
 use crate::namespace::{cluster, condemned};
 use crate::storage::{ReadView, StorageError};
 
-/// The pause while there is no work, or while the work is blocked.
-const IDLE: Duration = Duration::from_millis(500);
 /// The pause between two steps.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The maximum number of files in one step.
@@ -39,14 +38,16 @@ const BLOCKS_AT_ONCE: usize = 8;
 /// The timeout of a request to a new owner, which may have to try several sources.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Converts files while this server is the leader.
-pub(crate) async fn run(context: &Arc<Context>, leader: &Leader) {
-    loop {
-        let goes_on = round(context, leader).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot convert files to the replication factor of their directory yet; retrying");
-            false
-        });
-        tokio::time::sleep(if goes_on { PAUSE } else { IDLE }).await;
+/// Converts the queued files.
+pub(crate) struct Conversion;
+
+impl Worker for Conversion {
+    const NAME: &'static str = "conversion";
+    const TASK: &'static str = "convert files to the replication factor of their directory";
+    const INTERVAL: Duration = Duration::from_millis(500);
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
+        Ok(if round(context, leader).await? { Next::After(PAUSE) } else { Next::Idle })
     }
 }
 

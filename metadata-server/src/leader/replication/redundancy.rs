@@ -15,7 +15,6 @@ use cairn_proto::ids::{DiskId, PartitionId, PoolId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::redundancy::{LostBlock, MAX_LOST_BLOCK_FILES, MAX_LOST_BLOCKS, Redundancy};
-use cairn_runtime::telemetry::metric_names::BLOCKS_BY_COPIES;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -28,10 +27,6 @@ use crate::storage::{ReadView, StorageError};
 const REPORTS_PATIENCE: Duration = Duration::from_millis(700);
 /// The maximum time that a request waits for a new count.
 const PATIENCE: Duration = Duration::from_millis(900);
-/// The interval at which blocks are counted without a request, so that lost blocks appear in the log.
-const INTERVAL: Duration = Duration::from_secs(30);
-/// The pause after a count is this multiple of the count's duration.
-const REST: u32 = 4;
 /// The interval between checks of whether the servers have reported.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The number of blocks that one blocking read covers.
@@ -49,10 +44,11 @@ pub(crate) struct CopyCounter {
     latest: watch::Sender<Option<Count>>,
 }
 
+/// The result of a count, and the time at which it started.
 #[derive(Clone)]
-struct Count {
-    begun: Duration,
-    result: Redundancy,
+pub(super) struct Count {
+    pub(super) begun: Duration,
+    pub(super) result: Redundancy,
 }
 
 impl CopyCounter {
@@ -87,33 +83,25 @@ impl CopyCounter {
         }
     }
 
-    /// Runs a count on each request, and periodically, while this server is the leader.
-    pub(crate) async fn run(&self, context: &Arc<Context>, chunk_servers: &ChunkServerRegistry) {
-        let mut logged = 0;
-        loop {
-            match self.count(context, chunk_servers).await {
-                Ok(count) => {
-                    logged = log_lost_blocks(&count.result, logged);
-                    set_gauges(&count.result.blocks_by_copies);
-                    let begun = count.begun;
-                    let took = context.clock.monotonic().saturating_sub(begun);
-                    self.latest.send_replace(Some(count));
-                    tokio::time::sleep((took * REST).min(INTERVAL)).await;
-                    // A request that arrived during the count needs a new count, so the loop waits only if there was
-                    // none.
-                    if *self.asked.lock() <= begun {
-                        let _ = tokio::time::timeout(INTERVAL, self.wake.notified()).await;
-                    }
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot count the replicas of blocks; retrying");
-                    tokio::time::sleep(PAUSE).await;
-                }
-            }
+    /// Publishes a count to the requests that wait for it.
+    pub(super) fn publish(&self, count: Count) {
+        self.latest.send_replace(Some(count));
+    }
+
+    /// Waits at most `timeout` for a request that needs a newer count than the one that started at `begun`.
+    pub(super) async fn wait_for_request(&self, begun: Duration, timeout: Duration) {
+        // A request that arrived during the count needs a new count immediately.
+        if *self.asked.lock() <= begun {
+            let _ = tokio::time::timeout(timeout, self.wake.notified()).await;
         }
     }
 
-    async fn count(&self, context: &Arc<Context>, chunk_servers: &ChunkServerRegistry) -> Result<Count, ServiceError> {
+    /// Counts the replicas of all blocks.
+    pub(super) async fn count(
+        &self,
+        context: &Arc<Context>,
+        chunk_servers: &ChunkServerRegistry,
+    ) -> Result<Count, ServiceError> {
         let Seen { begun, is_complete, sight } = self.see(context, chunk_servers, || *self.asked.lock()).await?;
         let sight = Arc::new(sight);
         let mut tally = Tally::new(&sight);
@@ -162,30 +150,6 @@ impl CopyCounter {
         }
         Ok(Seen { begun, is_complete, sight: Sight { table, replicas: self.replicas, present, queued } })
     }
-}
-
-/// Sets the gauges for the number of under-replicated blocks with 0, 1, … replicas.
-pub(crate) fn set_gauges(blocks_by_copies: &[u64]) {
-    for (copies, blocks) in blocks_by_copies.iter().enumerate() {
-        metrics::gauge!(BLOCKS_BY_COPIES, "copies" => copies.to_string()).set(*blocks as f64);
-    }
-}
-
-/// Logs lost blocks when their number changes. Returns the number that was last logged.
-fn log_lost_blocks(result: &Redundancy, logged: u64) -> u64 {
-    let lost = result.blocks_by_copies.first().copied().unwrap_or(0);
-    if !result.is_complete || lost == logged {
-        return logged;
-    }
-    match result.lost.first() {
-        Some(LostBlock { block, files }) => tracing::error!(
-            blocks = lost, example = %block, ?files,
-            "no available disk has a replica of these blocks. Mount the disks that stored them and start their chunk \
-             servers. If the disks are permanently lost, restore the affected files from a backup or delete them"
-        ),
-        None => tracing::info!("every block has at least one replica again"),
-    }
-    lost
 }
 
 /// The state of the disks at one point in time.

@@ -4,6 +4,7 @@
 //! ([`super::repair_tasks`]) is not.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, RequestId};
@@ -14,11 +15,14 @@ use futures::future::join_all;
 use super::repair_tasks::Outlook;
 use super::replica_probe::{Held, held};
 use crate::leader::context::{Context, broken};
-use crate::leader::leadership::Leader;
+use crate::leader::leadership::{Leader, Term};
+use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, condemned, partition_blocks};
 
+/// The interval between two pages of a scan.
+const PAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// The number of queue entries that one step reads.
 const PAGE: usize = 2048;
 /// The maximum number of replicas that are accepted from one client report. The client reports any others again when it
@@ -171,9 +175,22 @@ async fn record_repair(
     Ok(())
 }
 
+/// Scans the repair queue repeatedly, one page in each run.
+pub(crate) struct RepairScan;
+
+impl Worker for RepairScan {
+    const NAME: &'static str = "repair";
+    const TASK: &'static str = "assign repairs to chunk servers";
+    const INTERVAL: Duration = Duration::from_millis(250);
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
+        Ok(if scan_page(context, leader).await? { Next::Idle } else { Next::After(PAGE_INTERVAL) })
+    }
+}
+
 /// Scans one page of the queue. Creates tasks for the disks of live servers, and drops the entries that the table no
 /// longer requires. Returns whether the scan has reached the end of the queue.
-pub(crate) async fn walk(context: &Context, leader: &Leader) -> Result<bool, ServiceError> {
+async fn scan_page(context: &Context, leader: &Leader) -> Result<bool, ServiceError> {
     let (now, timings) = (context.clock.monotonic(), &context.options.timings);
     let cursor = leader.repair.cursor();
     let (mut page, table) = {

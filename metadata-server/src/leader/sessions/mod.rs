@@ -6,4 +6,5 @@ pub(crate) mod leases;
 pub(crate) mod lock_waits;
 pub(crate) mod release_checks;
 pub(crate) mod reserve;
+pub(crate) mod reserve_budget;
 pub(crate) mod session_end;

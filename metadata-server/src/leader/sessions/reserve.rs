@@ -2,14 +2,11 @@
 //! reservations.
 
 use cairn_proto::ids::SessionId;
-use cairn_proto::limits::KEEP_ALIVE_INTERVAL;
 use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare, ReserveStatus};
 use cairn_runtime::telemetry::metric_names as names;
 use parking_lot::Mutex;
 
-use crate::leader::context::Context;
-use crate::leader::replication::chunk_server_registry::ChunkServerRegistry;
-use crate::write_reserve::{Ledger, Reserves, Totals};
+use crate::write_reserve::{Ledger, Totals};
 
 /// The ledger for one leader's term.
 #[derive(Default)]
@@ -50,7 +47,8 @@ impl WriteReserve {
         ReserveStatus { budget_bytes: budget, granted_bytes: granted, full: budget == Some(0), full_mounts: full }
     }
 
-    fn set_budget(&self, bytes: u64) {
+    /// Sets the number of bytes that all reservations together may cover.
+    pub(super) fn set_budget(&self, bytes: u64) {
         let before = {
             let mut ledger = self.ledger.lock();
             let before = ledger.totals().budget;
@@ -63,28 +61,6 @@ impl WriteReserve {
                 tracing::warn!("the disks are full, or too few report their free space; clients cannot buffer writes")
             }
             _ => {}
-        }
-    }
-
-    /// Updates the budget from the disk reports while this server is the leader.
-    pub(crate) async fn follow_disks(&self, context: &Context, chunk_servers: &ChunkServerRegistry) {
-        let timeout = context.options.timings.chunk_timeout;
-        let mut computed_for = None;
-        loop {
-            if let Ok(table) = context.partition_table() {
-                let is_named = |disk| table.disks.contains_key(&disk);
-                if let Some(live) = chunk_servers.reserves(timeout, is_named, context.clock.monotonic()) {
-                    let input = (table.epoch, Reserves::of(&live));
-                    // The computation visits every partition, so it is repeated only after a change.
-                    if computed_for.as_ref() != Some(&input) {
-                        // Only the default pool counts, because a block is stored there if its directory's pool has no
-                        // free space.
-                        self.set_budget(input.1.budget(&table.rows));
-                        computed_for = Some(input);
-                    }
-                }
-            }
-            tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
         }
     }
 

@@ -10,21 +10,18 @@ use cairn_proto::protocol::ServiceError;
 use cairn_runtime::telemetry::metric_names as names;
 
 use crate::leader::context::{Context, broken};
-use crate::leader::leadership::Leader;
+use crate::leader::leadership::{Leader, Term};
+use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
 
 /// The timeout of a session whose client was restarted. A running client would have renewed the session by then, and
 /// its shared leases have expired.
 const SUPERSEDED_TIMEOUT: Duration = SHARED_LEASE.saturating_add(KEEP_ALIVE_INTERVAL);
-/// The interval between checks for expired sessions.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The sessions in memory are synchronized with the replicated state once in this many checks.
-const LEARN_EVERY: u32 = 5;
-/// If the task wakes up this much later than scheduled, the leader assumes that its own process was suspended.
+const LEARN_EVERY: u64 = 5;
+/// If the worker wakes up this much later than scheduled, the leader assumes that its own process was suspended.
 const AWAY: Duration = Duration::from_secs(2);
-/// The pause between two attempts to evict a session.
-const RETRY: Duration = Duration::from_millis(200);
 
 /// Ends a session in the replicated state, and then wakes all requests that wait for it. The client must no longer be
 /// using any lease: either it has closed the session, or its leases have expired.
@@ -63,15 +60,36 @@ pub(crate) async fn evict(
     Ok(())
 }
 
-/// Evicts the sessions that the lease table reports as stuck, while this server is the leader.
-pub(crate) async fn evict_stuck(context: &Context, leader: &Leader) {
-    loop {
-        let session = leader.leases.next_eviction().await;
-        tracing::warn!(%session, "a client did not release an exclusive lease in time; ending its session");
-        while let Err(error) = evict(context, leader, RequestId::random(), session).await {
-            tracing::warn!(%session, %error, "cannot evict the session; retrying");
-            tokio::time::sleep(RETRY).await;
+/// Evicts the sessions that the lease table reports as stuck, one in each run.
+#[derive(Default)]
+pub(crate) struct SessionEviction {
+    /// The session that is being evicted. It stays here until the eviction succeeds.
+    stuck: Option<SessionId>,
+}
+
+impl Worker for SessionEviction {
+    const NAME: &'static str = "session-eviction";
+    const TASK: &'static str = "evict clients that do not release an exclusive lease";
+    const INTERVAL: Duration = Duration::from_millis(200);
+    const WAITS_FIRST: bool = true;
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
+        if let Some(session) = self.stuck {
+            let evicted = evict(context, leader, RequestId::random(), session).await;
+            evicted.map_err(|error| Failure::new(format!("session {session}: {error}")))?;
+            self.stuck = None;
         }
+        Ok(Next::Idle)
+    }
+
+    /// Waits for the next stuck session. The delay applies only before a retry.
+    async fn wait(&mut self, term: &Term, delay: Duration) {
+        if self.stuck.is_some() {
+            return tokio::time::sleep(delay).await;
+        }
+        let session = term.leader.leases.next_eviction().await;
+        tracing::warn!(%session, "a client did not release an exclusive lease in time; ending its session");
+        self.stuck = Some(session);
     }
 }
 
@@ -89,15 +107,31 @@ async fn pause_until(context: &Context, leader: &Leader, until: Duration) -> Res
 }
 
 /// Ends sessions that have been idle for too long.
-pub(crate) async fn expire_silent(context: &Context, leader: &Leader) {
-    let timeout = context.options.timings.session_timeout;
-    let pause = EXPIRY_INTERVAL.min(timeout / 4);
-    let mut last = context.clock.monotonic();
-    for round in 0u32.. {
-        tokio::time::sleep(pause).await;
-        let now = context.clock.monotonic();
-        let gap = now.saturating_sub(last).saturating_sub(pause);
-        last = now;
+pub(crate) struct SessionExpiry {
+    /// The interval between checks. It is less than [`Worker::INTERVAL`] if the session timeout is short.
+    interval: Duration,
+    last_check: Duration,
+    checks: u64,
+}
+
+impl SessionExpiry {
+    pub(crate) fn new(context: &Context) -> Self {
+        let interval = Self::INTERVAL.min(context.options.timings.session_timeout / 4);
+        Self { interval, last_check: context.clock.monotonic(), checks: 0 }
+    }
+}
+
+impl Worker for SessionExpiry {
+    const NAME: &'static str = "session-expiry";
+    const TASK: &'static str = "end the sessions of unresponsive clients";
+    const INTERVAL: Duration = Duration::from_secs(1);
+    const WAITS_FIRST: bool = true;
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
+        let (timeout, now) = (context.options.timings.session_timeout, context.clock.monotonic());
+        let gap = now.saturating_sub(self.last_check).saturating_sub(self.interval);
+        let is_time_to_learn = self.checks.is_multiple_of(LEARN_EVERY);
+        (self.last_check, self.checks) = (now, self.checks + 1);
         if gap > AWAY {
             tracing::warn!(
                 ?gap,
@@ -106,12 +140,11 @@ pub(crate) async fn expire_silent(context: &Context, leader: &Leader) {
             );
             leader.sessions.extend_deadlines(gap);
             leader.chunk_servers.extend_deadlines(gap);
-            continue;
+            return Ok(Next::Idle);
         }
-        if round % LEARN_EVERY == 0
-            && let Err(error) = learn_sessions(context, leader, now)
-        {
-            tracing::warn!(%error, "cannot read the sessions");
+        let mut result = Ok(Next::Idle);
+        if is_time_to_learn && let Err(error) = learn_sessions(context, leader, now) {
+            result = Err(error.into());
         }
         for (session, silence) in leader.sessions.expired(timeout, SUPERSEDED_TIMEOUT.min(timeout), now) {
             tracing::warn!(
@@ -120,10 +153,14 @@ pub(crate) async fn expire_silent(context: &Context, leader: &Leader) {
             );
             match end(context, leader, RequestId::random(), session).await {
                 Ok(()) => metrics::counter!(names::SESSIONS_EXPIRED).increment(1),
-                Err(error) => tracing::warn!(
-                    %session, %error, "cannot end the session; retrying"),
+                Err(error) => result = Err(Failure::new(format!("session {session}: {error}"))),
             }
         }
+        result
+    }
+
+    async fn wait(&mut self, _: &Term, _: Duration) {
+        tokio::time::sleep(self.interval).await;
     }
 }
 

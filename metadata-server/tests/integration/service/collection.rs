@@ -133,6 +133,18 @@ async fn other_metadata_servers_may_see_what_repair_waits_for_but_not_start_it()
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_an_administrator_may_list_the_workers() {
+    let mut cluster = Cluster::start(1, patient()).await;
+    let reply = cluster.client(Role::Admin, "admin").admin(AdminRequest::Workers).await;
+    let Ok(AdminReply::Workers(workers)) = reply else { panic!("{reply:?}") };
+    let names: BTreeSet<&str> = workers.iter().map(|worker| worker.name.as_str()).collect();
+    assert!(names.len() == workers.len() && names.contains("gc-delete"), "{workers:?}");
+    let refused = cluster.client(Role::Metadata, "meta1").admin(AdminRequest::Workers).await;
+    assert!(matches!(refused, Err(ServiceError::Forbidden { .. })), "{refused:?}");
+    cluster.stop().await;
+}
+
 /// Who looks for a deleted block has its former owners say that they lack it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_block_is_not_repaired() {

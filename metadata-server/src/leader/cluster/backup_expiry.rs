@@ -1,0 +1,67 @@
+//! The worker that forgets expired and abandoned metadata backups, and releases the blocks that only they needed.
+
+use std::time::Duration;
+
+use cairn_proto::ids::BackupId;
+use cairn_proto::tunables::tunables;
+
+use super::backups::PATIENCE;
+use crate::leader::context::{broken, read_state};
+use crate::leader::leadership::Term;
+use crate::leader::workers::{Failure, Next, Worker};
+use crate::namespace::backups;
+use crate::namespace::command::Action;
+
+/// The interval between two commands that release blocks.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Checks the backups periodically.
+#[derive(Default)]
+pub(crate) struct BackupExpiry {
+    /// The backups, each with whether it was complete, at the time of the last full scan of the retained blocks.
+    scanned: Option<Vec<(BackupId, bool)>>,
+}
+
+impl Worker for BackupExpiry {
+    const NAME: &'static str = "backup-expiry";
+    const TASK: &'static str = "remove the records of old metadata backups";
+    const INTERVAL: Duration = Duration::from_secs(5);
+
+    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
+        let (now, time) = (context.clock.monotonic(), context.group.clock().now());
+        let all = backups::all(&*context.group.view()).map_err(broken)?;
+        let read = leader.backups.drop_abandoned(now);
+        let mut kept = Vec::new();
+        for status in all {
+            // Another leader may have started the backup recently, and its reader will start again.
+            let is_abandoned =
+                !status.is_complete && !read.contains(&status.backup) && status.made.plus(PATIENCE) < time;
+            // If this group was superseded, its backup may be what the cluster was restored from.
+            if (status.until < time && leader.second_group.is_confirmed()) || is_abandoned {
+                tracing::info!(backup = %status.backup, made = %status.made, "stopped retaining blocks for a backup");
+                context.propose(Action::ForgetBackup { backup: status.backup }).await?;
+            } else {
+                kept.push((status.backup, status.is_complete));
+            }
+        }
+        if self.scanned.as_ref() == Some(&kept) {
+            return Ok(Next::Idle);
+        }
+        let mut after = None;
+        loop {
+            let shared = context.clone();
+            let released = move || backups::released(&*shared.group.view(), after, tunables().blocks_per_command);
+            let (blocks, last) = read_state(released).await?;
+            if !blocks.is_empty() {
+                context.propose(Action::ReleaseBlocks { blocks }).await?;
+            }
+            if last.is_none() {
+                break;
+            }
+            after = last;
+            tokio::time::sleep(RELEASE_INTERVAL).await;
+        }
+        self.scanned = Some(kept);
+        Ok(Next::Idle)
+    }
+}

@@ -1,0 +1,80 @@
+//! Runs all workers concurrently within one task.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::task::Poll;
+
+use cairn_proto::clock::Clock;
+use futures::future::BoxFuture;
+
+use super::status::WorkerStatuses;
+use super::worker::{Failure, Next, Worker};
+
+/// The workers of one term.
+pub(crate) struct Runner<'t, T> {
+    term: &'t T,
+    clock: &'t dyn Clock,
+    statuses: &'t WorkerStatuses,
+    loops: VecDeque<BoxFuture<'t, Infallible>>,
+}
+
+impl<'t, T: Sync> Runner<'t, T> {
+    pub(crate) fn new(term: &'t T, clock: &'t dyn Clock, statuses: &'t WorkerStatuses) -> Self {
+        Self { term, clock, statuses, loops: VecDeque::new() }
+    }
+
+    /// Adds a worker, which starts when [`Self::run`] is called.
+    pub(crate) fn with<W: Worker<T> + 't>(mut self, mut worker: W) -> Self {
+        let Self { term, clock, statuses, .. } = self;
+        let status = statuses.add(W::NAME, W::TASK);
+        self.loops.push_back(Box::pin(async move {
+            if W::WAITS_FIRST {
+                worker.wait(term, W::INTERVAL).await;
+            }
+            loop {
+                let begun = clock.monotonic();
+                status.lock().begin();
+                let result = worker.run(term).await;
+                let now = clock.monotonic();
+                let took = now.saturating_sub(begun);
+                status.lock().end(now, took, result.as_ref().err().map(|failure| failure.message.clone()));
+                let delay = match result {
+                    Ok(Next::Idle) => W::INTERVAL,
+                    Ok(Next::After(delay)) => delay,
+                    Ok(Next::Throttled { factor, min }) => (took * factor).min(W::INTERVAL).max(min),
+                    Ok(Next::Finished) => break,
+                    Err(failure) => {
+                        log(W::NAME, W::TASK, &failure);
+                        W::INTERVAL
+                    }
+                };
+                worker.wait(term, delay).await;
+            }
+            status.lock().finish();
+            std::future::pending().await
+        }));
+        self
+    }
+
+    /// Runs the workers until the returned future is dropped.
+    pub(crate) async fn run(mut self) -> Infallible {
+        // No task is spawned and nothing is random, so a simulation sees the same order in every replay. The workers
+        // take turns at being polled first, so that a busy one cannot use up the task's cooperative budget every time.
+        std::future::poll_fn(|context| {
+            for worker in &mut self.loops {
+                let _ = worker.as_mut().poll(context);
+            }
+            self.loops.rotate_left(self.loops.len().min(1));
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+fn log(worker: &str, task: &str, failure: &Failure) {
+    if failure.is_expected {
+        tracing::debug!(worker, error = %failure.message, "cannot {task} yet; retrying");
+    } else {
+        tracing::warn!(worker, error = %failure.message, "cannot {task} yet; retrying");
+    }
+}

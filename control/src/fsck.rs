@@ -6,7 +6,7 @@ use std::fmt;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn_admin::cluster_report::{bytes, json_text};
+use cairn_admin::cluster_report::{bytes, counted, json_text};
 use cairn_proto::ids::{DiskId, InodeId};
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::ClusterStatus;
@@ -94,12 +94,12 @@ impl DiskFindings {
 
 impl fmt::Display for DiskFindings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "disk {} of {}: {} blocks", self.disk, self.server, self.blocks)?;
+        write!(f, "disk {} of {}: {}", self.disk, self.server, counted(self.blocks, "block"))?;
         if self.missing > 0 {
-            write!(f, ", {} replicas are MISSING", self.missing)?;
+            write!(f, ", {} MISSING", output::quantity(self.missing, "replica is", "replicas are"))?;
         }
         if self.damaged > 0 {
-            write!(f, ", {} replicas are DAMAGED", self.damaged)?;
+            write!(f, ", {} DAMAGED", output::quantity(self.damaged, "replica is", "replicas are"))?;
         }
         if self.unreferenced > 0 {
             write!(f, ", {} unreferenced ({})", self.unreferenced, bytes(self.unreferenced_bytes))?;
@@ -120,15 +120,19 @@ impl fmt::Display for Findings {
         if self.lost_blocks > 0 {
             writeln!(
                 f,
-                "{} blocks are LOST: no working disk has a replica of them. Bring the disks that stored them back \
-                 online, or restore these files from a backup",
-                self.lost_blocks
+                "{} LOST: no working disk has a replica. Bring the missing disks back online, or restore these files \
+                 from a backup",
+                output::quantity(self.lost_blocks, "block is", "blocks are")
             )?;
         }
         self.files.iter().try_for_each(|file| writeln!(f, "  {}", Printable(file)))?;
         match (self.sound, self.repairing) {
             (true, _) if self.under_replicated > 0 => {
-                writeln!(f, "{} blocks have too few replicas and are being repaired", self.under_replicated)
+                writeln!(
+                    f,
+                    "repair is in progress for {} with too few replicas",
+                    counted(self.under_replicated, "block")
+                )
             }
             (true, _) => writeln!(f, "every file has all replicas of its data"),
             (false, true) => writeln!(
@@ -254,7 +258,7 @@ mod tests {
         let bad = Findings { lost_blocks: 1, disks: vec![disk], files: vec!["/a/b".into()], ..Findings::default() };
         let text = bad.to_string();
         for part in
-            ["2 replicas are MISSING", "1 replicas are DAMAGED", "(2.0 KiB)", "1 blocks are LOST", "  /a/b", "--repair"]
+            ["2 replicas are MISSING", "1 replica is DAMAGED", "(2.0 KiB)", "1 block is LOST", "  /a/b", "--repair"]
         {
             assert!(text.contains(part), "{part} is missing in: {text}");
         }

@@ -133,7 +133,7 @@ fn load(file: &Path) -> Result<NodeConfig, ControlError> {
 
 fn write(file: &Path, text: &str, config: &NodeConfig, disks: &[PathBuf]) -> Result<(), ControlError> {
     durable_file::write(file, text.as_bytes())?;
-    output::line(format!("{} now has {} disk{}", config.name, disks.len(), if disks.len() == 1 { "" } else { "s" }));
+    output::line(format!("{} now has {}", config.name, output::quantity(disks.len() as u64, "disk", "disks")));
     Ok(())
 }
 

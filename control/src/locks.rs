@@ -22,7 +22,7 @@ use crate::target::Target;
 pub(crate) struct LocksArguments {
     #[command(flatten)]
     target: Target,
-    /// Show only the locks on this path, given from the root of the Cairn file system.
+    /// Show only the locks on this path, given from the root of the Cairn file system [default: all files]
     #[arg(long, value_name = "PATH")]
     path: Option<PathBuf>,
     /// Print the output as JSON.
@@ -38,6 +38,9 @@ struct Locks {
     waiting: Vec<Lock>,
     /// Whether the lists are truncated.
     more: bool,
+    /// Whether the lists are restricted to one file.
+    #[serde(skip)]
+    has_path: bool,
 }
 
 #[derive(Serialize)]
@@ -55,7 +58,7 @@ struct Lock {
 }
 
 impl Locks {
-    fn of(report: LockReport) -> Self {
+    fn of(report: LockReport, has_path: bool) -> Self {
         let client = |session: SessionId| {
             let known = report.clients.iter().find(|(known, _)| *known == session);
             known.map_or_else(|| "?".to_owned(), |(_, client)| client.clone())
@@ -84,6 +87,7 @@ impl Locks {
                 })
                 .collect(),
             more: report.more,
+            has_path,
         }
     }
 }
@@ -111,17 +115,17 @@ impl fmt::Display for Lock {
 
 impl fmt::Display for Locks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{} locks are held, {} requests are waiting", self.held.len(), self.waiting.len())?;
+        let held = output::quantity(self.held.len() as u64, "lock is", "locks are");
+        let waiting = output::quantity(self.waiting.len() as u64, "request is", "requests are");
+        writeln!(f, "{held} held, {waiting} waiting")?;
         self.held.iter().try_for_each(|lock| writeln!(f, "held     {lock}"))?;
         self.waiting.iter().try_for_each(|lock| writeln!(f, "waiting  {lock}"))?;
-        if self.more {
-            writeln!(
-                f,
-                "the list is incomplete: specify a path to see the locks of one \
-            file"
-            )
-        } else {
-            Ok(())
+        match (self.more, self.has_path) {
+            (false, _) => Ok(()),
+            (true, false) => writeln!(f, "the list is incomplete: use --path to see the locks of one file"),
+            (true, true) => {
+                writeln!(f, "the list is incomplete: the file has more locks or requests than can be shown")
+            }
         }
     }
 }
@@ -129,7 +133,7 @@ impl fmt::Display for Locks {
 /// Prints locks.
 pub(crate) async fn show(arguments: &LocksArguments) -> Result<(), ControlError> {
     let path = arguments.path.as_ref().map(|path| path.as_os_str().as_encoded_bytes().to_vec());
-    let locks = Locks::of(arguments.target.client()?.locks(path, STATUS_WAIT).await?);
+    let locks = Locks::of(arguments.target.client()?.locks(path, STATUS_WAIT).await?, arguments.path.is_some());
     if arguments.json {
         output::line(json_text(&locks));
     } else {
@@ -157,12 +161,22 @@ mod tests {
             clients: vec![(SessionId(1), "a:/m".into()), (SessionId(2), "b:/m".into())],
             more: false,
         };
-        let locks = Locks::of(report);
-        let text = "1 locks are held, 1 requests are waiting\n\
+        let locks = Locks::of(report, false);
+        let text = "1 lock is held, 1 request is waiting\n\
             held     inode 9  posix write  bytes 10 to 19  session 1  a:/m  process 77\n\
             waiting  inode 9  posix read  bytes 0 to the end  session 2  b:/m  process 78\n";
         assert_eq!(locks.to_string(), text);
         let json: serde_json::Value = serde_json::from_str(&json_text(&locks)).unwrap();
         assert_eq!((&json["held"][0]["end"], &json["waiting"][0]["end"]), (&19.into(), &serde_json::Value::Null));
+    }
+
+    #[test]
+    fn a_truncated_list_suggests_a_path_only_if_none_was_given() {
+        for has_path in [false, true] {
+            let report = LockReport { held: Vec::new(), waiting: Vec::new(), clients: Vec::new(), more: true };
+            let text = Locks::of(report, has_path).to_string();
+            assert!(text.starts_with("0 locks are held, 0 requests are waiting\nthe list is incomplete"), "{text}");
+            assert_eq!(text.contains("--path"), !has_path, "{text}");
+        }
     }
 }

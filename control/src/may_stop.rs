@@ -110,10 +110,10 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     }
     if left.len() < majority {
         let text = format!(
-            "only {} of {} metadata servers would remain, but {majority} are required: every operation on a mount \
-             would block",
+            "only {} of {} would remain, but {} required: every operation on a mount would block",
             left.len(),
-            voters.len()
+            output::quantity(voters.len() as u64, "metadata server", "metadata servers"),
+            output::quantity(majority as u64, "is", "are")
         );
         return vec![Reason::new("metadata-quorum", text)];
     }
@@ -155,25 +155,25 @@ fn chunk_reasons(without: &Availability, replicas: u8) -> Vec<Reason> {
     }
     if without.unwritable_partitions > 0 {
         let text = format!(
-            "writes would block: for {} of the affected data, fewer than {} of {replicas} replicas could be written",
+            "writes would block: for {} of the affected data, fewer than {} of {} could be written",
             share(without.unwritable_partitions),
-            replicas / 2 + 1
+            replicas / 2 + 1,
+            output::quantity(replicas.into(), "replica", "replicas")
         );
         reasons.push(Reason::new("write-quorum", text));
     }
     if without.short_blocks > 0 {
         let text = format!(
-            "{} blocks would have too few replicas and are still being repaired: wait until `cairnctl status` shows \
-             that every block is fully replicated",
-            without.short_blocks
+            "{} still being repaired and would have too few replicas: wait until `cairnctl status` shows that every \
+             block is fully replicated",
+            output::quantity(without.short_blocks, "block is", "blocks are")
         );
         reasons.push(Reason::new("repair", text));
     }
     if without.moving_partitions > 0 {
         let text = format!(
-            "{} partitions are moving to or from the affected disks: wait until `cairnctl status` shows 0 partitions \
-             moving",
-            without.moving_partitions
+            "{} moving to or from the affected disks: wait until `cairnctl status` shows 0 partitions moving",
+            output::quantity(without.moving_partitions, "partition is", "partitions are")
         );
         reasons.push(Reason::new("moving", text));
     }

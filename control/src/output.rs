@@ -26,6 +26,11 @@ pub(crate) fn write_list<V: Serialize>(views: &[V], json: bool, text: impl Fn(&V
     }
 }
 
+/// Formats a count with the words that agree with it, such as "1 block is" or "2 blocks are".
+pub(crate) fn quantity(count: u64, singular: &str, plural: &str) -> String {
+    format!("{count} {}", if count == 1 { singular } else { plural })
+}
+
 /// Formats a directory path from the leader for display. The empty path stands for the root.
 pub(crate) fn folder_text(path: &[u8]) -> String {
     String::from_utf8_lossy(if path.is_empty() { b"/" } else { path }).into_owned()

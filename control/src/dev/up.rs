@@ -6,6 +6,7 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cairn_admin::cluster_report::counted;
 use cairn_proto::printable::ShellPath;
 
 use super::layout::{Layout, is_empty};
@@ -47,9 +48,9 @@ pub(crate) async fn up(data: &Path, mount: Option<&Path>, wishes: Wishes) -> Res
     raise_file_limit();
 
     progress.step(format!(
-        "starting {} metadata and {} chunk servers in {}",
-        settings.metadata.len(),
-        settings.chunk.len(),
+        "starting {} and {} in {}",
+        counted(settings.metadata.len() as u64, "metadata server"),
+        counted(settings.chunk.len() as u64, "chunk server"),
         layout.dir().display()
     ));
     let lost = start_servers(&layout, &mut settings)?;

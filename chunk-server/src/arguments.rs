@@ -5,43 +5,54 @@ use std::path::PathBuf;
 
 use cairn_runtime::address;
 use cairn_runtime::config::NodeConfig;
+use cairn_runtime::help_text::examples;
 use clap::Parser;
 
 /// Run a Cairn chunk server, which stores file data as blocks on the disks of one machine.
 #[derive(Parser)]
 #[command(name = "cairn-chunk", version = cairn_runtime::program_version::text())]
+#[command(after_help = examples(&[
+    (
+        "Start a server; an empty data directory is initialized at the first start",
+        "cairn-chunk --config /etc/cairn/chunk1.toml",
+    ),
+    (
+        "Store blocks on two disks, and disable scrubbing",
+        "cairn-chunk --config chunk1.toml --disk /mnt/a/cairn --disk /mnt/b/cairn --scrub-bytes-per-second 0",
+    ),
+]))]
 pub struct Arguments {
     /// The configuration file, in TOML format. The other options override its settings.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
     /// The data directory [default: `data` in the configuration]
-    #[arg(long)]
+    #[arg(long, value_name = "DIR", help_heading = "Storage")]
     pub data: Option<PathBuf>,
     /// The address to listen on. Clients and other servers must be able to reach it [default: `listen` in the
     /// configuration]
-    #[arg(long, value_parser = address::one)]
+    #[arg(long, value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
     pub listen: Option<SocketAddr>,
     /// The address on which to serve Prometheus metrics [default: `metrics` in the configuration, or none]
-    #[arg(long, value_parser = address::one)]
+    #[arg(long, value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
     pub metrics: Option<SocketAddr>,
     /// The address of a metadata server. Repeat the option for each server [default: `metadata` in the configuration]
-    #[arg(long, value_parser = address::one)]
+    #[arg(long, value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
     pub metadata: Vec<SocketAddr>,
     /// The failure domain, a name shared by servers that can fail together, such as those in one rack [default:
     /// `failure_domain` in the configuration, or the server's name]
-    #[arg(long)]
+    #[arg(long, value_name = "NAME", help_heading = "Storage")]
     pub failure_domain: Option<String>,
     /// A directory in which to store blocks. Repeat the option for each disk [default: `disks` in the configuration, or
     /// `disk1` in the data directory]
-    #[arg(long)]
+    #[arg(long, value_name = "DIR", help_heading = "Storage")]
     pub disk: Vec<PathBuf>,
     /// The maximum number of bytes to store on each disk, or 0 for the size of its file system [default:
     /// `capacity_bytes` in the configuration, or 0]
-    #[arg(long)]
+    #[arg(long, value_name = "BYTES", help_heading = "Storage")]
     pub capacity_bytes: Option<u64>,
     /// The number of bytes per second to read from each disk in the background to detect corruption, or 0 to disable
     /// scrubbing [default: 8388608]
-    #[arg(long)]
+    #[arg(long, value_name = "BYTES", help_heading = "Storage")]
     pub scrub_bytes_per_second: Option<u64>,
 }
 

@@ -9,6 +9,7 @@ use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::revocation::Revocation;
+use cairn_runtime::help_text::examples;
 use clap::Subcommand;
 use serde::Serialize;
 
@@ -23,6 +24,7 @@ use crate::target::Target;
 #[derive(Subcommand)]
 pub(crate) enum CertificateCommand {
     /// List the certificates that the cluster knows.
+    #[command(after_help = examples(&[("Show the roles and names of all certificates", "cairnctl certificate list")]))]
     List {
         #[command(flatten)]
         target: Target,
@@ -30,8 +32,12 @@ pub(crate) enum CertificateCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Revoke all existing certificates with a given role and name, and close their connections. A certificate that is
-    /// issued later for the same name is accepted.
+    /// Revoke all existing certificates with a given role and name, and close their connections.
+    ///
+    /// A certificate that is issued later for the same name is accepted.
+    #[command(after_help = examples(&[
+        ("Revoke the certificate of a stolen laptop", "cairnctl certificate revoke --role mount --name laptop-mount"),
+    ]))]
     Revoke {
         #[command(flatten)]
         target: Target,
@@ -45,6 +51,7 @@ pub(crate) enum CertificateCommand {
         check: NameCheck,
     },
     /// List the names whose certificates have been revoked.
+    #[command(after_help = examples(&[("List the revocations as JSON", "cairnctl certificate revoked --json")]))]
     Revoked {
         #[command(flatten)]
         target: Target,
@@ -53,14 +60,21 @@ pub(crate) enum CertificateCommand {
         json: bool,
     },
     /// Register a certificate that the cluster rejects as unknown, for example after a backup has been restored.
+    #[command(after_help = examples(&[
+        ("Admit a client that joined after the backup was taken", "cairnctl certificate admit laptop-mount.pem"),
+    ]))]
     Admit {
         #[command(flatten)]
         target: Target,
         /// The certificate file (NAME.pem), copied from the machine that has its private key.
         file: PathBuf,
     },
-    /// Stop accepting unknown certificates that were obtained with a token. Run this after an upgrade from release
-    /// 0.2.0.
+    /// Stop accepting unknown certificates that were obtained with a token.
+    ///
+    /// Run this after an upgrade from release 0.2.0.
+    #[command(after_help = examples(&[
+        ("Finish an upgrade from release 0.2.0", "cairnctl certificate require-records"),
+    ]))]
     RequireRecords {
         #[command(flatten)]
         target: Target,

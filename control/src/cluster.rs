@@ -9,6 +9,7 @@ use cairn_proto::ids::{ClusterId, Incarnation};
 use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::Role;
 use cairn_runtime::config::NodeConfig;
+use cairn_runtime::help_text::examples;
 use clap::{Subcommand, ValueEnum};
 
 use crate::create::{self, CreateArguments};
@@ -25,15 +26,32 @@ const DATA_FOLDERS: &str = "/var/lib/cairn";
 #[derive(Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Create a cluster with this machine as its first server, and print the commands with which other machines join.
+    #[command(after_help = examples(&[
+        ("Create a cluster with the default settings", "cairnctl cluster create"),
+        (
+            "Store blocks on a dedicated disk, and serve the status page",
+            "cairnctl cluster create --disk /mnt/disk1/cairn --metrics",
+        ),
+    ]))]
     Create(Box<CreateArguments>),
-    /// Enable joining with tokens for a cluster that was set up with `cluster init`. This creates the certificate and
-    /// key that the metadata servers need to admit new machines.
+    /// Enable joining with tokens for a cluster that was set up with `cluster init`.
+    ///
+    /// This creates the certificate and key that the metadata servers need to admit new machines.
+    #[command(after_help = examples(&[
+        ("Create the certificate and key for admitting machines", "cairnctl cluster joining --dir /root/pki"),
+    ]))]
     Joining {
         /// The directory that `cluster init` created.
         #[arg(long, value_name = "PKI")]
         dir: PathBuf,
     },
     /// Create the certificate authority (CA) and an administrator's identity for a cluster that you set up manually.
+    #[command(after_help = examples(&[
+        (
+            "Prepare a cluster with one metadata server",
+            "cairnctl cluster init --dir /root/pki --metadata meta1=192.0.2.1:7001",
+        ),
+    ]))]
     Init {
         /// The directory to create. It receives ca.pem, ca.key (which must stay secret), NAME.pem and NAME.key.
         #[arg(long, value_name = "PKI")]
@@ -42,18 +60,26 @@ pub(crate) enum ClusterCommand {
         #[arg(long, default_value = "admin")]
         name: String,
         /// An initial member of the metadata group, for which an identity is also issued. Give this option 1, 3 or 5
-        /// times.
+        /// times [default: none, so that only the CA and the administrator are created]
         #[arg(long = "metadata", value_name = "NAME=ADDRESS:PORT", value_parser = parse_server)]
         metadata: Vec<(String, SocketAddr)>,
     },
-    /// Create a CA to replace the cluster's current one, and print the remaining steps. The first step is to make every
-    /// machine trust both CAs.
+    /// Create a CA to replace the cluster's current one, and print the remaining steps.
+    ///
+    /// The first step is to make every machine trust both CAs.
+    #[command(after_help = examples(&[("Start replacing the CA", "cairnctl cluster next-authority --dir /root/pki")]))]
     NextAuthority {
         /// The directory that `cluster init` created.
         #[arg(long, value_name = "PKI")]
         dir: PathBuf,
     },
     /// Issue a certificate and a private key for a server, a client or an administrator.
+    #[command(after_help = examples(&[
+        (
+            "Issue the certificate of a chunk server",
+            "cairnctl cluster issue --dir /root/pki --role chunk --name chunk1",
+        ),
+    ]))]
     Issue {
         /// The directory that `cluster init` created.
         #[arg(long, value_name = "PKI")]
@@ -228,7 +254,7 @@ fn next_authority(dir: &Path) -> Result<(), ControlError> {
     ));
     output::line("   trust both CAs within a minute, without a restart.");
     output::line(format!("2. Then run: mv {key} old.key && mv {next_key} {key}"));
-    output::line("   The new CA then signs certificates. Continue with \"Another authority\" in docs/operations.md.");
+    output::line("   The new CA then signs certificates. Continue with \"Replace the CA\" in docs/operations.md.");
     Ok(())
 }
 

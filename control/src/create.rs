@@ -31,7 +31,7 @@ pub(crate) struct CreateArguments {
     #[command(flatten)]
     machine: Machine,
     /// The default replication factor, which is the number of replicas of each block.
-    #[arg(long, default_value_t = DEFAULT_REPLICAS)]
+    #[arg(long, default_value_t = DEFAULT_REPLICAS, value_name = "N")]
     replicas: u8,
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use cairn_proto::ids::DiskId;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ChunkStatus, ClusterStatus};
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
+use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
 use crate::admin_client::{AdminClient, LOOK_INTERVAL, STATUS_WAIT};
@@ -57,12 +58,17 @@ pub(crate) struct WeightArguments {
 #[derive(Subcommand)]
 pub(crate) enum DiskCommand {
     /// Add disks to this machine's chunk server.
+    #[command(after_help = examples(&[("Add a disk that is mounted at /mnt/new", "cairnctl disk add /mnt/new/cairn")]))]
     Add(AddArguments),
-    /// Remove a drained disk from this machine's chunk server. The command fails while any block still depends on the
-    /// disk.
+    /// Remove a drained disk from this machine's chunk server.
+    ///
+    /// The command fails while any block still depends on the disk.
+    #[command(after_help = examples(&[("Remove a disk that has been drained", "cairnctl disk remove /mnt/old/cairn")]))]
     Remove(RemoveArguments),
-    /// Move all data from the given disks to other disks, so that they can be removed. They keep serving data in the
-    /// meantime.
+    /// Move all data from the given disks to other disks, so that they can be removed.
+    ///
+    /// They keep serving data in the meantime.
+    #[command(after_help = examples(&[("Drain disk 7, and wait until it is empty", "cairnctl disk drain --wait 7")]))]
     Drain {
         #[command(flatten)]
         target: Target,
@@ -74,6 +80,7 @@ pub(crate) enum DiskCommand {
         wait: bool,
     },
     /// Allow drained disks to store data again.
+    #[command(after_help = examples(&[("Cancel the drain of disk 7", "cairnctl disk undrain 7")]))]
     Undrain {
         #[command(flatten)]
         target: Target,

@@ -7,6 +7,7 @@ use cairn_proto::printable::Printable;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access::GrantStatus;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -18,10 +19,18 @@ use crate::target::Target;
 /// `cairnctl grant …`
 #[derive(Subcommand)]
 pub(crate) enum GrantCommand {
-    /// Set what a client certificate may access, replacing any earlier grant. Clients that use the certificate start
-    /// new sessions under the new grant.
+    /// Set what a client certificate may access, replacing any earlier grant.
+    ///
+    /// Clients that use the certificate start new sessions under the new grant.
+    #[command(after_help = examples(&[
+        ("Restrict a client to one directory", "cairnctl grant add laptop-mount --folder /teams/one"),
+        ("Let a client read the whole file system but change nothing", "cairnctl grant add laptop-mount --read-only"),
+    ]))]
     Add(AddArguments),
-    /// List the grants. A certificate that is not listed has unrestricted access.
+    /// List the grants.
+    ///
+    /// A certificate that is not listed has unrestricted access.
+    #[command(after_help = examples(&[("Show the grants in effect", "cairnctl grant list")]))]
     List {
         #[command(flatten)]
         target: Target,
@@ -30,6 +39,7 @@ pub(crate) enum GrantCommand {
         json: bool,
     },
     /// Deny a client certificate all access until `cairnctl grant add` is run for it.
+    #[command(after_help = examples(&[("Deny a client all access", "cairnctl grant remove laptop-mount")]))]
     Remove {
         #[command(flatten)]
         target: Target,
@@ -48,16 +58,17 @@ pub(crate) struct AddArguments {
     /// The name in the certificate.
     certificate: String,
     /// The directory that the client sees as its root, given as a path from the root of the Cairn file system.
-    #[arg(long, value_name = "PATH", default_value = "/")]
+    #[arg(long, value_name = "PATH", default_value = "/", help_heading = "Restrictions")]
     folder: PathBuf,
     /// Allow only read access.
-    #[arg(long)]
+    #[arg(long, help_heading = "Restrictions")]
     read_only: bool,
     /// Give root on the client's machine no special privileges. Files that root creates belong to the user `nobody`.
-    #[arg(long, conflicts_with = "users")]
+    #[arg(long, conflicts_with = "users", help_heading = "Restrictions")]
     squash_root: bool,
-    /// The range of user and group IDs for which the client may act. All other IDs are mapped to `nobody`.
-    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_users)]
+    /// The range of user and group IDs for which the client may act. All other IDs are mapped to `nobody` [default: all
+    /// IDs]
+    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_users, help_heading = "Restrictions")]
     users: Option<(u32, u32)>,
     #[command(flatten)]
     check: NameCheck,

@@ -18,17 +18,17 @@ use crate::{cairn_mounts, directories, output};
 /// The options of `cairnctl join` for a mount.
 #[derive(Args)]
 pub(crate) struct MountOptions {
-    /// Mount the file system at this directory, now and at every boot. This requires a token for a client. By default,
-    /// the mount has the options nosuid and nodev.
-    #[arg(long, value_name = "DIR", value_parser = directories::parser())]
+    /// Mount the file system at this directory, now and at every boot. This requires a token for a client. The mount
+    /// has the options nosuid and nodev unless you allow more [default: do not mount]
+    #[arg(long, value_name = "DIR", value_parser = directories::parser(), help_heading = "Mounting")]
     mount: Option<PathBuf>,
     /// Honor setuid and setgid bits and file capabilities on the mount. The root user of any machine with write access
     /// to the cluster can then become root on this machine.
-    #[arg(long, requires = "mount")]
+    #[arg(long, requires = "mount", help_heading = "Mounting")]
     allow_suid: bool,
     /// Allow device files on the mount. The root user of any machine with write access to the cluster can then give
     /// every user access to this machine's devices.
-    #[arg(long, requires = "mount")]
+    #[arg(long, requires = "mount", help_heading = "Mounting")]
     allow_devices: bool,
 }
 

@@ -5,12 +5,13 @@ use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cairn_admin::cluster_report::json_text;
+use cairn_admin::cluster_report::{counted, json_text};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::SessionId;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::access::{GrantStatus, SessionOrigin};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeaseReport, LeasesOf, SessionLeaseStatus};
+use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -24,10 +25,11 @@ use crate::target::Target;
 pub(crate) struct LeasesArguments {
     #[command(flatten)]
     target: Target,
-    /// Show the sessions that hold a lease on this path, given from the root of the Cairn file system.
+    /// Show the sessions that hold a lease on this path, given from the root of the Cairn file system [default: a
+    /// summary of all leases]
     #[arg(long, value_name = "PATH", conflicts_with = "session")]
     path: Option<PathBuf>,
-    /// Show the leases that this session holds.
+    /// Show the leases that this session holds [default: a summary of all sessions]
     #[arg(long, value_name = "N")]
     session: Option<u64>,
     /// Print the output as JSON.
@@ -39,6 +41,7 @@ pub(crate) struct LeasesArguments {
 #[derive(Subcommand)]
 pub(crate) enum SessionCommand {
     /// List the client sessions and their leases.
+    #[command(after_help = examples(&[("Find a client that has stopped responding", "cairnctl session list")]))]
     List {
         #[command(flatten)]
         target: Target,
@@ -47,8 +50,10 @@ pub(crate) enum SessionCommand {
         json: bool,
     },
     /// Forcibly end a client's session, which releases its locks and discards the writes that it has not yet stored.
+    ///
     /// The client is notified at its next keep-alive, and then opens a new session. If the client is unresponsive, the
     /// command may wait until its exclusive leases expire.
+    #[command(after_help = examples(&[("Evict the client with session 12", "cairnctl session evict --session 12")]))]
     Evict {
         #[command(flatten)]
         target: Target,
@@ -191,8 +196,8 @@ impl fmt::Display for Leases {
             more.into_iter().filter(|(is, _)| *is).try_for_each(|(_, text)| f.write_str(text))?;
             return Ok(());
         }
-        let (leases, pinned, recalls) = (self.leases, self.pinned, self.recalls);
-        writeln!(f, "{leases} shared leases, {pinned} inodes pinned, {recalls} recalls unanswered")?;
+        let (leases, pinned) = (counted(self.leases, "shared lease"), counted(self.pinned, "inode"));
+        writeln!(f, "{leases}, {pinned} pinned, {} unanswered", counted(self.recalls, "recall"))?;
         for session in &self.sessions {
             writeln!(f, "{session}")?;
         }
@@ -217,7 +222,7 @@ impl fmt::Display for SessionLeases {
             (true, valid) => write!(line, "  valid {valid} ms")?,
         }
         if self.recalls > 0 {
-            write!(line, "  {} recalls unanswered", self.recalls)?;
+            write!(line, "  {} unanswered", counted(self.recalls, "recall"))?;
         }
         if let Some(certificate) = &self.certificate {
             write!(line, "  certificate {certificate}")?;
@@ -317,8 +322,8 @@ mod tests {
         let held = held.map(|(inode, exclusive)| HeldLease { inode: InodeId(inode), exclusive }).to_vec();
         let report = LeaseReport { leases: 2, pinned: 0, recalls: 1, sessions: vec![session()], inode: None, held };
         let leases = Leases::of(report, true);
-        let text = "2 shared leases, 0 inodes pinned, 1 recalls unanswered\n\
-            session 7    host:/mnt  silent 0.1s  2 open  2 shared  1 exclusive  valid 900 ms  1 recalls unanswered\n\
+        let text = "2 shared leases, 0 inodes pinned, 1 recall unanswered\n\
+            session 7    host:/mnt  silent 0.1s  2 open  2 shared  1 exclusive  valid 900 ms  1 recall unanswered\n\
             exclusive: 6\nshared: 5 9\n";
         assert_eq!(leases.to_string(), text);
         let json: serde_json::Value = serde_json::from_str(&json_text(&leases)).unwrap();

@@ -50,10 +50,12 @@ mod target;
 mod token_source;
 mod tokens;
 mod units;
+mod workers;
 
 use std::process::ExitCode;
 
 use cairn_proto::printable::PrintableLines;
+use cairn_runtime::help_text::{examples, section};
 use clap::{CommandFactory, Parser, Subcommand};
 use rustix::fs::Mode;
 use rustix::process::umask;
@@ -64,6 +66,20 @@ use crate::error::ControlError;
 /// Set up and administer clusters of the Cairn distributed file system.
 #[derive(Parser)]
 #[command(name = "cairnctl", version = cairn_runtime::program_version::text(), arg_required_else_help = true)]
+#[command(after_help = section("Getting started", &[
+    (
+        "Try Cairn on this machine: start a local cluster and mount it",
+        "cairnctl dev up --data /tmp/cairn --mount /mnt/cairn",
+    ),
+    (
+        "Create a real cluster, as root on its first server; this prints the tokens for joining",
+        "cairnctl cluster create",
+    ),
+    ("Add each of the other servers, and paste the token for servers at the prompt", "cairnctl join"),
+    ("Mount the file system on each client machine, with the token for clients", "cairnctl join --mount /mnt/cairn"),
+    ("Check the cluster, on the first server", "cairnctl status"),
+    ("Show the options and examples of a command", "cairnctl help node drain"),
+]))]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -78,14 +94,30 @@ enum Command {
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Add this machine to a cluster as a server, a client or an administrator, using a token.
+    #[command(after_help = examples(&[
+        ("Join as a server, and paste the token at the prompt", "cairnctl join"),
+        (
+            "Join as a server with two dedicated disks",
+            "cairnctl join --token-file token.txt --disk /mnt/disk1/cairn --disk /mnt/disk2/cairn",
+        ),
+        ("Join as a client, and mount the file system now and at every boot", "cairnctl join --mount /mnt/cairn"),
+    ]))]
     Join(Box<join::JoinArguments>),
     /// Manage the tokens with which machines join the cluster.
     #[command(subcommand)]
     Token(tokens::TokenCommand),
     /// Show the cluster's leader, servers, data and sessions, and report any problems.
+    #[command(after_help = examples(&[
+        ("Show the state of the cluster", "cairnctl status"),
+        ("Check the health of the cluster from a script", "cairnctl status --check"),
+    ]))]
     Status(status::StatusArguments),
-    /// Start re-creating the replicas of chunk servers that are down, without waiting 10 minutes for the servers to
-    /// return.
+    /// Start re-creating the replicas of chunk servers that are down.
+    ///
+    /// Without this command, the cluster waits 10 minutes for the servers to return.
+    #[command(after_help = examples(&[
+        ("Stop waiting for a server that has failed permanently", "cairnctl repair node4-chunk"),
+    ]))]
     Repair(repair::RepairArguments),
     /// List, add, drain, replace and remove servers.
     #[command(subcommand)]
@@ -97,9 +129,25 @@ enum Command {
     #[command(subcommand)]
     Replicas(replicas::ReplicasCommand),
     /// Show the leases under which clients cache files and directories.
+    #[command(after_help = examples(&[
+        ("Show which clients cache a file", "cairnctl leases --path /teams/one/report.txt"),
+        ("Show the leases of one client", "cairnctl leases --session 12"),
+    ]))]
     Leases(leases::LeasesArguments),
     /// Show the file locks that processes hold or are waiting for.
+    #[command(after_help = examples(&[
+        ("List the locks of all files", "cairnctl locks"),
+        ("Show the holders and waiters of one file", "cairnctl locks --path /db/app.sqlite"),
+    ]))]
     Locks(locks::LocksArguments),
+    /// List the background workers of the metadata leader, with their state and last error.
+    ///
+    /// Workers do the cluster's maintenance, such as repair, rebalancing and garbage collection. The counts start at 0
+    /// when a server becomes the leader.
+    #[command(after_help = examples(&[
+        ("Check whether background work is failing or stuck", "cairnctl workers"),
+    ]))]
+    Workers(workers::WorkersArguments),
     /// List client sessions, or evict a client.
     #[command(subcommand)]
     Session(leases::SessionCommand),
@@ -112,10 +160,19 @@ enum Command {
     /// Back up and restore the metadata.
     #[command(subcommand)]
     Meta(meta::MetaCommand),
-    /// Check that the disks have all blocks that files reference, while the cluster is in use. The exit code is 4 if
-    /// anything is missing or damaged.
+    /// Check that the disks have all blocks that files reference, while the cluster is in use.
+    ///
+    /// The exit code is 4 if anything is missing or damaged.
+    #[command(after_help = examples(&[
+        ("Check all disks", "cairnctl fsck"),
+        ("Check all disks, and repair what is found", "cairnctl fsck --repair"),
+    ]))]
     Fsck(fsck::FsckArguments),
     /// Show the cluster's feature level, or raise it after all metadata servers have been upgraded.
+    #[command(after_help = examples(&[
+        ("Show the current and the highest supported level", "cairnctl feature-level"),
+        ("Raise the level after an upgrade", "cairnctl feature-level --raise"),
+    ]))]
     FeatureLevel(feature_level::FeatureLevelArguments),
 }
 
@@ -178,6 +235,7 @@ async fn carry_out(command: Command) -> Result<ExitCode, ControlError> {
         Command::Token(command) => tokens::run(&command).await,
         Command::Leases(arguments) => leases::show(&arguments).await,
         Command::Locks(arguments) => locks::show(&arguments).await,
+        Command::Workers(arguments) => workers::run(&arguments).await,
         Command::Session(command) => leases::run(&command).await,
         Command::Grant(command) => grants::run(&command).await,
         Command::Certificate(command) => certificates::run(&command).await,

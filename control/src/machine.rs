@@ -32,26 +32,27 @@ pub(crate) struct Machine {
     name: Option<String>,
     /// The address at which other machines reach this machine's servers [default: the source address of the route to
     /// the cluster, or of the default route for a new cluster]
-    #[arg(long, value_name = "HOST", value_parser = server_address::parse_host)]
+    #[arg(long, value_name = "HOST", value_parser = server_address::parse_host, help_heading = "Network")]
     address: Option<IpAddr>,
     /// The chunk server's failure domain, a name shared by servers that can fail together, such as those in one rack
     /// [default: this machine alone]
-    #[arg(long, value_name = "WORD")]
+    #[arg(long, value_name = "NAME", help_heading = "Storage")]
     failure_domain: Option<String>,
     /// An empty directory in which the chunk server stores blocks. Repeat the option for each disk [default: `disk1` in
     /// the server's data directory]
-    #[arg(long = "disk", value_name = "DIR", value_parser = directories::parser())]
+    #[arg(long = "disk", value_name = "DIR", value_parser = directories::parser(), help_heading = "Storage")]
     disks: Vec<PathBuf>,
     /// Serve metrics and the status page on this machine's address, without authentication. The ports are 9001 for the
     /// metadata server, 9101 for the chunk server and 9201 for the client of --mount. Additional clients get the next
     /// free port.
-    #[arg(long)]
+    #[arg(long, help_heading = "Network")]
     metrics: bool,
     /// The directory for configuration files, certificates and keys.
     #[arg(long, value_name = "DIR", default_value = UNITS_READ, value_parser = directories::absolute_parser())]
     config_dir: PathBuf,
     /// The directory in which the servers' data directories are created.
     #[arg(long, value_name = "DIR", default_value = UNITS_WRITE, value_parser = directories::parser())]
+    #[arg(help_heading = "Storage")]
     data_dir: PathBuf,
     /// Print the commands that start the services, instead of running them.
     #[arg(long)]

@@ -10,6 +10,7 @@ use cairn_proto::ids::BackupId;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::backups::BackupStatus;
 use cairn_runtime::config;
+use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -30,9 +31,18 @@ const SECONDS_PER_DAY: u64 = 24 * 3600;
 #[derive(Subcommand)]
 pub(crate) enum MetaCommand {
     /// Write a consistent snapshot of the metadata (names, attributes and data locations) to a file while the cluster
-    /// is in use. The cluster retains the data that the backup references, even if files are deleted or overwritten.
+    /// is in use.
+    ///
+    /// The cluster retains the data that the backup references, even if files are deleted or overwritten.
+    #[command(after_help = examples(&[
+        (
+            "Write a backup whose data is retained for 30 days",
+            "cairnctl meta backup --keep-days 30 /backup/cairn-metadata",
+        ),
+    ]))]
     Backup(BackupArguments),
     /// List the backups for which the cluster retains data.
+    #[command(after_help = examples(&[("List the backups with their IDs", "cairnctl meta backups")]))]
     Backups {
         #[command(flatten)]
         target: Target,
@@ -40,15 +50,25 @@ pub(crate) enum MetaCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Stop retaining data for a backup. The backup should not be restored afterwards.
+    /// Stop retaining data for a backup.
+    ///
+    /// The backup should not be restored afterwards.
+    #[command(after_help = examples(&[("Release the data of backup 3", "cairnctl meta forget 3")]))]
     Forget {
         #[command(flatten)]
         target: Target,
         /// The backup ID, as shown by `cairnctl meta backups`.
         backup: u64,
     },
-    /// Restore a backup after all metadata servers have been lost. Run this as root on the machine of a new metadata
-    /// server.
+    /// Restore a backup after all metadata servers have been lost.
+    ///
+    /// Run this as root on the machine of a new metadata server.
+    #[command(after_help = examples(&[
+        (
+            "Restore a backup, and keep the revocations and grants that are newer",
+            "cairnctl meta restore /backup/cairn-metadata --config /etc/cairn/meta1.toml --access-list access-list.json",
+        ),
+    ]))]
     Restore {
         /// The backup file, or `-` for standard input.
         file: PathBuf,
@@ -56,7 +76,7 @@ pub(crate) enum MetaCommand {
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
         /// The file `access-list.json` from the data directory of a chunk server. It contains the revocations, grants
-        /// and machines that were added after the backup was taken.
+        /// and machines that were added after the backup was taken [default: only what the backup contains]
         #[arg(long, value_name = "FILE")]
         access_list: Option<PathBuf>,
     },
@@ -111,7 +131,9 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
             let views: Vec<_> = backups.iter().map(BackupView::of).collect();
             output::write_list(&views, *json, BackupView::text);
             if !json && kept > 0 {
-                output::line(format!("{kept} blocks that files no longer reference are retained for backups"));
+                let blocks =
+                    output::quantity(kept, "block that no file references is", "blocks that no file references are");
+                output::line(format!("{blocks} retained for backups"));
             }
             Ok(())
         }

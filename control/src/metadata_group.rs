@@ -32,11 +32,12 @@ pub(crate) struct AddArguments {
     /// when they start.
     #[arg(long, value_name = "NAME=ADDRESS:PORT", value_parser = parse_server)]
     metadata: (String, SocketAddr),
-    /// The node ID that an interrupted run of this command printed. With this option, the command resumes that run.
-    #[arg(long, requires = "incarnation", value_name = "N")]
+    /// The node ID that an interrupted run of this command printed. With this option, the command resumes that run
+    /// [default: allocate a new ID]
+    #[arg(long, requires = "incarnation", value_name = "N", help_heading = "Resuming")]
     node_id: Option<u64>,
-    /// The incarnation that the interrupted run printed.
-    #[arg(long, requires = "node_id", value_name = "UUID")]
+    /// The incarnation that the interrupted run printed [default: allocate a new one]
+    #[arg(long, requires = "node_id", value_name = "UUID", help_heading = "Resuming")]
     incarnation: Option<Incarnation>,
 }
 

@@ -8,6 +8,7 @@ use cairn_admin::cluster_report::{Report, json_text};
 use cairn_proto::ids::{Incarnation, MetadataNodeId};
 use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
 use crate::admin_client::STATUS_WAIT;
@@ -33,26 +34,55 @@ pub(crate) struct ListArguments {
 #[derive(Subcommand)]
 pub(crate) enum NodeCommand {
     /// List the servers.
+    #[command(after_help = examples(&[("List the servers as JSON", "cairnctl node list --json")]))]
     List(ListArguments),
-    /// Check whether servers can be stopped safely, for example for an upgrade. The exit code is 0 if they can.
-    /// Otherwise it is 3, and the reasons are printed.
+    /// Check whether servers can be stopped safely, for example for an upgrade.
+    ///
+    /// The exit code is 0 if they can. Otherwise it is 3, and the reasons are printed.
+    #[command(after_help = examples(&[
+        ("Check whether the machine node2 can be rebooted", "cairnctl node may-stop node2-meta node2-chunk"),
+    ]))]
     MayStop(MayStopArguments),
-    /// Move all data from the given chunk servers to other servers, so that they can be removed. They keep serving data
-    /// in the meantime.
+    /// Move all data from the given chunk servers to other servers, so that they can be removed.
+    ///
+    /// They keep serving data in the meantime.
+    #[command(after_help = examples(&[
+        ("Drain a server, and wait until it is empty", "cairnctl node drain --wait node4-chunk"),
+    ]))]
     Drain(DrainArguments),
     /// Allow drained chunk servers to store data again.
+    #[command(after_help = examples(&[("Cancel a drain", "cairnctl node undrain node4-chunk")]))]
     Undrain(UndrainArguments),
     /// Set the weight of a chunk server, so that it stores less data than its capacity would imply.
+    #[command(after_help = examples(&[
+        ("Count only half of a server's capacity", "cairnctl node weight node2-chunk 50"),
+    ]))]
     Weight(WeightArguments),
     /// Permanently remove a metadata server or a drained chunk server from the cluster.
+    #[command(after_help = examples(&[
+        ("Remove a chunk server that has been drained", "cairnctl node remove node4-chunk"),
+    ]))]
     Remove(RemoveArguments),
-    /// Add a metadata server to the group. The command prints what to run on the new server, and then waits for that
-    /// server.
+    /// Add a metadata server to the group.
+    ///
+    /// The command prints what to run on the new server, and then waits for that server.
+    #[command(after_help = examples(&[
+        ("Add a server that was set up manually", "cairnctl node add --metadata meta4=192.0.2.4:7001"),
+    ]))]
     Add(AddArguments),
     /// Transfer the leadership to another metadata server.
+    #[command(after_help = examples(&[("Make node2-meta the leader", "cairnctl node lead node2-meta")]))]
     Lead(LeadArguments),
-    /// Replace a lost metadata server with a new one. Run the command without --node-id first. It then allocates a node
-    /// ID, and prints what to run on the new server and how to finish the replacement.
+    /// Replace a lost metadata server with a new one.
+    ///
+    /// Run the command without --node-id first. It then allocates a node ID, and prints what to run on the new server
+    /// and how to finish the replacement.
+    #[command(after_help = examples(&[
+        (
+            "Replace a server that has lost its data directory, at the same address",
+            "cairnctl node replace --lost node2-meta --new node2-meta=192.0.2.2:7001",
+        ),
+    ]))]
     Replace(ReplaceArguments),
 }
 
@@ -71,7 +101,7 @@ pub(crate) struct RemoveArguments {
 pub(crate) struct ReplaceArguments {
     /// The administrator's configuration file. For a local cluster, use `cairnctl dev replace` instead [default: the
     /// only NAME-admin.toml in /etc/cairn]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Cluster selection")]
     config: Option<PathBuf>,
     /// The name of the lost server.
     #[arg(long, value_name = "NAME")]
@@ -79,11 +109,11 @@ pub(crate) struct ReplaceArguments {
     /// The name and address of the new server.
     #[arg(long, value_name = "NAME=ADDRESS:PORT", value_parser = parse_server)]
     new: (String, SocketAddr),
-    /// The node ID that the first run of this command printed.
-    #[arg(long, requires = "incarnation", value_name = "N")]
+    /// The node ID that the first run of this command printed [default: allocate a new ID]
+    #[arg(long, requires = "incarnation", value_name = "N", help_heading = "Finishing the replacement")]
     node_id: Option<u64>,
-    /// The incarnation that the first run of this command printed.
-    #[arg(long, requires = "node_id", value_name = "UUID")]
+    /// The incarnation that the first run of this command printed [default: allocate a new one]
+    #[arg(long, requires = "node_id", value_name = "UUID", help_heading = "Finishing the replacement")]
     incarnation: Option<Incarnation>,
 }
 

@@ -10,6 +10,7 @@ use cairn_proto::limits::MAX_REPLICAS;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -24,8 +25,13 @@ const LIST: &str = "list the replication factors";
 /// `cairnctl replicas …`
 #[derive(Subcommand)]
 pub(crate) enum ReplicasCommand {
-    /// Set the replication factor for the files in a directory and its subdirectories. Existing files are converted in
-    /// the background.
+    /// Set the replication factor for the files in a directory and its subdirectories.
+    ///
+    /// Existing files are converted in the background.
+    #[command(after_help = examples(&[
+        ("Keep two replicas of temporary data", "cairnctl replicas set /scratch 2"),
+        ("Keep five replicas, and wait until they exist", "cairnctl replicas set --wait /archive 5"),
+    ]))]
     Set {
         #[command(flatten)]
         folder: Folder,
@@ -34,8 +40,10 @@ pub(crate) enum ReplicasCommand {
         replicas: u8,
     },
     /// Make a directory inherit the replication factor of its parent again.
+    #[command(after_help = examples(&[("Remove the setting of a directory", "cairnctl replicas unset /scratch")]))]
     Unset(Folder),
     /// List the directories that have their own replication factor, and show the progress of the conversion.
+    #[command(after_help = examples(&[("Show all settings", "cairnctl replicas list")]))]
     List {
         #[command(flatten)]
         target: Target,
@@ -83,8 +91,8 @@ impl fmt::Display for ReplicasView {
             0 => writeln!(f, "all data has been converted to its replication factor")?,
             pending => writeln!(
                 f,
-                "conversion in progress: {pending} files and directories remain, plus the contents \
-                of those directories"
+                "conversion in progress: {}, plus the contents of any such directory",
+                output::quantity(pending, "file or directory remains", "files and directories remain")
             )?,
         }
         self.waits_for.iter().try_for_each(|reason| writeln!(f, "part of the conversion is waiting: {reason}"))
@@ -132,7 +140,8 @@ async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlErro
             let before = std::mem::replace(&mut view, look(&client).await?);
             // The counter restarts from zero when the leader changes.
             converted += view.converted_bytes.saturating_sub(before.converted_bytes);
-            progress.detail(&format!("{} done, {} files and directories remaining", bytes(converted), view.pending));
+            let pending = output::quantity(view.pending, "file or directory", "files and directories");
+            progress.detail(&format!("{} done, {pending} remaining", bytes(converted)));
             if view.waits_for == before.waits_for && view.waits_for != said {
                 said.clone_from(&view.waits_for);
                 said.iter().for_each(|reason| progress.note(&format!("part of the conversion is waiting: {reason}")));

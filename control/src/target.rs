@@ -21,10 +21,11 @@ use crate::units::UNITS_READ;
 pub(crate) struct Target {
     /// The administrator's configuration file, which specifies the metadata servers and the certificate to use
     /// [default: the only NAME-admin.toml in /etc/cairn]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Cluster selection")]
     config: Option<PathBuf>,
-    /// The directory of a local cluster that was created with `cairnctl dev up`.
-    #[arg(long, value_name = "DIR")]
+    /// Use the local cluster that `cairnctl dev up` created in this directory, instead of a configuration file
+    /// [default: none]
+    #[arg(long, value_name = "DIR", help_heading = "Cluster selection")]
     data: Option<PathBuf>,
 }
 

@@ -22,7 +22,7 @@ pub(crate) struct TokenSource {
     /// from --token-file, the environment variable CAIRN_TOKEN or standard input, which keeps it out of the shell's
     /// history.
     token: Option<OsString>,
-    /// Read the token from this file.
+    /// Read the token from this file [default: the environment variable CAIRN_TOKEN, or standard input]
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
 }

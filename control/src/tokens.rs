@@ -10,6 +10,7 @@ use cairn_proto::protocol::Role;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::join_token::{JoinToken, TokenError};
 use cairn_proto::protocol::joining::TokenStatus;
+use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
@@ -28,10 +29,16 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// `cairnctl token …`
 #[derive(Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Create a token. Anyone who has the token can join the cluster with `cairnctl join`, but cannot use it for
-    /// anything else.
+    /// Create a token.
+    ///
+    /// Anyone who has the token can join the cluster with `cairnctl join`, but cannot use it for anything else.
+    #[command(after_help = examples(&[
+        ("Let three more servers join", "cairnctl token create --for server --uses 3"),
+        ("Let one client read one directory", "cairnctl token create --for mount --folder /teams/one --read-only"),
+    ]))]
     Create(CreateArguments),
     /// List the tokens that can still be used.
+    #[command(after_help = examples(&[("List the tokens with their identifiers", "cairnctl token list")]))]
     List {
         #[command(flatten)]
         target: Target,
@@ -40,6 +47,9 @@ pub(crate) enum TokenCommand {
         json: bool,
     },
     /// Remove a token, so that no more machines can join with it.
+    #[command(after_help = examples(&[
+        ("Remove a token by its identifier", "cairnctl token remove 3f2b8c1e-5d47-4a90-b6e3-0c9a71d4e825"),
+    ]))]
     Remove {
         #[command(flatten)]
         target: Target,
@@ -82,22 +92,22 @@ pub(crate) struct CreateArguments {
     #[command(flatten)]
     target: Target,
     /// The role of the machines that join with the token.
-    #[arg(long = "for", alias = "role", value_name = "WHAT")]
+    #[arg(long = "for", alias = "role", value_name = "ROLE")]
     programs: Programs,
     /// The number of machines that may join with the token.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     uses: u32,
     /// The number of hours until the token expires.
-    #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1_000_000), value_name = "N")]
     hours: u32,
     /// The directory that the clients see as their root, given as a path from the root of the Cairn file system.
-    #[arg(long, value_name = "PATH", default_value = "/")]
+    #[arg(long, value_name = "PATH", default_value = "/", help_heading = "Restrictions for clients")]
     folder: PathBuf,
     /// Allow the clients only read access.
-    #[arg(long)]
+    #[arg(long, help_heading = "Restrictions for clients")]
     read_only: bool,
     /// Give root on the clients' machines no special privileges. Files that root creates belong to the user `nobody`.
-    #[arg(long)]
+    #[arg(long, help_heading = "Restrictions for clients")]
     squash_root: bool,
 }
 

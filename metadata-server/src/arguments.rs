@@ -5,11 +5,16 @@ use std::path::PathBuf;
 
 use cairn_proto::ids::{ClusterId, Incarnation};
 use cairn_runtime::address;
+use cairn_runtime::help_text::examples;
 use clap::{Args, Parser, Subcommand};
 
-/// Metadata server of the Cairn distributed file system.
+/// Run a Cairn metadata server, which replicates directories, file attributes and the locations of file data.
 #[derive(Parser)]
 #[command(name = "cairn-meta", version = cairn_runtime::program_version::text(), args_conflicts_with_subcommands = true)]
+#[command(after_help = examples(&[
+    ("Start a server whose data directory has been initialized", "cairn-meta --config /etc/cairn/meta1.toml"),
+    ("Also serve metrics and the status page", "cairn-meta --config /etc/cairn/meta1.toml --metrics 127.0.0.1:9001"),
+]))]
 pub struct Arguments {
     /// The maintenance command to run instead of the server.
     #[command(subcommand)]
@@ -22,15 +27,33 @@ pub struct Arguments {
 /// The maintenance commands, which do not start the server.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Initialize a new data directory. Run this once, before the first start.
+    /// Initialize a new data directory.
+    ///
+    /// Run this once, before the first start.
+    #[command(after_help = examples(&[
+        (
+            "Initialize a member of a new group, with the files from `cairnctl cluster init`",
+            "cairn-meta format --config /etc/cairn/meta1.toml --members /etc/cairn/members.toml",
+        ),
+    ]))]
     Format(FormatArguments),
     /// Recover from the permanent loss of a majority of the metadata servers.
     ///
     /// Prints the last log entry that this server has. With `--alone`, also makes it the only metadata server.
+    #[command(after_help = examples(&[
+        ("Print a surviving server's last log entry", "cairn-meta recover --config /etc/cairn/meta3.toml"),
+        ("Continue with only this server", "cairn-meta recover --config /etc/cairn/meta3.toml --alone"),
+    ]))]
     Recover(RecoverArguments),
     /// Restore a backup after the loss of all metadata servers.
     ///
     /// Creates a new metadata group from a file that `cairnctl meta backup` wrote.
+    #[command(after_help = examples(&[
+        (
+            "Restore a backup, and keep the revocations and grants that are newer",
+            "cairn-meta restore /backup/cairn-metadata --config /etc/cairn/meta1.toml --access-list access-list.json",
+        ),
+    ]))]
     Restore(RestoreArguments),
 }
 
@@ -43,7 +66,7 @@ pub struct RestoreArguments {
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
     /// The file `access-list.json` from the data directory of a chunk server. It supplies the revocations, grants and
-    /// machines that were added after the backup.
+    /// machines that were added after the backup [default: only what the backup contains]
     #[arg(long, value_name = "FILE")]
     pub access_list: Option<PathBuf>,
 }
@@ -66,13 +89,14 @@ pub struct RunArguments {
     /// Configuration file (TOML).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Data directory. Overrides `data` in the configuration file.
+    /// Data directory [default: `data` in the configuration]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// UDP address to listen on. Overrides `listen` in the configuration file.
+    /// UDP address to listen on [default: `listen` in the configuration]
     #[arg(long, value_name = "HOST:PORT", value_parser = address::one)]
     pub listen: Option<SocketAddr>,
-    /// TCP address of the Prometheus endpoint. Overrides `metrics` in the configuration file.
+    /// TCP address on which to serve Prometheus metrics and the status page [default: `metrics` in the configuration,
+    /// or none]
     #[arg(long, value_name = "HOST:PORT", value_parser = address::one)]
     pub metrics: Option<SocketAddr>,
 }
@@ -83,19 +107,18 @@ pub struct FormatArguments {
     /// Configuration file (TOML). Its `data` setting names the directory to initialize.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// ID of this server in the metadata group. It must never have been used before. Defaults to the ID in the
-    /// `--members` file.
-    #[arg(long, value_name = "N", required_unless_present = "members")]
+    /// ID of this server in the metadata group. It must never have been used before [default: the ID in the `--members`
+    /// file]
+    #[arg(long, value_name = "N", required_unless_present = "members", help_heading = "Identity of the server")]
     pub node_id: Option<u64>,
-    /// Unique ID of this data directory, which changes whenever the directory is initialized again. Defaults to the
-    /// incarnation in the `--members` file.
-    #[arg(long, value_name = "UUID", required_unless_present = "members")]
+    /// Unique ID of this data directory, which changes whenever the directory is initialized again [default: the
+    /// incarnation in the `--members` file]
+    #[arg(long, value_name = "UUID", required_unless_present = "members", help_heading = "Identity of the server")]
     pub incarnation: Option<Incarnation>,
-    /// Cluster ID. Defaults to the cluster of the server's certificate.
-    #[arg(long, value_name = "UUID")]
+    /// Cluster ID [default: the cluster of the server's certificate]
+    #[arg(long, value_name = "UUID", help_heading = "Identity of the server")]
     pub cluster: Option<ClusterId>,
-    /// File (TOML) that lists the initial members of a new group. Without this option, the server joins an existing
-    /// group.
+    /// File (TOML) that lists the initial members of a new group [default: the server joins an existing group]
     #[arg(long, value_name = "FILE")]
     pub members: Option<PathBuf>,
 }

@@ -2,6 +2,7 @@
 //! checks of the sources.
 
 mod build_rules;
+mod command_lines;
 mod decoder_fuzz;
 mod extreme_requests;
 mod filesystem;

@@ -16,6 +16,7 @@ mod up;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
 use self::layout::Layout;
@@ -28,29 +29,44 @@ use crate::error::ControlError;
 /// `cairnctl dev …`
 #[derive(Subcommand)]
 pub(crate) enum DevCommand {
-    /// Start a local cluster and mount it. If the cluster already exists, start only the processes that are not
-    /// running.
+    /// Start a local cluster and mount it.
+    ///
+    /// If the cluster already exists, start only the processes that are not running.
+    #[command(after_help = examples(&[
+        (
+            "Start three metadata servers and three chunk servers",
+            "cairnctl dev up --data /tmp/cairn --mount /mnt/cairn",
+        ),
+        (
+            "Start the smallest possible cluster",
+            "cairnctl dev up --data /tmp/small --mount /mnt/small --meta 1 --chunk 1",
+        ),
+    ]))]
     Up {
         #[command(flatten)]
         data: DataFolder,
-        /// The mount point, which is created if necessary. Mount points from earlier runs are also mounted again.
+        /// The mount point, which is created if necessary. Mount points from earlier runs are also mounted again
+        /// [default: only those from earlier runs]
         #[arg(long, value_name = "DIR")]
         mount: Option<PathBuf>,
         /// The number of metadata servers in a new cluster: 1, 3 or 5 [default: 3]
-        #[arg(long, value_name = "N")]
+        #[arg(long, value_name = "N", help_heading = "New cluster")]
         meta: Option<u64>,
         /// The number of chunk servers in a new cluster [default: 3]
-        #[arg(long, value_name = "N")]
+        #[arg(long, value_name = "N", help_heading = "New cluster")]
         chunk: Option<u64>,
         /// The replication factor of a new cluster [default: 3, or the number of chunk servers if that is lower]
-        #[arg(long, value_name = "R")]
+        #[arg(long, value_name = "R", help_heading = "New cluster")]
         replicas: Option<u64>,
         /// The address on which the servers of a new cluster listen. Set it to let clients on other machines connect
         /// [default: a loopback address]
-        #[arg(long, value_name = "IP")]
+        #[arg(long, value_name = "IP", help_heading = "New cluster")]
         address: Option<IpAddr>,
     },
     /// Mount a running local cluster at an additional mount point.
+    #[command(after_help = examples(&[
+        ("Add a second client", "cairnctl dev mount --data /tmp/cairn --mount /mnt/second"),
+    ]))]
     Mount {
         #[command(flatten)]
         data: DataFolder,
@@ -59,6 +75,7 @@ pub(crate) enum DevCommand {
         mount: PathBuf,
     },
     /// Show the leader, servers, mounts and sessions of a local cluster.
+    #[command(after_help = examples(&[("Show the state of a local cluster", "cairnctl dev status --data /tmp/cairn")]))]
     Status {
         #[command(flatten)]
         data: DataFolder,
@@ -66,12 +83,18 @@ pub(crate) enum DevCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Unmount a local cluster and stop all its processes. The data is kept.
+    /// Unmount a local cluster and stop all its processes.
+    ///
+    /// The data is kept.
+    #[command(after_help = examples(&[("Stop a local cluster", "cairnctl dev down --data /tmp/cairn")]))]
     Down {
         #[command(flatten)]
         data: DataFolder,
     },
-    /// Replace a metadata server whose data directory was lost. The new server gets a new node ID.
+    /// Replace a metadata server whose data directory was lost.
+    ///
+    /// The new server gets a new node ID.
+    #[command(after_help = examples(&[("Replace the server meta2", "cairnctl dev replace --data /tmp/cairn meta2")]))]
     Replace {
         #[command(flatten)]
         data: DataFolder,

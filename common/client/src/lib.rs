@@ -2,7 +2,6 @@
 //! other programs can share it. Requests pass through the layers in one direction only: file system → open files and
 //! leases → blocks → backend → cluster.
 
-mod access_times;
 pub mod backend;
 pub mod blocks;
 pub mod chosen_root;
@@ -17,9 +16,7 @@ pub mod lease_manager;
 pub mod lock_table;
 pub mod on_behalf_of;
 pub mod open_files;
-pub mod operation_log;
 pub mod paths;
-pub mod recent_recalls;
 pub mod serving;
 pub mod settings;
 pub mod startup;

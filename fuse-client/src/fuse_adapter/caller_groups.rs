@@ -3,7 +3,7 @@
 //! response, so the client can inspect it.
 
 use super::caller_task::CallerTask;
-use cairn_client::filesystem::acls::CallerGroups;
+use cairn_client::filesystem::CallerGroups;
 
 /// The bit for CAP_FSETID in a capability set.
 const CAP_FSETID: u64 = 1 << 4;

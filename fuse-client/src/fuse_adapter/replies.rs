@@ -12,7 +12,7 @@ use super::cache_ttls::CacheTtls;
 use super::convert::{file_attr, no_attr};
 use super::kernel::Kernel;
 use super::name_ttls::{Moment, Reader};
-use cairn_client::filesystem::from_memory::CachedName;
+use cairn_client::filesystem::cache::CachedName;
 
 /// Replies to a LOOKUP. The kernel may also cache that the name does not exist.
 pub(super) fn reply_lookup(

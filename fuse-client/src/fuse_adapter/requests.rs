@@ -35,8 +35,8 @@ use super::{FuseAdapter, caller, fuse_errno, meters};
 use cairn_client::detached_call::end_within;
 use cairn_client::errno::{errno, fs_errno};
 use cairn_client::filesystem::Caller;
-use cairn_client::filesystem::page_cache::KernelWrite;
-use cairn_client::filesystem::synced_writes::SyncScope;
+use cairn_client::filesystem::kernel_writes::KernelWrite;
+use cairn_client::filesystem::writeback::SyncScope;
 use cairn_client::on_behalf_of::on_behalf_of;
 
 /// The maximum number of bytes that one copy_file_range request copies. It is below 4 GiB, and is a multiple of every

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::acls::CallerGroups;
+use cairn_client::filesystem::CallerGroups;
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::kernel_caches::KernelCaches;
 use cairn_client::open_files::KernelPages;

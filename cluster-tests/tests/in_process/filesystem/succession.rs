@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::directories::ListedEntry;
-use cairn_client::filesystem::page_cache::KernelWrite;
+use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::serving::Serving;
 use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, Mount, append, caller, create, mount, name, read, read_only, sync, until, write,

@@ -1,121 +1,93 @@
-//! Implements the POSIX semantics of each call, independently of the kernel and on any backend. Each submodule handles
-//! one group of calls. Whatever leases cover is served from memory ([`from_memory`]), and everything else is one
-//! request to the cluster (P1).
+//! Implements the POSIX semantics of each call, independently of the kernel and on any backend. Whatever leases cover
+//! is served from memory, and everything else is one request to the cluster (P1).
+//!
+//! [`Filesystem`] forwards each call to a component. A component owns its state, and can call only the components that
+//! are created before it in [`Filesystem::start`].
 
-mod accesses;
-pub mod acls;
-pub mod attributes;
-mod background_flush;
-mod cluster_calls;
+mod access_pattern;
+pub mod access_times;
+pub mod cache;
+mod caller;
+mod delegation_policy;
+pub mod delegations;
 pub mod directories;
-mod directory_offset;
-mod discard;
-mod existing_names;
-pub mod files;
-mod flush;
-mod folder_pools;
-pub mod from_memory;
-mod granted;
-mod held_directories;
-mod kept_locks;
+pub mod handles;
+pub mod kernel_writes;
 pub mod locks;
-mod logged_mutations;
-mod lost;
+pub mod lookups;
 pub mod names;
-mod neighbours;
-mod orphaned_registrations;
-pub mod page_cache;
-pub mod ranges;
-mod reads;
+pub mod reads;
 mod recalls;
-mod recent_directories;
-mod release_idle;
-pub mod seek;
-pub mod session_events;
+mod registrations;
+mod router;
 pub mod session_recovery;
-mod setgid;
+mod shared;
 pub mod shutdown;
-mod suspended_entries;
-pub mod synced_writes;
-mod unlinked_inodes;
-mod writes;
-pub mod xattrs;
+pub mod updates;
+pub mod writeback;
+pub mod writes;
+mod xattr_names;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::cluster::{ClientError, ClientEvent, WriteGrant};
-use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
-use cairn_proto::protocol::metadata::Attributes;
-use parking_lot::{Mutex, RwLock};
-use tokio::runtime::Handle;
+use bytes::Bytes;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
+use cairn_proto::posix_acl::AclKind;
+use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::{
+    AllocateMode, AttributeChanges, Attributes, NewNode, RenameMode, Statfs, XattrMode,
+};
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::watch;
 
-use crate::access_times::AccessTimes;
+use self::access_times::AccessTimes;
+use self::cache::{CachedName, MetadataCache};
+use self::delegation_policy::DelegationPolicy;
+use self::delegations::{Delegations, LogPosition};
+use self::directories::{Directories, ListedEntry};
+use self::handles::Handles;
+use self::kernel_writes::{KernelWrite, KernelWrites};
+use self::locks::{Locked, Locks};
+use self::lookups::Lookups;
+use self::names::Names;
+use self::reads::{Reader, SMALL_READ_BYTES};
+use self::recalls::Recalls;
+use self::registrations::Registrations;
+use self::router::Router;
+use self::shared::Shared;
+use self::updates::Updates;
+use self::writeback::{SyncScope, Writeback};
+use self::writes::{Place, Writer};
 use crate::backend::Backend;
 use crate::blocks::block_reader::BlockReader;
-use crate::blocks::discards::Discards;
-use crate::blocks::upload_slots::UploadSlots;
+use crate::cluster::{ClientError, ClientEvent};
 use crate::detached_call::Bound;
-use crate::filesystem::directories::DirectoryHandle;
-use crate::filesystem::existing_names::ChangedNames;
-use crate::filesystem::held_directories::MadeNames;
-use crate::filesystem::neighbours::Neighbours;
-use crate::filesystem::page_cache::PageCache;
-use crate::filesystem::unlinked_inodes::UnlinkedInodes;
-use crate::kernel_caches::{KernelCaches, NoKernel};
-use crate::lease_manager::LeaseManager;
-use crate::lock_table::LockTable;
-use crate::open_files::{FileHandle, HandleTable, OpenFiles};
-use crate::operation_log::{LogPosition, OperationLog};
-use crate::recent_recalls::RecentRecalls;
+use crate::kernel_caches::KernelCaches;
+use crate::open_files::{FileHandle, OpenOptions};
 use crate::settings::MountSettings;
 
-/// The identity of a caller, and the ID that traces its call through every server.
-#[derive(Clone, Copy, Debug)]
-pub struct Caller {
-    /// The ID that traces the call.
-    pub request: RequestId,
-    /// The effective user ID.
-    pub uid: u32,
-    /// The effective group ID.
-    pub gid: u32,
-    /// The permission bits that are cleared on new inodes, unless a default access control list applies. The umask is
-    /// known only for calls that create an inode.
-    pub umask: u32,
-    /// Whether the caller may change a file without clearing its setuid and setgid bits (CAP_FSETID).
-    pub keeps_suid_sgid: bool,
-}
+pub use caller::{Caller, CallerGroups};
 
 /// A mounted file system for the duration of one session. It is also called the core.
 pub struct Filesystem {
-    pub(crate) backend: Arc<dyn Backend>,
-    pub(crate) settings: MountSettings,
-    pub(crate) runtime: Handle,
-    pub(crate) files: Arc<OpenFiles>,
-    pub(crate) handles: HandleTable<FileHandle>,
-    pub(crate) directories: HandleTable<DirectoryHandle>,
-    pub(crate) unlinked: UnlinkedInodes,
-    pub(crate) access_times: AccessTimes,
-    pub(crate) grant: Arc<WriteGrant>,
-    pub(crate) uploads: UploadSlots,
-    pub(crate) discards: Arc<Discards>,
-    pub(crate) blocks: Arc<BlockReader>,
-    pub(crate) leases: Arc<LeaseManager>,
-    pub(crate) locks: Arc<LockTable>,
-    pub(crate) log: OperationLog,
-    made_names: MadeNames,
-    changed_names: ChangedNames,
-    kernel: RwLock<Arc<dyn KernelCaches>>,
-    page_cache: PageCache,
-    neighbours: Neighbours,
-    pub(crate) recent_recalls: RecentRecalls,
-    /// The tickets of the recalls that are being handled.
-    recalls: Mutex<BTreeSet<u64>>,
-    /// Held while the client switches to a new lease epoch.
-    taking_over: tokio::sync::Mutex<()>,
-    newest_epoch: watch::Sender<LeaseGeneration>,
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    delegations: Arc<Delegations>,
+    access_times: Arc<AccessTimes>,
+    lookups: Arc<Lookups>,
+    directories: Arc<Directories>,
+    registrations: Arc<Registrations>,
+    writeback: Arc<Writeback>,
+    updates: Arc<Updates>,
+    locks: Arc<Locks>,
+    handles: Arc<Handles>,
+    names: Arc<Names>,
+    reader: Arc<Reader>,
+    writer: Arc<Writer>,
+    kernel_writes: Arc<KernelWrites>,
+    /// The background task holds only a weak reference.
+    _recalls: Arc<Recalls>,
 }
 
 impl Filesystem {
@@ -126,136 +98,261 @@ impl Filesystem {
         settings: MountSettings,
         events: UnboundedReceiver<ClientEvent>,
     ) -> Arc<Self> {
-        let leases = Arc::new(LeaseManager::new(backend.leases(), settings.cache));
-        let uploads = UploadSlots::new(settings.uploads_at_once, settings.dirty_limit_bytes);
-        backend.write_grant().set_limit(uploads.buffered_bytes_max());
-        let filesystem = Arc::new(Self {
-            files: Arc::new(OpenFiles::new(leases.clone())),
-            handles: HandleTable::default(),
-            directories: HandleTable::default(),
-            unlinked: UnlinkedInodes::default(),
-            access_times: AccessTimes::default(),
-            grant: backend.write_grant(),
-            uploads,
-            discards: Arc::default(),
-            blocks: BlockReader::new(backend.clone(), settings.block_cache_bytes),
-            runtime: Handle::current(),
-            leases,
-            locks: Arc::default(),
-            log: OperationLog::default(),
-            made_names: MadeNames::default(),
-            changed_names: ChangedNames::default(),
-            kernel: RwLock::new(Arc::new(NoKernel)),
-            page_cache: PageCache::default(),
-            neighbours: Neighbours::default(),
-            recent_recalls: RecentRecalls::default(),
-            recalls: Mutex::default(),
-            taking_over: tokio::sync::Mutex::default(),
-            newest_epoch: watch::Sender::new(LeaseGeneration(0)),
-            backend,
-            settings,
-        });
-        tokio::spawn(background_flush::run(Arc::downgrade(&filesystem)));
-        tokio::spawn(discard::run(Arc::downgrade(&filesystem)));
-        tokio::spawn(release_idle::run(Arc::downgrade(&filesystem)));
-        tokio::spawn(accesses::run(Arc::downgrade(&filesystem)));
+        let blocks = BlockReader::new(backend.clone(), settings.block_cache_bytes);
+        let shared = Shared::new(backend, settings);
+        let cache = MetadataCache::new(&shared);
+        let delegations = Delegations::new(&shared, &cache);
+        let router = Router::new(&shared, &cache, &delegations);
+        let access_times = AccessTimes::new(&shared, &router);
+        let lookups = Lookups::new(&shared, &cache, &router, &access_times);
+        let directories = Directories::new(&shared, &cache, &router, &access_times, &lookups);
+        let policy = DelegationPolicy::new(&shared, &cache, &delegations, &router, &directories);
+        let registrations = Registrations::new(&shared, &cache, &delegations, &router, &lookups);
+        let writeback = Writeback::new(&shared, &delegations, &router, &access_times, &blocks);
+        let updates = Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &writeback);
+        let locks = Locks::new(&shared, &delegations, &router);
+        let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
+        let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback);
+        let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &blocks);
+        let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
+        let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer);
+        let recalls = Recalls::new(&shared, &cache, &delegations, &router, &registrations, &writeback, &locks);
+        tokio::spawn(writeback::background_flush::run(Arc::downgrade(&writeback)));
+        tokio::spawn(writeback::discard::run(Arc::downgrade(&writeback)));
+        tokio::spawn(registrations::release_idle::run(Arc::downgrade(&registrations)));
+        tokio::spawn(access_times::run(Arc::downgrade(&access_times)));
         // Without directory delegations, the client does not use the operation log.
-        if filesystem.settings.delays_names {
-            tokio::spawn(logged_mutations::run(Arc::downgrade(&filesystem)));
-            tokio::spawn(logged_mutations::reserve_numbers(Arc::downgrade(&filesystem)));
+        if shared.settings.delays_names {
+            tokio::spawn(delegation_policy::background::run(Arc::downgrade(&policy)));
+            tokio::spawn(delegation_policy::background::reserve_numbers(Arc::downgrade(&policy)));
         }
-        tokio::spawn(session_events::run(Arc::downgrade(&filesystem), events));
-        filesystem
+        tokio::spawn(recalls::session_events::run(Arc::downgrade(&recalls), events));
+        Arc::new(Self {
+            shared,
+            cache,
+            delegations,
+            access_times,
+            lookups,
+            directories,
+            registrations,
+            writeback,
+            updates,
+            locks,
+            handles,
+            names,
+            reader,
+            writer,
+            kernel_writes,
+            _recalls: recalls,
+        })
     }
 
     /// Sets the kernel whose caches are invalidated when leases end. No reply may have a TTL before this is called.
     pub fn set_kernel(&self, kernel: Arc<dyn KernelCaches>) {
-        *self.kernel.write() = kernel;
+        self.shared.set_kernel(kernel);
     }
 
     pub(crate) fn kernel(&self) -> Arc<dyn KernelCaches> {
-        self.kernel.read().clone()
-    }
-
-    /// Returns the number of requests served from memory and the number of queries sent to the cluster.
-    pub fn hits_and_misses(&self) -> (u64, u64) {
-        self.leases.hits_and_misses()
-    }
-
-    /// Returns the number of inodes that are cached under shared leases.
-    pub fn leases_held(&self) -> usize {
-        self.leases.lock().len()
-    }
-
-    /// Returns the client's settings.
-    pub fn settings(&self) -> &MountSettings {
-        &self.settings
+        self.shared.kernel()
     }
 
     /// Returns the timeout for an application's call.
     pub fn bound(&self) -> Bound {
-        Bound::new(self.settings.call_timeout, self.backend.transport())
+        self.shared.bound()
+    }
+
+    /// Returns the client's settings.
+    pub fn settings(&self) -> &MountSettings {
+        &self.shared.settings
+    }
+
+    /// Returns the number of requests served from memory and the number of queries sent to the cluster.
+    pub fn hits_and_misses(&self) -> (u64, u64) {
+        self.shared.leases.hits_and_misses()
+    }
+
+    /// Returns the number of inodes that are cached under shared leases.
+    pub fn leases_held(&self) -> usize {
+        self.shared.leases.lock().len()
     }
 
     /// Returns the number of bytes that are written but not committed.
     pub fn dirty_bytes(&self) -> u64 {
-        self.files.dirty_files().iter().map(|file| file.lock().dirty.bytes()).sum()
-    }
-
-    /// Returns whether the client performs namespace operations locally where it can.
-    pub fn makes_changes_itself(&self) -> bool {
-        self.log.lock().is_on()
-    }
-
-    /// Returns how many of the locally performed operations have been sent and stored.
-    pub fn log_position(&self) -> LogPosition {
-        self.log.lock().position()
-    }
-
-    /// Returns the number of logged operations that the cluster has not stored yet.
-    pub fn unsent_operations(&self) -> u64 {
-        self.log.lock().unsent()
+        self.shared.files.dirty_files().iter().map(|file| file.lock().dirty.bytes()).sum()
     }
 
     /// Returns the size of the space reservation, which limits the written but uncommitted bytes.
     pub fn granted_bytes(&self) -> u64 {
-        self.grant.granted()
+        self.shared.backend.write_grant().granted()
     }
 
-    /// Returns the open file with this handle number.
-    pub fn handle(&self, number: u64) -> Result<Arc<FileHandle>, ClientError> {
-        self.handles.get(number)
+    /// Like [`Self::try_read`], for a handle number. Reads that end beyond `SMALL_READ_BYTES` are not served here,
+    /// because they may need to start read-ahead.
+    pub fn try_read_of(&self, handle: u64, offset: u64, length: u32) -> Option<Vec<u8>> {
+        if offset.saturating_add(length.into()) > SMALL_READ_BYTES {
+            return None;
+        }
+        let handle = self.handles.table().get(handle).ok()?;
+        self.reader.try_read(&handle, offset, length)
     }
 
-    /// Merges attributes from the cluster with local state, and returns the attributes that applications should see.
-    pub(crate) fn observe(&self, fresh: Attributes) -> Attributes {
-        let fresh = self.leases.lock().accesses().shown(fresh);
-        match self.files.get(fresh.inode) {
-            Some(file) => file.observe(fresh),
-            None => self.unlinked.attributes(fresh.inode).unwrap_or(fresh),
+    /// Buffers a write without waiting. Returns `None` if the write has to wait.
+    pub fn try_write(&self, caller: Caller, handle: u64, offset: u64, data: &[u8]) -> Option<Result<u32, ClientError>> {
+        match self.handles.table().get(handle) {
+            Ok(handle) => {
+                self.writer.try_write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data)
+            }
+            Err(error) => Some(Err(error)),
         }
     }
 
-    /// Flushes a file if this client has buffered changes for it.
-    pub(crate) async fn flush_inode(self: &Arc<Self>, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
-        match self.files.get(inode) {
-            Some(file) => self.flush_file(request, &file).await,
-            None => Ok(()),
-        }
+    /// Records a READ that fills pages. Must be called before any data is read.
+    pub fn reads_into_pages(&self, inode: InodeId) {
+        self.cache.pages().reads_into_pages(inode);
     }
 
-    /// Flushes all of this client's pending changes.
-    pub(crate) async fn flush_all(self: &Arc<Self>, request: RequestId) -> Result<(), ClientError> {
-        let files = self.files.dirty_files();
-        self.store_log_behind(files.iter().map(|file| self.flush_file(request, file))).await
-    }
-
-    /// Stores files concurrently, and then stores the whole log even if some of the files failed.
-    async fn store_log_behind(
-        &self,
-        files: impl Iterator<Item = impl Future<Output = Result<(), ClientError>>>,
-    ) -> Result<(), ClientError> {
-        let stored: Result<(), ClientError> = futures::future::join_all(files).await.into_iter().collect();
-        self.store_whole_log().await.and(stored)
+    /// Returns whether the reply to a GETATTR must make the kernel drop pages that no lease covers.
+    pub fn answer_drops_pages(&self, inode: InodeId) -> bool {
+        self.cache.pages().answer_drops_pages(inode)
     }
 }
+
+/// Defines methods of [`Filesystem`] that call the method of the same name on a component.
+macro_rules! forward {
+    ($field:ident: $component:ident {
+        $(fn $name:ident($($argument:ident: $kind:ty),*) $(-> $result:ty)?;)*
+        $(async fn $async_name:ident($($async_argument:ident: $async_kind:ty),*) $(-> $async_result:ty)?;)*
+    }) => {
+        impl Filesystem {
+            $(
+                #[doc = concat!("See [`", stringify!($component), "::", stringify!($name), "`].")]
+                pub fn $name(&self, $($argument: $kind),*) $(-> $result)? {
+                    self.$field.$name($($argument),*)
+                }
+            )*
+            $(
+                #[doc = concat!("See [`", stringify!($component), "::", stringify!($async_name), "`].")]
+                pub async fn $async_name(&self, $($async_argument: $async_kind),*) $(-> $async_result)? {
+                    self.$field.$async_name($($async_argument),*).await
+                }
+            )*
+        }
+    };
+}
+
+type Result<T, E = ClientError> = std::result::Result<T, E>;
+
+forward! { cache: MetadataCache {
+    fn may_list(directory: InodeId) -> bool;
+    fn cached_name(parent: InodeId, name: &Name) -> Option<CachedName>;
+    fn cached_attributes(inode: InodeId) -> Option<(Attributes, Duration)>;
+    fn try_lookup(parent: InodeId, name: &Name) -> Option<Result<Attributes>>;
+    fn try_attributes(inode: InodeId) -> Option<Attributes>;
+    fn try_read_link(inode: InodeId) -> Option<Bytes>;
+    fn try_xattr(inode: InodeId, name: &[u8]) -> Option<Result<Bytes>>;
+    fn let_kernel_cache_acl(inode: InodeId, name: &[u8], value: Option<&Bytes>) -> bool;
+    fn attribute_ttl(inode: InodeId) -> Duration;
+    fn attribute_ttl_of(shown: &Attributes) -> Duration;
+    fn name_ttl(parent: InodeId, name: &Name, stands_for: Option<InodeId>) -> Duration;
+    fn kernel_forgot(inode: InodeId);
+}}
+
+forward! { delegations: Delegations {
+    fn makes_changes_itself() -> bool;
+    fn log_position() -> LogPosition;
+    fn unsent_operations() -> u64;
+}}
+
+forward! { access_times: AccessTimes {
+    async fn send_accesses(delay: Duration);
+}}
+
+forward! { lookups: Lookups {
+    async fn xattr(caller: Caller, inode: InodeId, name: Bytes) -> Result<Bytes>;
+    async fn xattr_names(caller: Caller, inode: InodeId, shows_trusted: bool) -> Result<Bytes>;
+    async fn attributes(request: RequestId, inode: InodeId) -> Result<Attributes>;
+    async fn statfs(caller: Caller) -> Result<Statfs>;
+    async fn lookup(caller: Caller, parent: InodeId, name: Name) -> Result<Attributes>;
+    async fn read_link(caller: Caller, inode: InodeId) -> Result<Bytes>;
+}}
+
+forward! { directories: Directories {
+    fn open_directory(inode: InodeId) -> u64;
+    fn release_directory(handle: u64);
+    async fn list(caller: Caller, handle: u64, after: u64, plus: bool,
+        take: impl FnMut(&ListedEntry<'_>) -> bool + Send) -> Result<()>;
+    async fn list_for_kernel(caller: Caller, handle: u64, after: u64, counting: impl Fn(bool) + Send + Sync,
+        take: impl FnMut(&ListedEntry<'_>) -> bool + Send) -> Result<()>;
+    async fn parent(request: RequestId, inode: InodeId) -> Result<InodeId>;
+    async fn check_listing(request: RequestId, directory: InodeId) -> Result<()>;
+}}
+
+forward! { writeback: Writeback {
+    async fn sync_directory(caller: Caller) -> Result<()>;
+    async fn flush(request: RequestId, handle: &FileHandle) -> Result<()>;
+    async fn sync(request: RequestId, handle: &FileHandle) -> Result<()>;
+    async fn sync_as_wanted(request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Result<()>;
+}}
+
+forward! { updates: Updates {
+    fn may_lose_setgid(caller: Caller, inode: InodeId) -> bool;
+    async fn set_acl(caller: Caller, inode: InodeId, kind: AclKind, acl: Option<Bytes>,
+        groups: impl Future<Output = CallerGroups> + Send) -> Result<()>;
+    async fn allocate(caller: Caller, handle: &FileHandle, range: (u64, u64), mode: AllocateMode, keep_size: bool)
+        -> Result<()>;
+    async fn copy_range(caller: Caller, source: (&FileHandle, u64), to: (&FileHandle, u64), length: u64) -> Result<u64>;
+    async fn leaves_copy_to_kernel(source: &FileHandle, to: &FileHandle) -> bool;
+    async fn set_xattr(caller: Caller, inode: InodeId, name: Bytes, value: Bytes, mode: XattrMode) -> Result<()>;
+    async fn remove_xattr(caller: Caller, inode: InodeId, name: Bytes) -> Result<()>;
+    async fn clear_setgid_after_change(caller: Caller, inode: InodeId,
+        groups: impl Future<Output = CallerGroups> + Send) -> Result<()>;
+    async fn clear_setgid(caller: Caller, inode: InodeId, groups: impl Future<Output = CallerGroups> + Send)
+        -> Result<()>;
+    async fn set_attributes(caller: Caller, inode: InodeId, changes: AttributeChanges) -> Result<Attributes>;
+}}
+
+forward! { locks: Locks {
+    fn concerns_locks(inode: InodeId) -> bool;
+    fn closes_locks(inode: InodeId, process: u64) -> bool;
+    async fn lock(request: RequestId, handle: u64, lock: LockRequest) -> Result<()>;
+    async fn lock_waiting(request: RequestId, handle: u64, lock: LockRequest, interrupted: impl Future<Output = ()>)
+        -> Result<Locked>;
+    async fn unlock(request: RequestId, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<()>;
+    async fn lock_in_the_way(request: RequestId, lock: LockRequest) -> Result<Option<(HeldLock, bool)>>;
+    async fn close_locks(request: RequestId, inode: InodeId, process: u64);
+}}
+
+forward! { handles: Handles {
+    fn try_open(inode: InodeId, options: OpenOptions) -> Option<(u64, Arc<FileHandle>)>;
+    fn release(handle: u64);
+    fn open_handles() -> usize;
+    fn handle(number: u64) -> Result<Arc<FileHandle>>;
+    async fn open(caller: Caller, inode: InodeId, options: OpenOptions) -> Result<u64>;
+    async fn create(caller: Caller, parent: InodeId, name: Name, mode: u32, options: OpenOptions)
+        -> Result<(Attributes, u64)>;
+    async fn create_unnamed(caller: Caller, parent: InodeId, mode: u32, options: OpenOptions)
+        -> Result<(Attributes, u64)>;
+}}
+
+forward! { names: Names {
+    async fn make_node(caller: Caller, parent: InodeId, name: Name, node: NewNode, mode: u32) -> Result<Attributes>;
+    async fn link(caller: Caller, inode: InodeId, parent: InodeId, name: Name) -> Result<Attributes>;
+    async fn unlink(caller: Caller, parent: InodeId, name: Name) -> Result<()>;
+    async fn remove_directory(caller: Caller, parent: InodeId, name: Name) -> Result<()>;
+    async fn rename(caller: Caller, from: (InodeId, Name), to: (InodeId, Name), mode: RenameMode) -> Result<()>;
+}}
+
+forward! { reader: Reader {
+    fn try_read(handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>>;
+    async fn seek(request: RequestId, handle: &FileHandle, offset: u64, data: bool) -> Result<u64>;
+    async fn read(request: RequestId, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<u8>>;
+}}
+
+forward! { writer: Writer {
+    async fn write(caller: Caller, handle: &FileHandle, offset: u64, data: Bytes) -> Result<u32>;
+}}
+
+forward! { kernel_writes: KernelWrites {
+    fn try_write_for_kernel(caller: Caller, write: &KernelWrite, data: &[u8]) -> Option<Result<u32>>;
+    async fn write_for_kernel(caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32>;
+}}

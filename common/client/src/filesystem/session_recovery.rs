@@ -14,14 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::ClientError;
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
 use cairn_proto::limits::SHARED_LEASE;
-use futures::StreamExt;
-use futures::stream;
+use futures::{StreamExt, stream};
 
 use super::Filesystem;
-use super::lost::Lost;
+use super::writeback::lost::Lost;
+use crate::cluster::ClientError;
 use crate::lease::KernelCached;
 use crate::open_files::{FileHandle, OpenReference};
 
@@ -37,12 +36,12 @@ pub struct KernelLeftovers(Vec<(InodeId, KernelCached)>);
 impl Filesystem {
     /// Returns whether the cluster has ended this core's session, after which every call fails.
     pub fn has_lost_its_session(&self) -> bool {
-        self.backend.is_fenced()
+        self.shared.backend.is_fenced()
     }
 
     /// Returns whether the session may have ended, in which case a call would fail.
     pub fn may_have_lost_its_session(&self) -> bool {
-        self.has_lost_its_session() || self.leases.clock().is_session_uncertain()
+        self.has_lost_its_session() || self.shared.leases.clock().is_session_uncertain()
     }
 
     /// Takes over the open handles of a core that has lost its session, and keeps the handle numbers that the kernel
@@ -50,28 +49,29 @@ impl Filesystem {
     ///
     /// # Errors
     /// Fails if this core's session is also lost. The old core is then unchanged.
-    pub async fn inherit(self: &Arc<Self>, lost: &Self) -> Result<KernelLeftovers, ClientError> {
+    pub async fn inherit(&self, lost: &Self) -> Result<KernelLeftovers, ClientError> {
         self.first_leases().await;
         let mut files: BTreeMap<InodeId, Vec<(u64, Arc<FileHandle>)>> = BTreeMap::new();
-        for (number, handle) in lost.handles.all() {
+        for (number, handle) in lost.handles.table().all() {
             files.entry(handle.file().inode).or_default().push((number, handle));
         }
         let count = files.len();
         let inherited = stream::iter(files).map(|(inode, handles)| self.inherit_file(lost, inode, handles));
         let inherited: Vec<_> = inherited.buffer_unordered(FILES_AT_ONCE).collect().await;
         let gone = inherited.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().filter(|stays| !stays).count();
-        for (number, directory) in lost.directories.all() {
-            self.directories.insert_as(number, directory);
+        for (number, directory) in lost.directories.table().all() {
+            self.directories.table().insert_as(number, directory);
         }
-        self.handles.continue_behind(&lost.handles);
-        self.directories.continue_behind(&lost.directories);
-        for file in lost.files.dirty_files() {
+        self.handles.table().continue_behind(&lost.handles.table());
+        self.directories.table().continue_behind(&lost.directories.table());
+        for file in lost.shared.files.dirty_files() {
             let was_lost = Lost::of(&file.lock());
             was_lost.report(file.inode, &"the cluster has ended the session");
         }
-        lost.locks.forget_all();
-        let cached = lost.leases.lock().adopt(LeaseGeneration(0), lost.leases.time().now);
-        tracing::info!(files = count - gone, gone, session = %self.backend.session(), "continuing with a new session");
+        lost.shared.locks.forget_all();
+        let cached = lost.shared.leases.lock().adopt(LeaseGeneration(0), lost.shared.leases.time().now);
+        let session = self.shared.backend.session();
+        tracing::info!(files = count - gone, gone, %session, "continuing with a new session");
         Ok(KernelLeftovers(cached))
     }
 
@@ -79,7 +79,7 @@ impl Filesystem {
     /// touch the kernel's pages, which calls that are waiting for this core may have locked.
     async fn first_leases(&self) {
         let has_some = async {
-            while !self.leases.time().shared_valid() && !self.has_lost_its_session() {
+            while !self.shared.leases.time().shared_valid() && !self.has_lost_its_session() {
                 tokio::time::sleep(PAUSE / 10).await;
             }
         };
@@ -89,39 +89,39 @@ impl Filesystem {
 
     /// Transfers the handles of one file. Returns whether applications can continue to use them.
     async fn inherit_file(
-        self: &Arc<Self>,
+        &self,
         lost: &Self,
         inode: InodeId,
         handles: Vec<(u64, Arc<FileHandle>)>,
     ) -> Result<bool, ClientError> {
-        if lost.locks.concerns(inode) {
+        if lost.shared.locks.concerns(inode) {
             tracing::warn!(%inode, "the locks on a file were lost with the session; applications must reopen the file");
             return Ok(false);
         }
         let mut inherited = Vec::new();
         for (number, handle) in handles {
-            let reference = self.files.reference(inode, handle.mode());
+            let reference = self.shared.files.reference(inode, handle.mode());
             if !self.keep_inherited(&reference).await? {
                 return Ok(false);
             }
             inherited.push((number, FileHandle::inherited(reference, &handle), handle));
         }
-        self.page_cache.inherits(inode);
-        let mut has_failed = lost.files.get(inode).is_some_and(|file| Lost::of(&file.lock()) != Lost::Nothing);
+        self.cache.pages().inherits(inode);
+        let mut has_failed = lost.shared.files.get(inode).is_some_and(|file| Lost::of(&file.lock()) != Lost::Nothing);
         for (number, successor, handle) in inherited {
             has_failed |= handle.unreported_failure().is_some();
-            self.handles.insert_as(number, Arc::new(successor));
+            self.handles.table().insert_as(number, Arc::new(successor));
         }
-        if let Some(file) = self.files.get(inode).filter(|_| has_failed) {
-            file.lock().record_failure(ClientError::SessionFenced { session: lost.backend.session() });
+        if let Some(file) = self.shared.files.get(inode).filter(|_| has_failed) {
+            file.lock().record_failure(ClientError::SessionFenced { session: lost.shared.backend.session() });
         }
         Ok(true)
     }
 
     /// Opens a file again in the new session. Returns whether it still exists and is accessible.
-    async fn keep_inherited(self: &Arc<Self>, reference: &OpenReference) -> Result<bool, ClientError> {
+    async fn keep_inherited(&self, reference: &OpenReference) -> Result<bool, ClientError> {
         loop {
-            match self.keep_open(RequestId::random(), reference).await {
+            match self.registrations.keep_open(RequestId::random(), reference).await {
                 Ok(_) => return Ok(true),
                 // The new session may have another grant, or the file was moved out of the granted directory.
                 Err(error @ (ClientError::Fs(_) | ClientError::Refused { .. })) => {
@@ -139,27 +139,27 @@ impl Filesystem {
     }
 
     /// Releases the handles that the old core no longer has, because applications closed them during the recovery.
-    pub fn release_what_was_closed(self: &Arc<Self>, lost: &Self) {
-        for (number, _) in self.handles.all() {
-            if lost.handles.get(number).is_err() {
-                self.release(number);
+    pub fn release_what_was_closed(&self, lost: &Self) {
+        for (number, _) in self.handles.table().all() {
+            if lost.handles.table().get(number).is_err() {
+                self.handles.release(number);
             }
         }
-        for (number, _) in self.directories.all() {
-            if lost.directories.get(number).is_err() {
-                self.release_directory(number);
+        for (number, _) in self.directories.table().all() {
+            if lost.directories.table().get(number).is_err() {
+                self.directories.release_directory(number);
             }
         }
     }
 
     /// Invalidates what the kernel has cached from the previous core. Applications' calls may block the invalidation,
     /// so this core must already be serving them.
-    pub async fn drop_leftovers(self: &Arc<Self>, leftovers: KernelLeftovers) {
-        self.invalidate_kernel_caches(&leftovers.0).await;
-        let files = stream::iter(self.page_cache.inherited());
+    pub async fn drop_leftovers(&self, leftovers: KernelLeftovers) {
+        self.cache.invalidate_kernel_caches(&leftovers.0).await;
+        let files = stream::iter(self.cache.pages().inherited());
         let dropped = files.for_each_concurrent(FILES_AT_ONCE, |inode| async move {
-            self.kernel().invalidate_pages(inode).await;
-            self.page_cache.dropped_inherited(inode);
+            self.shared.kernel().invalidate_pages(inode).await;
+            self.cache.pages().dropped_inherited(inode);
         });
         dropped.await;
     }

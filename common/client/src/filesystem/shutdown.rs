@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::ClientError;
 use cairn_proto::ids::RequestId;
 use tokio::time::Instant;
 
 use super::Filesystem;
-use super::lost::Lost;
-use super::release_idle::release_idle;
+use super::registrations::release_idle::release_idle;
+use super::writeback::lost::Lost;
+use crate::cluster::ClientError;
 use crate::detached_call::{Bound, keep, run_detached};
 
 /// The time for which an unmount with unstored changes waits for a cluster that makes no progress. It is longer than an
@@ -29,16 +29,17 @@ impl Filesystem {
     /// Returns whether the cluster lacks namespace operations, data or attributes that were acknowledged to
     /// applications.
     pub fn has_unstored(&self) -> bool {
-        self.has_unstored_names() || self.files.dirty_files().iter().any(|file| Lost::of(&file.lock()) != Lost::Nothing)
+        self.has_unstored_names()
+            || self.shared.files.dirty_files().iter().any(|file| Lost::of(&file.lock()) != Lost::Nothing)
     }
 
     /// Returns true whenever [`Self::has_unstored`] does, and possibly in other cases. It runs in constant time.
     pub fn may_have_unstored(&self) -> bool {
-        self.files.any_dirty() || self.has_unstored_names()
+        self.shared.files.any_dirty() || self.has_unstored_names()
     }
 
     fn has_unstored_names(&self) -> bool {
-        let position = self.log_position();
+        let position = self.delegations.log_position();
         position.made > position.stored
     }
 
@@ -47,11 +48,11 @@ impl Filesystem {
     pub async fn store_within(self: &Arc<Self>, timeout: Duration) -> Result<(), ClientError> {
         let filesystem = self.clone();
         let flush = async move {
-            filesystem.flush_all(RequestId::random()).await?;
+            filesystem.writeback.flush_all(RequestId::random()).await?;
             // Calls that were in progress may have added more changes.
-            if filesystem.has_unstored() { filesystem.flush_all(RequestId::random()).await } else { Ok(()) }
+            if filesystem.has_unstored() { filesystem.writeback.flush_all(RequestId::random()).await } else { Ok(()) }
         };
-        run_detached(self.bound().of(timeout), "the flush before an unmount", flush, keep).await
+        run_detached(self.shared.bound().of(timeout), "the flush before an unmount", flush, keep).await
     }
 
     /// Stores all pending changes, and then shuts the file system down within `settings.shutdown_timeout`. Time in
@@ -61,18 +62,18 @@ impl Filesystem {
         if let Err(error) = &stored {
             tracing::error!(%error, "the last flush failed");
         }
-        let bound = self.settings.shutdown_timeout;
+        let bound = self.shared.settings.shutdown_timeout;
         let deadline = Instant::now() + bound;
         let filesystem = self.clone();
         let release = async move {
             // This flush converts the data that fsync stored inline in the metadata into blocks.
-            let flushed = filesystem.flush_all(RequestId::random()).await;
-            release_idle(&filesystem, true).await;
-            filesystem.send_accesses(Duration::ZERO).await;
+            let flushed = filesystem.writeback.flush_all(RequestId::random()).await;
+            release_idle(&filesystem.registrations, true).await;
+            filesystem.access_times.send_accesses(Duration::ZERO).await;
             flushed
         };
         let released = run_detached(
-            Bound::new(bound.mul_f64(0.8), self.backend.transport()),
+            Bound::new(bound.mul_f64(0.8), self.shared.backend.transport()),
             "the release of open files",
             release,
             keep,
@@ -85,7 +86,7 @@ impl Filesystem {
         let is_complete = is_kept && !self.has_unstored();
         let bytes = self.report_losses();
         let left = deadline.saturating_duration_since(Instant::now()).max(bound.mul_f64(0.2));
-        if let Ok(Err(error)) = tokio::time::timeout(left, self.backend.close(left)).await {
+        if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.backend.close(left)).await {
             tracing::warn!(%error, "cannot close the session; it will expire automatically");
         }
         if is_complete { Ok(()) } else { Err(Unstored { bytes }) }
@@ -97,7 +98,7 @@ impl Filesystem {
             tracing::error!("the last namespace operations could not be stored and are lost");
         }
         let mut bytes = 0;
-        for file in self.files.dirty_files() {
+        for file in self.shared.files.dirty_files() {
             let lost = Lost::of(&file.lock());
             lost.report(file.inode, &"the client is shutting down");
             if let Lost::Bytes(lost) = lost {

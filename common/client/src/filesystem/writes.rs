@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use crate::cluster::{Charge, ClientError};
 use bytes::Bytes;
 use cairn_proto::extent::{Extent, NewExtent};
 use cairn_proto::ids::{Generation, RequestId};
@@ -15,10 +14,18 @@ use cairn_proto::tunables::tunables;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
-use super::background_flush::Scope;
-use super::{Caller, Filesystem};
+use super::Caller;
+use super::delegations::Delegations;
+use super::lookups::Lookups;
+use super::registrations::Registrations;
+use super::router::Router;
+use super::shared::Shared;
+use super::updates::Updates;
+use super::writeback::Writeback;
+use super::writeback::background_flush::Scope;
 use crate::backend::unexpected;
 use crate::blocks::upload::{Refusal, Upload};
+use crate::cluster::{Charge, ClientError, WriteGrant};
 use crate::detached_call::check_deadline;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::{FileHandle, FileState};
@@ -58,31 +65,50 @@ impl Drop for DirectWrite<'_> {
     }
 }
 
-impl Filesystem {
-    /// Buffers a write without waiting. Returns `None` if the write has to wait.
-    pub fn try_write(
-        self: &Arc<Self>,
-        caller: Caller,
-        handle: u64,
-        offset: u64,
-        data: &[u8],
-    ) -> Option<Result<u32, ClientError>> {
-        match self.handles.get(handle) {
-            Ok(handle) => self.try_write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data),
-            Err(error) => Some(Err(error)),
-        }
+/// Accepts the writes of applications.
+pub struct Writer {
+    shared: Arc<Shared>,
+    delegations: Arc<Delegations>,
+    router: Arc<Router>,
+    lookups: Arc<Lookups>,
+    registrations: Arc<Registrations>,
+    writeback: Arc<Writeback>,
+    updates: Arc<Updates>,
+    grant: Arc<WriteGrant>,
+}
+
+impl Writer {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        delegations: &Arc<Delegations>,
+        router: &Arc<Router>,
+        lookups: &Arc<Lookups>,
+        registrations: &Arc<Registrations>,
+        writeback: &Arc<Writeback>,
+        updates: &Arc<Updates>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            delegations: delegations.clone(),
+            router: router.clone(),
+            lookups: lookups.clone(),
+            registrations: registrations.clone(),
+            writeback: writeback.clone(),
+            updates: updates.clone(),
+            grant: shared.backend.write_grant(),
+        })
     }
 
-    /// Like [`Self::try_write`], but the request determines the position instead of the handle. `fcntl` can change
-    /// O_APPEND, and the writeback of a memory mapping never appends.
+    /// Buffers a write without waiting. Returns `None` if the write has to wait. The request determines the position
+    /// instead of the handle, because `fcntl` can change O_APPEND and the writeback of a memory mapping never appends.
     pub(super) fn try_write_to(
-        self: &Arc<Self>,
+        &self,
         caller: Caller,
         file: &Arc<FileState>,
         place: Place,
         data: &[u8],
     ) -> Option<Result<u32, ClientError>> {
-        if self.backend.is_fenced() {
+        if self.shared.backend.is_fenced() {
             return None;
         }
         let charge = self.grant.try_charge(DirtyMap::cost(data.len()))?;
@@ -95,7 +121,7 @@ impl Filesystem {
     /// After `NoSpace`, nothing was changed. After `TimedOut`, the write may still be in flight and may be applied
     /// later, at most once.
     pub async fn write(
-        self: &Arc<Self>,
+        &self,
         caller: Caller,
         handle: &FileHandle,
         offset: u64,
@@ -106,23 +132,23 @@ impl Filesystem {
 
     /// Like [`Self::write`], but the request determines the position instead of the handle.
     pub(super) async fn write_to(
-        self: &Arc<Self>,
+        &self,
         caller: Caller,
         file: &Arc<FileState>,
         place: Place,
         data: Bytes,
     ) -> Result<u32, ClientError> {
         let request = caller.request;
-        if self.backend.is_fenced() {
+        if self.shared.backend.is_fenced() {
             // The session has ended, so buffered data could never be stored.
-            self.attributes(request, file.inode).await?;
+            self.lookups.attributes(request, file.inode).await?;
         }
         let waited = file.wait_while_ending().await;
         // A client that has just released the lease does not request it again, so that the other client gets its turn.
-        let leased = file.lock().exclusive_lease.may_buffer(&self.leases.time())
-            || (!waited && self.acquire_exclusive(request, file).await?);
+        let leased = file.lock().exclusive_lease.may_buffer(&self.shared.leases.time())
+            || (!waited && self.registrations.acquire_exclusive(request, file).await?);
         if leased {
-            self.take_capability(caller, file).await?;
+            self.updates.take_capability(caller, file).await?;
             self.make_room(request, file, data.len()).await?;
         }
         if leased
@@ -135,33 +161,28 @@ impl Filesystem {
     }
 
     /// Makes a file able to buffer a write, by waiting for its in-flight changes and then flushing it if necessary.
-    async fn make_room(
-        self: &Arc<Self>,
-        request: RequestId,
-        file: &Arc<FileState>,
-        bytes: usize,
-    ) -> Result<(), ClientError> {
+    async fn make_room(&self, request: RequestId, file: &Arc<FileState>, bytes: usize) -> Result<(), ClientError> {
         if file.lock().has_room(bytes) {
             return Ok(());
         }
-        let _ordering = self.log.hurry(&file.ordering).await;
-        if file.lock().has_room(bytes) { Ok(()) } else { self.flush_for_other(request, file).await }
+        let _ordering = self.delegations.hurry(&file.ordering).await;
+        if file.lock().has_room(bytes) { Ok(()) } else { self.writeback.flush_for_other(request, file).await }
     }
 
     /// Charges a write of `bytes` bytes to the space reservation, and waits for capacity if necessary. Returns `None`
     /// if waiting cannot provide any.
     async fn charge(&self, bytes: usize) -> Result<Option<Charge>, ClientError> {
         let charging = self.grant.charge(DirtyMap::cost(bytes));
-        self.bound().wait(charging).await.ok_or_else(|| ClientError::TimedOut {
+        self.shared.bound().wait(charging).await.ok_or_else(|| ClientError::TimedOut {
             what: "write",
-            waited: self.settings.call_timeout,
+            waited: self.shared.settings.call_timeout,
             tried: format!("{} bytes are waiting to be committed", self.grant.used()),
         })
     }
 
     /// Buffers the data if that is allowed.
     fn take_in(
-        self: &Arc<Self>,
+        &self,
         caller: Caller,
         file: &Arc<FileState>,
         place: Place,
@@ -174,7 +195,7 @@ impl Filesystem {
         let mut full = Vec::new();
         let is_half_full = {
             let mut inner = file.lock();
-            if !inner.exclusive_lease.may_buffer(&self.leases.time())
+            if !inner.exclusive_lease.may_buffer(&self.shared.leases.time())
                 || !inner.is_without_capability()
                 || !inner.has_room(data.len())
             {
@@ -202,7 +223,7 @@ impl Filesystem {
             }
             inner.dirty.write(offset, data, charge);
             inner.dirty_since.get_or_insert_with(Instant::now);
-            let now = self.leases.clock().time_of_day();
+            let now = self.shared.leases.clock().time_of_day();
             inner.local_mtime = Some(now);
             if let Some(pending) = &mut inner.pending {
                 pending.written(now, caller.keeps_suid_sgid);
@@ -214,19 +235,19 @@ impl Filesystem {
             }
             inner.dirty.is_half_full()
         };
-        self.files.mark_dirty(file);
+        self.shared.files.mark_dirty(file);
         if is_half_full {
-            self.flush_in_background(file.clone(), Scope::All);
+            self.writeback.flush_in_background(file.clone(), Scope::All);
         }
         for upload in full {
-            self.upload_in_background(caller.request, file.clone(), upload);
+            self.writeback.upload_in_background(caller.request, file.clone(), upload);
         }
         Some(Ok(data.len() as u32))
     }
 
     /// Uploads and commits a write without buffering it, after all earlier writes.
     async fn write_direct(
-        self: &Arc<Self>,
+        &self,
         caller: Caller,
         file: &Arc<FileState>,
         place: Place,
@@ -244,16 +265,16 @@ impl Filesystem {
         // Yield so that CPU-intensive work runs on the runtime.
         tokio::task::yield_now().await;
         self.store_pieces(request, file, &pieces).await?;
-        let _ordering = self.log.hurry(&file.ordering).await;
+        let _ordering = self.delegations.hurry(&file.ordering).await;
         let _writing = DirectWrite::begin(file);
-        self.flush_for_other(request, file).await?;
+        self.writeback.flush_for_other(request, file).await?;
         check_deadline("write")?;
         self.commit_direct(caller, file, place, &pieces).await?;
         Ok(length)
     }
 
     async fn store_pieces(&self, request: RequestId, file: &FileState, pieces: &[Piece]) -> Result<(), ClientError> {
-        try_join_all(pieces.iter().map(|(_, upload)| self.store(request, file, upload))).await.map(|_| ())
+        try_join_all(pieces.iter().map(|(_, upload)| self.writeback.store(request, file, upload))).await.map(|_| ())
     }
 
     /// Commits an unbuffered write. An append goes to the end of the file at the time when the metadata group applies
@@ -266,7 +287,7 @@ impl Filesystem {
         pieces: &[Piece],
     ) -> Result<(), ClientError> {
         let (request, clear_suid_sgid) = (caller.request, !caller.keeps_suid_sgid);
-        let mtime = Some(self.leases.clock().time_of_day());
+        let mtime = Some(self.shared.leases.clock().time_of_day());
         loop {
             let extent = |(offset, upload): &Piece| upload.extent(*offset, 0, upload.len() as u64);
             let (extents, generations): (Vec<NewExtent>, Vec<Generation>) = pieces.iter().filter_map(extent).unzip();
@@ -280,10 +301,10 @@ impl Filesystem {
             let inode = file.inode;
             let commit =
                 Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid };
-            match self.submit(request, commit).await {
+            match self.router.submit(request, commit).await {
                 Ok(MutationResult::Committed { attributes, .. }) => {
                     pieces.iter().for_each(|(_, upload)| upload.committed());
-                    self.learn(&mut file.lock(), base, written, attributes);
+                    self.writeback.learn(&mut file.lock(), base, written, attributes);
                     return Ok(());
                 }
                 Err(error) => {

@@ -9,7 +9,7 @@ use cairn_proto::tunables::tunables;
 
 /// The delegated directories and the inodes in them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Delegations {
+pub struct DelegatedInodes {
     directories: BTreeSet<InodeId>,
     /// The existing non-directory inodes that this client has leased exclusively.
     leased: BTreeSet<InodeId>,
@@ -21,7 +21,7 @@ pub struct Delegations {
     oldest_unseen: VecDeque<InodeId>,
 }
 
-impl Delegations {
+impl DelegatedInodes {
     /// Returns whether a directory is delegated to this client.
     pub fn holds(&self, directory: InodeId) -> bool {
         self.directories.contains(&directory)

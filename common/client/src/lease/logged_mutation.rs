@@ -18,7 +18,7 @@ use cairn_proto::protocol::metadata::{
 };
 
 use super::cached_inode::KnownName;
-use super::delegations::Delegations;
+use super::delegations::DelegatedInodes;
 use super::lease_cache::LeaseCache;
 use super::local_mutation::{MutationScope, NameEffect};
 
@@ -60,7 +60,7 @@ pub struct LoggedMutation {
 /// A mutation whose effects are being computed and have not been applied to the cache yet.
 struct Draft<'d> {
     cache: &'d mut LeaseCache,
-    held: &'d Delegations,
+    held: &'d DelegatedInodes,
     given: &'d Circumstances<'d>,
     /// The new attributes of each changed inode, or `None` for a deleted inode.
     changed: BTreeMap<InodeId, Option<Attributes>>,
@@ -70,7 +70,7 @@ impl LeaseCache {
     /// Applies a mutation in memory if this client is allowed to and the mutation is certain to succeed.
     pub fn make(
         &mut self,
-        held: &mut Delegations,
+        held: &mut DelegatedInodes,
         mutation: &Mutation,
         given: &Circumstances<'_>,
     ) -> Option<LoggedMutation> {

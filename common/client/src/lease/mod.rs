@@ -21,7 +21,7 @@ mod tests;
 mod unsent_accesses;
 
 pub use cached_inode::KnownName;
-pub use delegations::Delegations;
+pub use delegations::DelegatedInodes;
 pub use exclusive_lease::{ExclusiveLease, Grant};
 pub use fact::Fact;
 pub use in_flight_requests::InFlightRequest;

@@ -2,7 +2,7 @@
 //! (`common/client/src/lease`), with what lies between them: messages that are late, lost (never taken
 //! in) and asked for again, mounts that stop (take no step while time goes on), another leader. The
 //! state machine and the service around the rules are the model's own, after `namespace/affected_inodes.rs`,
-//! `namespace/ops/{mutate,opens}.rs`, `service/{mutations,queries}.rs`, `filesystem/recalls.rs`.
+//! `namespace/ops/{mutate,opens}.rs`, `service/{mutations,queries}.rs`, `filesystem/recalls/`.
 //!
 //! Time goes in ticks; a shared lease is two, an exclusive one three, as the leader counts them one
 //! more. Clocks do not drift: that is what the leader's count allows for.

@@ -1,0 +1,96 @@
+//! Detects that an application is working through a directory. Prefetching and delegations pay off only if more events
+//! of the same kind follow, which is likely after three of them with less than a second between each.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use cairn_proto::ids::InodeId;
+use tokio::time::Instant;
+
+/// The number of events from which a burst is expected to continue.
+const SUSTAINED_EVENTS: u32 = 3;
+/// The time without events that ends a burst.
+const BURST_GAP: Duration = Duration::from_secs(1);
+/// The maximum number of tracked directories.
+const DIRECTORIES_MAX: usize = 256;
+
+/// Counts one kind of event per directory.
+#[derive(Debug, Default)]
+pub(super) struct AccessPattern<T = ()>(HashMap<InodeId, (Instant, Burst<T>)>);
+
+/// A series of events in one directory.
+#[derive(Debug, Default)]
+pub(super) struct Burst<T> {
+    events: u32,
+    /// The caller's state, which is reset when a new burst begins.
+    pub(super) state: T,
+}
+
+impl<T: Default> AccessPattern<T> {
+    /// Counts an event and returns its burst. Returns `None` if too many directories are tracked.
+    pub(super) fn record(&mut self, directory: InodeId) -> Option<&mut Burst<T>> {
+        let now = Instant::now();
+        if self.0.len() >= DIRECTORIES_MAX {
+            self.0.retain(|_, (last, _)| now < *last + BURST_GAP);
+        }
+        if self.0.len() >= DIRECTORIES_MAX && !self.0.contains_key(&directory) {
+            return None;
+        }
+        let (last, burst) = self.0.entry(directory).or_insert_with(|| (now, Burst::default()));
+        if now >= *last + BURST_GAP {
+            *burst = Burst::default();
+        }
+        *last = now;
+        burst.events += 1;
+        Some(burst)
+    }
+
+    /// Returns the latest burst in a directory, if it is tracked.
+    pub(super) fn get(&mut self, directory: InodeId) -> Option<&mut Burst<T>> {
+        self.0.get_mut(&directory).map(|(_, burst)| burst)
+    }
+
+    /// Ages a directory's burst so that the next event begins a new one.
+    #[cfg(test)]
+    pub(super) fn let_time_pass(&mut self, directory: InodeId) {
+        self.0.get_mut(&directory).expect("it is remembered").0 -= BURST_GAP;
+    }
+}
+
+impl<T> Burst<T> {
+    /// Returns whether more events are likely to follow.
+    pub(super) fn is_sustained(&self) -> bool {
+        self.events >= SUSTAINED_EVENTS
+    }
+
+    /// Returns whether the latest event justifies a request for exclusive leases. A refusal means that other clients
+    /// also use the directory, so each further attempt waits for twice as many events.
+    pub(super) fn is_attempt_due(&self) -> bool {
+        self.events.is_multiple_of(SUSTAINED_EVENTS) && (self.events / SUSTAINED_EVENTS).is_power_of_two()
+    }
+
+    /// Discards the events so far, but keeps the state.
+    pub(super) fn restart(&mut self) {
+        self.events = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn attempts(pattern: &mut AccessPattern, directory: InodeId, events: u32) -> Vec<bool> {
+        (0..events).map(|_| pattern.record(directory).unwrap().is_attempt_due()).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_directory_is_worth_its_lease_once_several_names_are_made() {
+        let (mut made, directory) = (AccessPattern::default(), InodeId(7));
+        assert_eq!(attempts(&mut made, directory, 9), [false, false, true, false, false, true, false, false, false]);
+        assert_eq!(attempts(&mut made, InodeId(8), 1), [false], "another directory");
+        made.let_time_pass(directory);
+        assert_eq!(attempts(&mut made, directory, 3), [false, false, true], "that was long ago");
+        tokio::time::advance(BURST_GAP - Duration::from_millis(1)).await;
+        assert!(made.record(directory).unwrap().is_sustained(), "the burst continues");
+    }
+}

@@ -1,0 +1,139 @@
+//! Updates access times on reads, following the relatime rule. A new access time is visible on this client immediately,
+//! and is sent to the cluster shortly afterwards in a batch. The client does not see reads that the kernel serves from
+//! its page cache. A read-only open of a file whose cached pages are kept therefore counts as a read.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::metadata::Mutation;
+use cairn_proto::tunables::tunables;
+use cairn_runtime::persistent;
+use futures::FutureExt;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::router::Router;
+use super::shared::Shared;
+use crate::open_files::{AccessIsSent, FileHandle};
+
+/// The interval at which the client checks for access times to send.
+const TICK: Duration = Duration::from_millis(100);
+
+/// Sends access times to the cluster until the file system is dropped.
+pub(super) async fn run(access_times: Weak<AccessTimes>) {
+    persistent::run("access times", || send_now_and_then(access_times.clone())).await;
+}
+
+async fn send_now_and_then(access_times: Weak<AccessTimes>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some(access_times) = access_times.upgrade() else { return };
+        access_times.send_accesses(access_times.shared.settings.access_time_delay).await;
+    }
+}
+
+/// Records reads and sends their access times. The unsent access times themselves are in the lease cache.
+pub struct AccessTimes {
+    shared: Arc<Shared>,
+    router: Arc<Router>,
+    waiting_since: Mutex<Option<Instant>>,
+    /// Held while a batch is being sent, so that an older access time cannot overwrite one that an application sets.
+    sending: tokio::sync::Mutex<()>,
+}
+
+impl AccessTimes {
+    pub(super) fn new(shared: &Arc<Shared>, router: &Arc<Router>) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            router: router.clone(),
+            waiting_since: Mutex::default(),
+            sending: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Records a read through a handle, and returns whether it updates the access time. The kernel already expects that
+    /// update if the read came from one of its READ requests.
+    pub(super) fn handle_accessed(&self, handle: &FileHandle) -> bool {
+        let file = handle.file();
+        if !self.shared.settings.relatime.is_on() || !handle.counts_accesses {
+            return false;
+        }
+        let at = self.shared.leases.clock().time_of_day();
+        let changed = file.lock().accessed(at);
+        if changed == Some(AccessIsSent::ByItself) {
+            self.shared.leases.lock().note_access(file.inode, at);
+            self.note();
+        }
+        changed.is_some()
+    }
+
+    /// Records that an application is about to read a file from the page cache. Must be called before the reply to the
+    /// open. A later notification would make the kernel discard the reply to the application's next call.
+    pub(super) fn opened_to_read(&self, handle: &FileHandle) {
+        if self.handle_accessed(handle) {
+            let _runtime = self.shared.runtime.enter();
+            // The kernel already has the inode that it is opening, so the invalidation does not need to wait.
+            let _ = self.shared.kernel().invalidate_attributes(handle.file().inode).now_or_never();
+        }
+    }
+
+    /// Records that an application has read a directory or a symlink.
+    pub(super) fn accessed(&self, inode: InodeId) {
+        if self.shared.settings.relatime.is_on()
+            && self.shared.leases.lock().accessed(inode, self.shared.leases.clock().time_of_day())
+        {
+            self.note();
+        }
+    }
+
+    /// Sends access times to the cluster if there are many, or if some have waited for `delay`.
+    pub async fn send_accesses(&self, delay: Duration) {
+        let untold = self.shared.leases.lock().accesses().len();
+        if !self.is_due(untold, delay) {
+            return;
+        }
+        let _sending = self.sending.lock().await;
+        self.reset_timer();
+        loop {
+            let accesses = self.shared.leases.lock().accesses().first(tunables().leases_per_message);
+            if accesses.is_empty() {
+                return;
+            }
+            match self.router.submit(RequestId::random(), Mutation::Accessed { accesses: accesses.clone() }).await {
+                Ok(_) => self.shared.leases.lock().accesses().sent(&accesses),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot send access times; will try again later");
+                    return self.note();
+                }
+            }
+        }
+    }
+
+    /// Discards the access times from earlier reads, because an application is setting the time explicitly. Must be
+    /// awaited before that change is sent to the cluster.
+    pub(super) async fn access_time_is_set(&self, inode: InodeId) {
+        if let Some(file) = self.shared.files.get(inode) {
+            file.lock().access_time_is_set();
+        }
+        self.shared.leases.lock().accesses().forget(inode);
+        drop(self.sending.lock().await);
+    }
+
+    /// Records that an access time is waiting to be sent.
+    fn note(&self) {
+        self.waiting_since.lock().get_or_insert_with(Instant::now);
+    }
+
+    /// Returns whether `many` unsent access times should be sent now, because they fill a message or have waited for
+    /// `longest`.
+    fn is_due(&self, many: usize, longest: Duration) -> bool {
+        let waited = self.waiting_since.lock().is_some_and(|since| since.elapsed() >= longest);
+        many > 0 && (waited || many >= tunables().leases_per_message)
+    }
+
+    /// Resets the timer, because all earlier access times have been sent or are about to be sent.
+    fn reset_timer(&self) {
+        *self.waiting_since.lock() = None;
+    }
+}

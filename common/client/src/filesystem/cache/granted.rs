@@ -1,0 +1,32 @@
+//! Decides which calls the client may serve from memory under its grant. A call that the rules do not clearly allow
+//! goes to the metadata server, so that the application gets any refusal from that same call.
+
+use cairn_proto::grant_rules::{InodeFacts, Need, limit_changes, need_to_change};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes};
+
+use super::MetadataCache;
+
+impl MetadataCache {
+    /// Returns whether a lease alone suffices to open a file for reading. Another client can move a file out of the
+    /// granted directory at any time, and the server then serves it only to the sessions that have registered it.
+    pub(super) fn may_read_unregistered(&self, file: &Attributes) -> bool {
+        let known = &self.shared.settings.grant;
+        !known.is_subdirectory && InodeFacts::of(*file).allow(&known.grant, Need::Read)
+    }
+
+    /// Returns whether the server will apply exactly these changes to a file that is registered for writing.
+    pub(crate) fn may_keep_changes(&self, file: &Attributes, changes: &AttributeChanges) -> bool {
+        let grant = &self.shared.settings.grant.grant;
+        let facts = InodeFacts { is_open_to_write: true, ..InodeFacts::of(*file) };
+        facts.allow(grant, need_to_change(changes)) && limit_changes(grant, file, *changes) == Ok(*changes)
+    }
+
+    /// Returns whether the grant is known to allow listing a directory. If not, `Directories::check_listing` asks the
+    /// server.
+    pub fn may_list(&self, directory: InodeId) -> bool {
+        let grant = &self.shared.settings.grant.grant;
+        let allows = |known| InodeFacts::of(known).allow(grant, Need::Read);
+        grant.has_root() || self.try_attributes(directory).is_some_and(allows)
+    }
+}

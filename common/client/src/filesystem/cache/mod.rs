@@ -1,0 +1,358 @@
+//! Serves requests from memory, on the thread that read the request, as far as the leases allow. Also computes the TTLs
+//! for which the kernel may cache the replies. A result of `None` means that the request must go to the cluster.
+
+mod granted;
+mod pages;
+mod recent_recalls;
+mod unlinked_inodes;
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_proto::ids::InodeId;
+use cairn_proto::mode::CAPABILITY_XATTR;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, OpenMode};
+use futures::future::join_all;
+
+use self::pages::PageCache;
+use self::recent_recalls::RecentRecalls;
+use self::unlinked_inodes::UnlinkedInodes;
+use super::shared::Shared;
+use super::xattr_names::check_name;
+use crate::cluster::ClientError;
+use crate::lease::{KernelCached, KnownName, ListingEntries};
+use crate::open_files::{FileInner, FileState, OpenReference};
+
+/// The cached result of a lookup, with the TTLs for the kernel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CachedName {
+    /// The attributes of the inode that the name refers to, or `None` if the name does not exist.
+    pub attributes: Option<Attributes>,
+    /// The TTL of the attributes.
+    pub attribute_ttl: Duration,
+    /// The TTL of the directory entry.
+    pub name_ttl: Duration,
+}
+
+/// Confirms that a file may be opened without a request to the cluster.
+pub(crate) struct OpensFromMemory {
+    /// The file's attributes, if they were read for that decision.
+    pub(crate) attributes: Option<Attributes>,
+}
+
+/// The client's view of inodes and directory entries, which combines the lease cache with the state of open files. It
+/// never sends a request.
+pub struct MetadataCache {
+    shared: Arc<Shared>,
+    pages: Arc<PageCache>,
+    unlinked: UnlinkedInodes,
+    recent_recalls: RecentRecalls,
+}
+
+impl MetadataCache {
+    pub(super) fn new(shared: &Arc<Shared>) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            pages: PageCache::new(shared),
+            unlinked: UnlinkedInodes::default(),
+            recent_recalls: RecentRecalls::default(),
+        })
+    }
+
+    /// Returns the client's knowledge of the kernel's pages.
+    pub(super) fn pages(&self) -> &Arc<PageCache> {
+        &self.pages
+    }
+
+    /// Returns the attributes of unlinked inodes that the kernel still references.
+    pub(super) fn unlinked(&self) -> &UnlinkedInodes {
+        &self.unlinked
+    }
+
+    /// Returns the inodes that other clients have recently needed.
+    pub(super) fn recent_recalls(&self) -> &RecentRecalls {
+        &self.recent_recalls
+    }
+
+    /// Returns the cached result of a lookup, with TTLs.
+    pub fn cached_name(&self, parent: InodeId, name: &Name) -> Option<CachedName> {
+        let (known, name_ttl) = self.shared.leases.read_cached(|cache, time| {
+            let known = cache.name(parent, name, time)?;
+            Some((known, cache.name_ttl(parent, name, known, time)))
+        })?;
+        let cached = match known {
+            KnownName::Absent => {
+                self.shared.leases.hit();
+                CachedName { attributes: None, attribute_ttl: Duration::ZERO, name_ttl }
+            }
+            KnownName::Present(inode) => {
+                let (attributes, attribute_ttl) = self.cached_attributes(inode)?;
+                CachedName { attributes: Some(attributes), attribute_ttl, name_ttl }
+            }
+        };
+        Some(cached)
+    }
+
+    /// Returns the cached attributes of an inode, with their TTL.
+    pub fn cached_attributes(&self, inode: InodeId) -> Option<(Attributes, Duration)> {
+        if self.shared.files.is_in_use(inode) {
+            let shown = self.try_attributes(inode)?;
+            return Some((shown, self.attribute_ttl_of(&shown)));
+        }
+        // If an application opens the file from now on, the kernel itself sees what that application does.
+        let (attributes, ttl) = self.shared.leases.read_cached(|cache, time| {
+            let attributes = cache.attributes(inode, time)?;
+            Some((attributes, cache.attribute_ttl(inode, time)))
+        })?;
+        self.shared.leases.hit();
+        Some((attributes, self.unless_unleased(inode, ttl)))
+    }
+
+    /// Returns the attributes of the inode that a name refers to, or `NotFound` if the name is known not to exist.
+    pub fn try_lookup(&self, parent: InodeId, name: &Name) -> Option<Result<Attributes, ClientError>> {
+        match self.shared.leases.read_cached(|cache, time| cache.name(parent, name, time))? {
+            KnownName::Absent => {
+                self.shared.leases.hit();
+                Some(Err(FsError::NotFound.into()))
+            }
+            KnownName::Present(inode) => self.try_attributes(inode).map(Ok),
+        }
+    }
+
+    /// Returns the attributes of an inode, including the effects of uncommitted writes.
+    pub fn try_attributes(&self, inode: InodeId) -> Option<Attributes> {
+        if let Some(file) = self.shared.files.get(inode) {
+            return self.try_attributes_of(&file);
+        }
+        let attributes = self.shared.leases.read_cached(|cache, time| cache.attributes(inode, time))?;
+        self.shared.leases.hit();
+        Some(attributes)
+    }
+
+    /// Like [`Self::try_attributes`], for a file that is in use.
+    pub(super) fn try_attributes_of(&self, file: &FileState) -> Option<Attributes> {
+        let mut inner = file.lock();
+        let known = match inner.certain().filter(|_| self.may_answer_exclusively(file.inode, &inner)) {
+            Some(known) => known,
+            None => {
+                let leased = self.shared.leases.read_cached(|cache, time| cache.attributes(file.inode, time))?;
+                inner.merge(leased);
+                leased
+            }
+        };
+        self.shared.leases.hit();
+        Some(inner.shown(known))
+    }
+
+    /// Returns whether the exclusive lease allows requests to be served from a file's known state. It does not while a
+    /// mutation of the file is in flight, because other clients see its effects as soon as the leader has applied it.
+    pub(super) fn may_answer_exclusively(&self, inode: InodeId, inner: &FileInner) -> bool {
+        inner.exclusive_lease.may_answer(&self.shared.leases.time())
+            && !self.shared.leases.lock().has_unpredicted_mutation(inode)
+    }
+
+    /// Returns the target of a symlink.
+    pub fn try_read_link(&self, inode: InodeId) -> Option<Bytes> {
+        let target = self.shared.leases.read_cached(|cache, time| cache.target(inode, time))?;
+        self.shared.leases.hit();
+        Some(target)
+    }
+
+    /// Returns an extended attribute, or the error that explains why there is none.
+    pub fn try_xattr(&self, inode: InodeId, name: &[u8]) -> Option<Result<Bytes, ClientError>> {
+        if let Err(error) = check_name(name) {
+            return Some(Err(error.into()));
+        }
+        if let Some(file) = self.shared.files.get(inode) {
+            let inner = file.lock();
+            let has_none = (name == CAPABILITY_XATTR && inner.no_capability)
+                || inner.certain().is_some_and(|known| !known.xattrs.may_have(name));
+            if has_none && self.may_answer_exclusively(inode, &inner) {
+                return Some(Err(FsError::NoAttribute.into()));
+            }
+        }
+        let value = self.shared.leases.read_cached(|cache, time| cache.xattr(inode, name, time))?;
+        self.shared.leases.hit();
+        Some(value.ok_or(ClientError::Fs(FsError::NoAttribute)))
+    }
+
+    /// Returns whether the kernel may cache an access control list that it is about to receive. A `value` of `None`
+    /// means that the inode has no list. From then on, a recall invalidates the kernel's copy.
+    pub fn let_kernel_cache_acl(&self, inode: InodeId, name: &[u8], value: Option<&Bytes>) -> bool {
+        self.shared
+            .leases
+            .read_cached(|cache, time| Some(cache.let_kernel_cache_acl(inode, name, value, time)))
+            .unwrap_or(false)
+    }
+
+    /// Returns the TTL for attributes that the kernel receives now. It is zero if they are not leased, or are being
+    /// changed or recalled. The TTL counts from this call, so a reply that is sent much later must be invalidated.
+    pub fn attribute_ttl(&self, inode: InodeId) -> Duration {
+        if let Some(file) = self.shared.files.get(inode) {
+            let time = self.shared.leases.time();
+            let inner = file.lock();
+            // Bytes that an unbuffered write has not committed yet must not be visible.
+            if !inner.is_clean() && !inner.exclusive_lease.may_buffer(&time) {
+                return Duration::ZERO;
+            }
+        }
+        let ttl =
+            self.shared.leases.read_cached(|cache, time| Some(cache.attribute_ttl(inode, time))).unwrap_or_default();
+        self.unless_unleased(inode, ttl)
+    }
+
+    /// Returns `ttl`, or zero while the kernel has pages of the file that no lease covers. Must be called after the
+    /// leases have been read, so that the lease covers all later READs.
+    fn unless_unleased(&self, inode: InodeId, ttl: Duration) -> Duration {
+        if ttl.is_zero() || self.pages.has_unleased_pages(inode) { Duration::ZERO } else { ttl }
+    }
+
+    /// Returns the TTL for attributes that were read earlier. It is zero unless they are still current.
+    pub fn attribute_ttl_of(&self, shown: &Attributes) -> Duration {
+        // The TTL is computed before the comparison. If the attributes have changed since they were read, a later
+        // recall would not apply to these ones. This order also ensures that the lease covers all later READs.
+        let ttl = self.attribute_ttl(shown.inode);
+        let current = !ttl.is_zero() && self.try_attributes(shown.inode).as_ref() == Some(shown);
+        if current { ttl } else { Duration::ZERO }
+    }
+
+    /// Returns, for a range of directory entries, each entry's cached attributes and the kernel's TTL for its name and
+    /// attributes.
+    pub(super) fn cached_entries(
+        &self,
+        directory: InodeId,
+        entries: &ListingEntries,
+        places: Range<usize>,
+    ) -> Vec<(Option<Attributes>, Duration)> {
+        let wanted = &entries[places.clone()];
+        // Files in use have newer state than the lease cache. Files that are opened after this point need no check,
+        // because the kernel itself sees what the application does with them.
+        let in_use = self.shared.files.which_are_in_use(wanted.iter().map(|entry| entry.inode));
+        let cached = self.shared.leases.read_cached(|cache, time| Some(cache.listed(directory, entries, places, time)));
+        let mut cached = cached.unwrap_or_default();
+        for place in in_use {
+            let (entry, cached) = (&wanted[place], &mut cached[place]);
+            cached.0 = self.try_attributes(entry.inode);
+            let ttl = cached.0.map_or(Duration::ZERO, |shown| self.attribute_ttl_of(&shown));
+            cached.1 =
+                if ttl.is_zero() { ttl } else { ttl.min(self.name_ttl(directory, &entry.name, Some(entry.inode))) };
+        }
+        for (entry, cached) in wanted.iter().zip(&mut cached) {
+            cached.1 = self.unless_unleased(entry.inode, cached.1);
+        }
+        self.shared.leases.hits(cached.iter().filter(|(attributes, _)| attributes.is_some()).count() as u64);
+        cached
+    }
+
+    /// Returns the TTL for a directory entry that refers to this inode, or for a negative entry.
+    pub fn name_ttl(&self, parent: InodeId, name: &Name, stands_for: Option<InodeId>) -> Duration {
+        let known = stands_for.map_or(KnownName::Absent, KnownName::Present);
+        self.shared
+            .leases
+            .read_cached(|cache, time| Some(cache.name_ttl(parent, name, known, time)))
+            .unwrap_or_default()
+    }
+
+    /// Records that the kernel has dropped an inode. This is only a hint, because the kernel may already have looked it
+    /// up again.
+    pub fn kernel_forgot(&self, inode: InodeId) {
+        self.unlinked.forget(inode);
+        if self.shared.leases.lock().unused(inode) {
+            // If the kernel has cached the access control lists again, no recall would invalidate them from now on.
+            let kernel = self.shared.kernel();
+            self.shared.runtime.spawn(async move { kernel.invalidate_acls(inode) });
+        }
+        self.pages.forgot_pages(inode);
+    }
+
+    /// Returns `Some` if a file may be opened without a request to the cluster. Reading requires a lease of any kind or
+    /// an existing registration, and writing requires an existing registration.
+    pub(super) fn opens_from_memory(&self, reference: &OpenReference) -> Option<OpensFromMemory> {
+        let time = self.shared.leases.time();
+        let file = reference.file();
+        let registered = match file.registering.try_lock() {
+            // The lock prevents a concurrent release, and any later release sees the reference.
+            Ok(_guard) => file.lock().registration(reference.mode()).registered,
+            // The registration may be in the process of being released. Until that completes, it hides a new reader
+            // from an unlink.
+            Err(_) if file.lock().registration(reference.mode()).registered => return None,
+            Err(_) => false,
+        };
+        let by_registration = match reference.mode() {
+            OpenMode::Read => registered && time.shared_valid(),
+            OpenMode::Write => registered && time.exclusive_valid(),
+        };
+        if by_registration {
+            return Some(OpensFromMemory { attributes: None });
+        }
+        let attributes = if reference.mode() == OpenMode::Read { self.try_attributes_of(file) } else { None };
+        let known = attributes.filter(|known| known.links > 0 && self.may_read_unregistered(known))?;
+        Some(OpensFromMemory { attributes: Some(known) })
+    }
+
+    /// Merges attributes from the cluster with local state, and returns the attributes that applications should see.
+    pub(super) fn observe(&self, fresh: Attributes) -> Attributes {
+        let fresh = self.shared.leases.lock().accesses().shown(fresh);
+        match self.shared.files.get(fresh.inode) {
+            Some(file) => file.observe(fresh),
+            None => self.unlinked.attributes(fresh.inode).unwrap_or(fresh),
+        }
+    }
+
+    /// Updates the files in use whose attributes a mutation by this client has changed. Under the exclusive lease,
+    /// requests are served from that state.
+    pub(super) fn update_open_files(&self, effects: &ChangeEffects) {
+        for inode in &effects.changed {
+            let Some(file) = self.shared.files.get(*inode) else { continue };
+            let held = effects.held.iter().find(|attributes| attributes.inode == *inode);
+            let mut inner = file.lock();
+            match held {
+                Some(attributes) => inner.merge(*attributes),
+                None => inner.mark_stale(),
+            }
+        }
+    }
+
+    /// Records that the file's capability attribute may be set from now on.
+    pub(super) fn mark_capability_stale(&self, inode: InodeId) {
+        if let Some(file) = self.shared.files.get(inode) {
+            file.lock().mark_capability_stale();
+        }
+    }
+
+    /// Invalidates what the kernel has cached of an inode whose lease is being recalled.
+    pub(super) async fn invalidate_kernel(&self, inode: InodeId, cached: KernelCached, exclusive: bool) {
+        let kernel = self.shared.kernel();
+        if cached.names {
+            kernel.invalidate_names(inode).await;
+        }
+        let has_pages = self.shared.files.get(inode).is_some_and(|file| file.is_open());
+        if has_pages || exclusive {
+            self.pages.recall_pages(inode).await;
+        } else if cached.attributes {
+            kernel.invalidate_attributes(inode).await;
+        } else if cached.acls {
+            kernel.invalidate_acls(inode);
+        }
+    }
+
+    /// Invalidates what the kernel has cached of these inodes, except for pages.
+    pub(super) async fn invalidate_kernel_caches(&self, cached: &[(InodeId, KernelCached)]) {
+        let kernel = self.shared.kernel();
+        for (directory, _) in cached.iter().filter(|(_, cached)| cached.names) {
+            kernel.invalidate_names(*directory).await;
+        }
+        for (inode, _) in cached.iter().filter(|(_, cached)| cached.acls && !cached.attributes) {
+            kernel.invalidate_acls(*inode);
+        }
+        // These run concurrently. The notification for an inode that the kernel has dropped is retried after delays,
+        // and `rm -r` leaves thousands of such inodes.
+        let with_attributes = cached.iter().filter(|(_, cached)| cached.attributes);
+        let invalidations: Vec<_> = with_attributes.map(|(inode, _)| kernel.invalidate_attributes(*inode)).collect();
+        join_all(invalidations).await;
+    }
+}

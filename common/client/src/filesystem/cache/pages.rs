@@ -1,0 +1,266 @@
+//! Tracks whether the kernel's cached pages of a file are valid. The kernel fills pages with READs and WRITEs, and then
+//! serves applications from them without a request. The client therefore records which pages no lease covers, and makes
+//! the kernel drop those before an application can read them.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use cairn_proto::ids::InodeId;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::filesystem::shared::Shared;
+
+/// The time after a READ for which the pages that it filled count as possibly new.
+const READ_LATELY: Duration = Duration::from_secs(60);
+/// The number of tracked files at which expired entries are removed from `read_at`.
+const FILES_READ: usize = 1024;
+/// The time for which a write that bypasses the page cache waits for the affected pages to be dropped.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The client's knowledge of the kernel's pages, per file.
+pub(crate) struct PageCache {
+    shared: Arc<Shared>,
+    /// The files for which the kernel may have pages that no lease covers.
+    unleased: Mutex<HashMap<InodeId, Unleased>>,
+    fills: AtomicU64,
+    /// The time of the last READ that filled pages of each file.
+    read_at: Mutex<HashMap<InodeId, Instant>>,
+    /// The number of WRITEs per file that are waiting for the cluster.
+    writes: Arc<Mutex<HashMap<InodeId, u32>>>,
+    /// The files for which the kernel has pages from an earlier session.
+    inherited: Mutex<HashSet<InodeId>>,
+    /// The open files whose pages were recalled and that have had no page filled under a lease since.
+    recalled: Mutex<HashMap<InodeId, PageRecall>>,
+}
+
+/// The state of the latest recall of a file's pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PageRecall {
+    /// The recall is running. The number distinguishes it from earlier recalls that are still running.
+    Running(u64),
+    Done,
+}
+
+/// Pages of a file that no lease covers.
+#[derive(Clone, Copy, Debug)]
+struct Unleased {
+    /// The number of the request that filled the most recent of these pages.
+    newest: u64,
+    /// Whether a reply has told the kernel to drop the pages. The kernel may have discarded that reply.
+    told: bool,
+}
+
+/// Counts a WRITE as waiting for the cluster until this guard is dropped.
+#[derive(Debug)]
+pub(crate) struct WaitingWrite {
+    writes: Arc<Mutex<HashMap<InodeId, u32>>>,
+    inode: InodeId,
+}
+
+impl Drop for WaitingWrite {
+    fn drop(&mut self) {
+        let mut writes = self.writes.lock();
+        if let Some(count) = writes.get_mut(&self.inode) {
+            *count -= 1;
+            if *count == 0 {
+                writes.remove(&self.inode);
+            }
+        }
+    }
+}
+
+impl PageCache {
+    pub(super) fn new(shared: &Arc<Shared>) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            unleased: Mutex::default(),
+            fills: AtomicU64::default(),
+            read_at: Mutex::default(),
+            writes: Arc::default(),
+            inherited: Mutex::default(),
+            recalled: Mutex::default(),
+        })
+    }
+
+    /// Returns whether a lease covers the pages of a file that the kernel fills now. Such pages are invalidated when
+    /// the lease ends.
+    fn covers_pages(&self, inode: InodeId) -> bool {
+        let shared = self.shared.leases.read_cached(|cache, time| cache.attributes(inode, time)).is_some();
+        shared
+            || self
+                .shared
+                .files
+                .get(inode)
+                .is_some_and(|file| file.lock().exclusive_lease.covers_pages(&self.shared.leases.time()))
+    }
+
+    /// Records that a file has pages that were filled without a lease or have lost their lease. The kernel sends a
+    /// GETATTR before it serves data from them, and the reply makes it drop them. Until then, the file's attributes get
+    /// no TTL.
+    pub(crate) fn fills_unleased(&self, inode: InodeId) {
+        let newest = self.fills.fetch_add(1, Ordering::Relaxed);
+        self.unleased.lock().insert(inode, Unleased { newest, told: false });
+    }
+
+    /// Returns the number of the request that filled the most recent unleased page, if there are any.
+    fn newest_unleased(&self, inode: InodeId) -> Option<u64> {
+        self.unleased.lock().get(&inode).map(|pages| pages.newest)
+    }
+
+    /// Records that the kernel has dropped the unleased pages that requests up to `newest` had filled.
+    fn dropped_unleased(&self, inode: InodeId, newest: u64) {
+        let mut unleased = self.unleased.lock();
+        // The entry is removed only if no pages have been filled in the meantime.
+        if unleased.get(&inode).is_some_and(|pages| pages.newest == newest) {
+            unleased.remove(&inode);
+        }
+    }
+
+    fn note_read(&self, inode: InodeId) {
+        let now = Instant::now();
+        let mut read_at = self.read_at.lock();
+        if read_at.len() >= FILES_READ && read_at.len() == read_at.capacity() {
+            read_at.retain(|_, at| now < *at + READ_LATELY);
+            read_at.reserve(FILES_READ);
+        }
+        read_at.insert(inode, now);
+    }
+
+    /// Returns whether a READ has recently filled pages of the file.
+    pub(crate) fn was_read_lately(&self, inode: InodeId) -> bool {
+        self.read_at.lock().get(&inode).is_some_and(|at| at.elapsed() < READ_LATELY)
+    }
+
+    /// Records that the kernel has pages of a file from an earlier session.
+    pub(crate) fn inherits(&self, inode: InodeId) {
+        self.inherited.lock().insert(inode);
+        self.fills_unleased(inode);
+    }
+
+    /// Returns the files for which the kernel has pages from an earlier session.
+    pub(crate) fn inherited(&self) -> Vec<InodeId> {
+        self.inherited.lock().iter().copied().collect()
+    }
+
+    /// Records that the kernel has dropped a file's pages from an earlier session.
+    pub(crate) fn dropped_inherited(&self, inode: InodeId) {
+        self.inherited.lock().remove(&inode);
+    }
+
+    /// Returns whether the kernel has pages of a file from an earlier session.
+    pub(crate) fn has_inherited(&self, inode: InodeId) -> bool {
+        self.inherited.lock().contains(&inode)
+    }
+
+    /// Counts a WRITE as waiting for the cluster.
+    pub(crate) fn write_waits(&self, inode: InodeId) -> WaitingWrite {
+        *self.writes.lock().entry(inode).or_default() += 1;
+        WaitingWrite { writes: self.writes.clone(), inode }
+    }
+
+    /// Records a READ that fills pages. Must be called before any data is read, because a GETATTR that arrives in the
+    /// meantime waits for the READ.
+    pub(crate) fn reads_into_pages(&self, inode: InodeId) {
+        self.note_read(inode);
+        self.fills_pages(inode);
+    }
+
+    /// Records that a READ or WRITE fills pages of a file.
+    pub(crate) fn fills_pages(&self, inode: InodeId) {
+        if !self.covers_pages(inode) {
+            self.fills_unleased(inode);
+        } else {
+            self.recalled.lock().remove(&inode);
+        }
+    }
+
+    /// Returns whether the kernel may have pages of a file that it filled under a lease.
+    pub(crate) fn may_have_leased_pages(&self, inode: InodeId) -> bool {
+        self.recalled.lock().get(&inode) != Some(&PageRecall::Done)
+    }
+
+    /// Returns whether the kernel may have pages of a file that no lease covers.
+    pub(crate) fn has_unleased_pages(&self, inode: InodeId) -> bool {
+        self.unleased.lock().contains_key(&inode)
+    }
+
+    /// Returns whether a reply must make the kernel drop pages that no lease covers. This is called just before the
+    /// client replies to the GETATTR that precedes a cached read.
+    pub(crate) fn answer_drops_pages(&self, inode: InodeId) -> bool {
+        let mut unleased = self.unleased.lock();
+        let Some(pages) = unleased.get_mut(&inode) else { return false };
+        if std::mem::replace(&mut pages.told, true) {
+            // The kernel discards at most one such reply, so the second one is enough.
+            unleased.remove(&inode);
+        }
+        true
+    }
+
+    /// Makes the kernel drop the unleased pages at the end of a WRITE, because memory mappings expose them without a
+    /// request. The invalidation starts before the reply to the WRITE. The application's next call may be the first to
+    /// request a length that another client has changed, and a later notification would make the kernel discard that
+    /// reply.
+    pub(crate) async fn drop_pages_beside_write(self: &Arc<Self>, inode: InodeId) {
+        let Some(newest) = self.newest_unleased(inode) else { return };
+        // The invalidation would block on the pages of other WRITEs that are waiting for the cluster, so the last WRITE
+        // starts it.
+        if !self.writes.lock().contains_key(&inode) {
+            let pages = self.clone();
+            let gone = Box::new(move || pages.dropped_unleased(inode, newest));
+            self.shared.kernel().begin_to_invalidate_pages(inode, gone).await;
+        }
+    }
+
+    /// Checks whether the kernel has dropped an inode together with its pages. If the kernel still has the inode, its
+    /// unleased pages are dropped when it is next used.
+    pub(crate) fn forgot_pages(self: &Arc<Self>, inode: InodeId) {
+        self.recalled.lock().remove(&inode);
+        let Some(newest) = self.newest_unleased(inode) else { return };
+        let pages = self.clone();
+        self.shared.runtime.spawn(async move {
+            if !pages.shared.kernel().knows(inode).await {
+                pages.dropped_unleased(inode, newest);
+            }
+        });
+    }
+
+    /// Invalidates a file's pages because the lease that covers them is ending.
+    pub(crate) async fn recall_pages(&self, inode: InodeId) {
+        let running = PageRecall::Running(self.fills.fetch_add(1, Ordering::Relaxed));
+        // The kernel has the inode of an open file, so it will send a FORGET later, which removes this entry.
+        if self.shared.files.get(inode).is_some_and(|file| file.is_open()) {
+            self.recalled.lock().insert(inode, running);
+        }
+        if self.writes.lock().contains_key(&inode) {
+            // The kernel locks the pages of a WRITE until the reply, and that WRITE may be waiting for the client that
+            // is waiting for this recall. The pages are instead dropped before the kernel serves them to an
+            // application.
+            self.fills_unleased(inode);
+            self.shared.kernel().invalidate_attributes(inode).await;
+        } else {
+            self.shared.kernel().invalidate_pages(inode).await;
+        }
+        if let Some(recall) = self.recalled.lock().get_mut(&inode).filter(|recall| **recall == running) {
+            *recall = PageRecall::Done;
+        }
+    }
+
+    /// Drops the cached pages in a range that a write has changed while bypassing the page cache, before the write is
+    /// acknowledged. Linux drops them before it sends the write, but does so again afterwards only if the application
+    /// waits for the write. Pages that were read during an asynchronous write would otherwise stay cached.
+    pub(crate) async fn written_past_pages(&self, inode: InodeId, (offset, length): (u64, u64)) {
+        // Any read that starts from now on returns the new data.
+        if !self.was_read_lately(inode) {
+            return;
+        }
+        let kernel = self.shared.kernel();
+        let dropped = tokio::time::timeout(PATIENCE, kernel.invalidate_range(inode, offset, length)).await;
+        if dropped != Ok(true) {
+            // The pages are instead dropped before the kernel serves them to an application.
+            self.fills_unleased(inode);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The background tasks that maintain delegations. They release surplus delegations, store the operation log when it
+//! is due, and reserve inode numbers for local creates.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::metadata::{Mutation, MutationResult};
+use cairn_proto::tunables::tunables;
+use cairn_runtime::persistent;
+
+use super::DelegationPolicy;
+use crate::cluster::ClientError;
+
+/// The interval at which the age of the log is checked.
+const TICK: Duration = Duration::from_millis(20);
+/// The delay before a retry after the cluster has refused to reserve inode numbers. An upgrade may add that feature.
+const ASK_AGAIN: Duration = Duration::from_secs(60);
+
+/// Stores the log in the background until the file system is dropped.
+pub(crate) async fn run(policy: Weak<DelegationPolicy>) {
+    persistent::run("the operation log", || keep_up(policy.clone())).await;
+}
+
+async fn keep_up(policy: Weak<DelegationPolicy>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some(policy) = policy.upgrade() else { return };
+        policy.router.give_exclusive_up(RequestId::random(), policy.delegations.begin_surplus_release()).await;
+        if let Err(error) = policy.delegations.store_log_if_due().await {
+            tracing::debug!(%error, "the operation log can no longer be stored; stopping its background task");
+            return;
+        }
+    }
+}
+
+/// Reserves inode numbers whenever few are left. This starts when the client could first use a delegation or grant a
+/// lock locally.
+pub(crate) async fn reserve_numbers(policy: Weak<DelegationPolicy>) {
+    persistent::run("reserving inode numbers", || keep_numbers(policy.clone())).await;
+}
+
+async fn keep_numbers(policy: Weak<DelegationPolicy>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some(policy) = policy.upgrade() else { return };
+        if !policy.delegations.needs_numbers() {
+            continue;
+        }
+        let reserved =
+            policy.router.submit(RequestId::random(), Mutation::ReserveInodes { count: tunables().inodes_reserved });
+        match reserved.await {
+            Ok(MutationResult::InodeNumbers { first, count }) => policy.delegations.add_numbers(first, count),
+            Ok(_) | Err(ClientError::SessionFenced { .. }) => return,
+            Err(error) => {
+                tracing::debug!(
+                    %error,
+                    "cannot reserve inode numbers; sending namespace operations to the cluster individually"
+                );
+                drop(policy);
+                tokio::time::sleep(ASK_AGAIN).await;
+            }
+        }
+    }
+}

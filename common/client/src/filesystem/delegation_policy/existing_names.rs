@@ -1,0 +1,325 @@
+//! Acquires exclusive leases on existing files and directories. An application that removes or renames several entries
+//! usually continues with the others, as `rm -r` and `mv *` do. The client then leases the inodes that a tree walk
+//! would visit next, all in one mutation, and changes their names locally.
+
+use std::time::Duration;
+
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, RenameMode, TakenFor};
+use cairn_proto::tunables::tunables;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::DelegationPolicy;
+use crate::cluster::ClientError;
+use crate::filesystem::access_pattern::AccessPattern;
+use crate::lease::{DelegatedInodes, ListingEntry};
+
+/// If an attempt succeeded within this time, the client makes the next one immediately and may request more leases.
+const LATELY: Duration = Duration::from_secs(1);
+/// The number of inodes in the first request. It is small because other clients may need them, and grows to a full
+/// batch.
+const HELD_AT_FIRST: usize = 64;
+/// The number of leases that each removal or rename pays for. An application that does not follow the order of the
+/// listing uses few of the leases, and without this budget it would wait for a whole batch in every call.
+const HELD_PER_CHANGE: usize = 4;
+/// The number of listed entries that cost about as much as one lease.
+const LISTED_PER_HELD: usize = 8;
+
+/// Tracks this client's recent removals and renames, to decide when to request leases.
+#[derive(Debug, Default)]
+pub(super) struct ChangedNames(Mutex<Changes>);
+
+#[derive(Debug, Default)]
+struct Changes {
+    directories: AccessPattern,
+    /// The time of the last successful request, and the number of leases that it asked for.
+    held: Option<(Instant, usize)>,
+    /// The cost of earlier attempts, measured in leases, that removals and renames have not yet paid for.
+    debt: usize,
+}
+
+/// The inodes on which leases will be requested.
+#[derive(Debug, Default)]
+struct Candidates {
+    directories: Vec<InodeId>,
+    /// The non-directories, each with the directory that contains it.
+    others: Vec<(InodeId, InodeId)>,
+    /// The number of entries that were listed to find them.
+    listed: usize,
+}
+
+/// One directory in the tree walk.
+struct Level {
+    directory: InodeId,
+    entries: std::vec::IntoIter<ListingEntry>,
+    /// The cookie after which the next page of entries begins.
+    next_page: Option<u64>,
+}
+
+impl Level {
+    /// Skips to the matching entry. If it is not in this page, it is far away in a large directory, and all entries are
+    /// skipped.
+    fn skip_to(&mut self, is_it: impl Fn(&ListingEntry) -> bool) {
+        match self.entries.as_slice().iter().position(is_it) {
+            Some(0) => {}
+            Some(place) => drop(self.entries.nth(place - 1)),
+            None => (self.entries, self.next_page) = (Vec::new().into_iter(), None),
+        }
+    }
+}
+
+impl ChangedNames {
+    /// Counts a mutation, whether the client or the cluster carries it out.
+    fn count(&self, mutation: &Mutation) {
+        if matches!(mutation, Mutation::Unlink { .. } | Mutation::RemoveDirectory { .. } | Mutation::Rename { .. }) {
+            let mut changes = self.0.lock();
+            changes.debt = changes.debt.saturating_sub(HELD_PER_CHANGE);
+        }
+    }
+
+    /// Records the cost of an attempt to lease these inodes.
+    fn charge(&self, wanted: &Candidates) {
+        self.0.lock().debt += wanted.count() + wanted.listed / LISTED_PER_HELD;
+    }
+
+    /// Counts a removal or rename in a directory, which `is_held` says is already delegated. Returns how many leases to
+    /// request, or `None` to request none.
+    fn add(&self, directory: InodeId, is_held: bool) -> Option<usize> {
+        let mut changes = self.0.lock();
+        // The allowance lets the client lease a directory without interruption, in any order, if all of its entries can
+        // be held at once.
+        if changes.debt > 2 * tunables().held_inodes {
+            return None;
+        }
+        let lately = changes.held.filter(|(at, _)| at.elapsed() < LATELY);
+        if let Some((_, count)) = lately {
+            // The application may have left the tree that it was removing. The request then stays small, so that it
+            // does not take unrelated inodes from other clients.
+            return Some(if is_held { (count * 4).min(tunables().operations_per_batch) } else { HELD_AT_FIRST });
+        }
+        changes.directories.record(directory)?.is_attempt_due().then_some(HELD_AT_FIRST)
+    }
+
+    /// Records how many leases were requested and whether any were obtained.
+    fn answered(&self, count: usize, is_given: bool) {
+        self.0.lock().held = is_given.then(|| (Instant::now(), count));
+    }
+}
+
+impl Candidates {
+    fn count(&self) -> usize {
+        self.directories.len() + self.others.len()
+    }
+
+    /// Adds an inode unless the client already holds it.
+    fn add(&mut self, held: &DelegatedInodes, inode: InodeId, directory: Option<InodeId>) {
+        match directory {
+            Some(directory) if !held.is_unseen(inode, directory) => self.others.push((inode, directory)),
+            None if !held.holds(inode) => self.directories.push(inode),
+            _ => {}
+        }
+    }
+}
+
+impl DelegationPolicy {
+    /// Submits a removal or rename, which the client performs locally if it has or can acquire the necessary leases.
+    /// `expected_dentries` is explained at [`Router::route`].
+    pub(crate) async fn submit_expecting(
+        &self,
+        request: RequestId,
+        mutation: Mutation,
+        expected_dentries: Vec<TakenFor>,
+    ) -> Result<MutationResult, ClientError> {
+        self.changed_names.count(&mutation);
+        self.router.route(request, &mutation, expected_dentries, self.take_existing(request, &mutation)).await
+    }
+
+    /// Considers acquiring leases before a removal or rename is sent to the cluster, so that the client can perform it
+    /// locally instead. Returns whether the caller should try that again.
+    async fn take_existing(&self, request: RequestId, mutation: &Mutation) -> bool {
+        let (parent, name, to) = match mutation {
+            Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => (*parent, name, None),
+            Mutation::Rename { parent, name, new_parent, new_name, mode } if *mode != RenameMode::Exchange => {
+                (*parent, name, Some((*new_parent, new_name)))
+            }
+            _ => return false,
+        };
+        if !self.shared.settings.delays_names || !self.delegations.is_offered() {
+            return false;
+        }
+        let (named, replaced) = {
+            let cache = self.shared.leases.lock();
+            let known = |parent, name| cache.guess(parent, name).and_then(|inode| cache.remembered(inode));
+            (known(parent, name), to.and_then(|(parent, name)| known(parent, name)))
+        };
+        let Some(named) = named else { return false };
+        let moves_directory = named.kind == NodeKind::Directory && to.is_some_and(|(to, _)| to != parent);
+        let has_others = [Some(named), replaced].into_iter().flatten();
+        if moves_directory || has_others.clone().any(|known| known.kind != NodeKind::Directory && known.links > 1) {
+            return false;
+        }
+        if has_others.clone().any(|known| self.shared.files.get(known.inode).is_some()) {
+            return false;
+        }
+        let mut wanted = Candidates::default();
+        let is_held = self.delegations.inspect(|held| {
+            wanted.add(held, parent, None);
+            if let Some((to, _)) = to.filter(|(to, _)| *to != parent) {
+                wanted.add(held, to, None);
+            }
+            for (known, directory) in has_others.zip([parent, to.map_or(parent, |(to, _)| to)]) {
+                wanted.add(held, known.inode, (known.kind != NodeKind::Directory).then_some(directory));
+            }
+            held.holds(parent)
+        });
+        let now = self.shared.leases.time().now;
+        let is_wanted_elsewhere = self.cache.recent_recalls().contains(parent, now)
+            || to.is_some_and(|(to, _)| self.cache.recent_recalls().contains(to, now));
+        // If the client already holds all of these inodes, something else prevents the local change.
+        let is_eager = self.shared.settings.holds_eagerly;
+        if wanted.count() == 0 || (is_wanted_elsewhere && !is_eager) {
+            return false;
+        }
+        let Some(most) = self.changed_names.add(parent, is_held).or(is_eager.then_some(HELD_AT_FIRST)) else {
+            return false;
+        };
+        let most = most.min(tunables().operations_per_batch);
+        let search = self.find_next_names(request, (parent, name), most, &mut wanted).await;
+        self.changed_names.charge(&wanted);
+        let is_given = match search {
+            Ok(()) => self.hold(request, wanted).await,
+            Err(error) => {
+                tracing::debug!(
+                    %request, %error,
+                    "cannot list the directory; not requesting leases on further entries"
+                );
+                false
+            }
+        };
+        self.changed_names.answered(most, is_given);
+        is_given
+    }
+
+    /// Adds the inodes that a tree walk would visit next, starting at this name. The walk ascends only into directories
+    /// that are already delegated.
+    async fn find_next_names(
+        &self,
+        request: RequestId,
+        (directory, name): (InodeId, &Name),
+        most: usize,
+        found: &mut Candidates,
+    ) -> Result<(), ClientError> {
+        let place = self.shared.leases.read_cached(|cache, time| cache.place_of(directory, name, time));
+        let mut levels = vec![self.level(request, directory, place.map_or(0, |(after, _)| after), found).await?];
+        levels[0].skip_to(|entry| entry.name == *name);
+        // The number of steps is limited, because visiting inodes that are already held also takes time.
+        let mut left = 2 * most;
+        while left > 0 && found.count() < most {
+            left -= 1;
+            let Some(level) = levels.last_mut() else { return Ok(()) };
+            let directory = level.directory;
+            match (level.entries.next(), level.next_page) {
+                (Some(entry), _) if entry.kind == NodeKind::Directory => {
+                    self.delegations.inspect(|held| found.add(held, entry.inode, None));
+                    levels.push(self.level(request, entry.inode, 0, found).await?);
+                }
+                (Some(entry), _) => self.delegations.inspect(|held| found.add(held, entry.inode, Some(directory))),
+                (None, Some(after)) => *level = self.level(request, directory, after, found).await?,
+                (None, None) => {
+                    levels.pop();
+                    if levels.is_empty() {
+                        let parent = self.directories.parent(request, directory).await?;
+                        if parent == directory || !self.delegations.inspect(|held| held.holds(parent)) {
+                            return Ok(());
+                        }
+                        let mut level = self.level(request, parent, 0, found).await?;
+                        level.skip_to(|entry| entry.inode == directory);
+                        level.entries.next();
+                        levels.push(level);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn level(
+        &self,
+        request: RequestId,
+        directory: InodeId,
+        after: u64,
+        found: &mut Candidates,
+    ) -> Result<Level, ClientError> {
+        let (entries, next_page) = self.directories.entries_behind(request, directory, after).await?;
+        found.listed += entries.len();
+        Ok(Level { directory, entries: entries.into_iter(), next_page })
+    }
+
+    /// Requests the exclusive leases. Returns whether any were obtained.
+    async fn hold(&self, request: RequestId, mut wanted: Candidates) -> bool {
+        let in_flight = self.shared.leases.lock().begin_exclusive_request();
+        // The lease on a file in use is managed by its opens. An open that starts from now on sees this request.
+        wanted.others.retain(|(inode, _)| self.shared.files.get(*inode).is_none());
+        let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode));
+        let inodes = inodes.take(tunables().operations_per_batch).collect();
+        let held = match Box::pin(self.router.submit(request, Mutation::Hold { inodes })).await {
+            Ok(MutationResult::Held { inodes }) => inodes,
+            other => {
+                tracing::debug!(
+                    %request, ?other,
+                    "cannot acquire exclusive leases; sending namespace operations to the cluster individually"
+                );
+                Vec::new()
+            }
+        };
+        self.delegations.record_leases(in_flight, &held, &wanted.others.into_iter().collect());
+        !held.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn others_are_held_when_several_names_are_changed_and_then_more_of_them() {
+        let (changed, directory) = (ChangedNames::default(), InodeId(7));
+        let add = |count: u32| (0..count).map(|_| changed.add(directory, true)).collect::<Vec<_>>();
+        assert_eq!(add(3), [None, None, Some(64)]);
+        changed.answered(64, true);
+        assert_eq!(changed.add(InodeId(8), false), Some(64), "the program goes on there");
+        assert_eq!(changed.add(InodeId(8), true), Some(256));
+        changed.answered(256, true);
+        assert_eq!(add(1), [Some(1024)]);
+        changed.answered(1024, false);
+        assert_eq!(add(4), [None, None, Some(64), None], "others use them");
+    }
+
+    /// Removes 20,000 names and returns the number of attempts. `used` gives how many of an attempt's leases are used.
+    fn attempts(used: impl Fn(usize) -> usize) -> usize {
+        let (changed, parent) = (ChangedNames::default(), InodeId(7));
+        let unlink = Mutation::Unlink { parent, name: Name::new(&b"name"[..]).unwrap() };
+        let (mut attempts, mut held) = (0, 0);
+        for _ in 0..20_000 {
+            changed.count(&unlink);
+            if held == 0
+                && let Some(most) = changed.add(parent, true)
+            {
+                let others = vec![(InodeId(8), parent); most];
+                changed.charge(&Candidates { directories: Vec::new(), others, listed: 2048 });
+                changed.answered(most, true);
+                (attempts, held) = (attempts + 1, used(most));
+            }
+            held = held.saturating_sub(1);
+        }
+        attempts
+    }
+
+    #[test]
+    fn attempts_become_rare_when_the_held_inodes_are_not_used() {
+        assert_eq!(attempts(|most| most), 22, "in the order of the listing, every name is held");
+        assert!(attempts(|_| 1) < 200, "in random order");
+    }
+}

@@ -1,0 +1,90 @@
+//! Decides when the client acquires and releases delegations. The client gets a delegation for each directory that it
+//! creates. It requests one for an existing directory when it creates several entries there and no other client is
+//! using the directory.
+
+pub(super) mod background;
+mod existing_names;
+
+use std::sync::Arc;
+
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult};
+use cairn_proto::tunables::tunables;
+use parking_lot::Mutex;
+
+use self::existing_names::ChangedNames;
+use super::access_pattern::AccessPattern;
+use super::cache::MetadataCache;
+use super::delegations::Delegations;
+use super::directories::Directories;
+use super::router::Router;
+use super::shared::Shared;
+use crate::lease::InFlightRequest;
+
+/// Observes the applications' namespace operations, and requests the delegations that are likely to be useful.
+pub(crate) struct DelegationPolicy {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    delegations: Arc<Delegations>,
+    router: Arc<Router>,
+    directories: Arc<Directories>,
+    /// The entries that this client has recently created in directories that are not delegated.
+    creates: Mutex<AccessPattern>,
+    changed_names: ChangedNames,
+}
+
+impl DelegationPolicy {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        cache: &Arc<MetadataCache>,
+        delegations: &Arc<Delegations>,
+        router: &Arc<Router>,
+        directories: &Arc<Directories>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            delegations: delegations.clone(),
+            router: router.clone(),
+            directories: directories.clone(),
+            creates: Mutex::default(),
+            changed_names: ChangedNames::default(),
+        })
+    }
+
+    /// Records that an application has created an entry, and requests a delegation of the directory if that is
+    /// worthwhile.
+    pub(super) async fn has_made_name(&self, request: RequestId, directory: InodeId) {
+        let is_wanted = self.shared.settings.delays_names
+            && self.delegations.may_request(directory)
+            && self.creates.lock().record(directory).is_some_and(|burst| burst.is_attempt_due())
+            && !self.cache.recent_recalls().contains(directory, self.shared.leases.time().now);
+        if is_wanted
+            && self.cache.try_attributes(directory).is_some_and(|known| known.size <= tunables().held_directory_entries)
+        {
+            self.take_directory(request, directory).await;
+        }
+    }
+
+    async fn take_directory(&self, request: RequestId, directory: InodeId) {
+        let in_flight = self.shared.leases.lock().begin_exclusive_request();
+        let answer = self.router.submit(request, Mutation::AcquireExclusive { inode: directory }).await;
+        let is_given = matches!(answer, Ok(MutationResult::Opened { exclusive: true, .. }));
+        let mut after = Some(0);
+        while let Some(position) = after.filter(|_| is_given) {
+            let page = self
+                .directories
+                .fetch_page(request, directory, position, u64::MAX, tunables().page_entries, false)
+                .await;
+            after = page.ok().and_then(|page| page.next);
+        }
+        self.directory_answered(in_flight, is_given.then_some(directory)).await;
+    }
+
+    /// Applies the response to a request for a delegation. `held` is the directory, if the cluster has delegated it.
+    pub(super) async fn directory_answered(&self, in_flight: InFlightRequest, held: Option<InodeId>) {
+        if let Some(recalled) = self.delegations.record_directory(in_flight, held) {
+            self.router.give_exclusive_up(RequestId::random(), recalled).await;
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Performs mutations locally in delegated directories, and appends them to the operation log.
+
+use cairn_proto::protocol::metadata::{ChangeEffects, LoggedOperation, Mutation, MutationResult, OpenMode, TakenFor};
+
+use super::Delegations;
+use super::operation_log::Waiting;
+use crate::cluster::ClientError;
+use crate::lease::{Circumstances, InUse, MutationScope};
+use crate::on_behalf_of::user;
+
+/// The response to a flush of an affected file is being applied. The caller can retry shortly.
+struct Unsettled;
+
+impl Delegations {
+    /// Performs a mutation locally if this client is allowed to. Returns `None` if the cluster must perform it.
+    pub(crate) async fn make_here(
+        &self,
+        mutation: &Mutation,
+        expected: &[TakenFor],
+    ) -> Result<Option<MutationResult>, ClientError> {
+        let (is_on, is_full, newest) = {
+            let log = self.log.lock();
+            (log.is_on(), log.is_full(), log.newest())
+        };
+        if !is_on {
+            return Ok(None);
+        }
+        if is_full {
+            self.store_log(newest).await?;
+        }
+        let made = loop {
+            match self.try_make_here(mutation, expected) {
+                Ok(made) => break made,
+                Err(Unsettled) => tokio::task::yield_now().await,
+            }
+        };
+        let Some((result, effects)) = made else { return Ok(None) };
+        self.cache.update_open_files(&effects);
+        // An older reply may still be on its way to the kernel. The notification makes the kernel discard it.
+        let cached = self.shared.leases.lock().kernel_cached_among(&effects.changed, self.shared.leases.time().now);
+        let kernel = self.shared.kernel();
+        for inode in cached {
+            kernel.invalidate_attributes(inode).await;
+        }
+        Ok(Some(result))
+    }
+
+    fn try_make_here(
+        &self,
+        mutation: &Mutation,
+        expected: &[TakenFor],
+    ) -> Result<Option<(MutationResult, ChangeEffects)>, Unsettled> {
+        let settlements = self.log.lock().settlements();
+        let Some(in_use) = self.files_concerned(mutation) else { return Ok(None) };
+        let mut cache = self.shared.leases.lock();
+        let time = self.shared.leases.time();
+        let mut log = self.log.lock();
+        // The files were read without these locks, so a flush may have completed since.
+        let is_outdated = !in_use.is_empty() && log.settlements() != settlements;
+        if is_outdated || log.is_unsettled(|| MutationScope::of(mutation, &cache).inodes) {
+            return Err(Unsettled);
+        }
+        let now = self.shared.leases.clock().time_of_day();
+        let (touches, result, effects, made) = match mutation {
+            // A release cannot fail, and other clients cannot observe when it happens.
+            Mutation::Release { opens } => {
+                let touches = opens.iter().map(|(inode, _)| *inode).collect();
+                (touches, MutationResult::Done, ChangeEffects::default(), None)
+            }
+            _ => {
+                let number = log.next_number();
+                let given = Circumstances { now, leases: &time, number, in_use: &in_use, expected };
+                let Some(change) = cache.make(&mut log.held, mutation, &given) else { return Ok(None) };
+                (change.effects.changed.clone(), change.result, change.effects, change.made)
+            }
+        };
+        if made.is_some() {
+            log.take_number();
+        }
+        let user = user().filter(|_| mutation.is_audited());
+        let operation = LoggedOperation { time: now, inode: made, user, mutation: mutation.clone() };
+        let (_, first) = log.append(Waiting { operation, touches, answer_to: None });
+        // Pin the inodes, so that changes that the cluster does not have yet are not evicted.
+        first.into_iter().for_each(|inode| cache.pin(inode));
+        Ok(Some((result, effects)))
+    }
+
+    /// Returns the state of the files in use that a mutation may affect. Returns `None` if only the cluster can perform
+    /// the mutation correctly.
+    fn files_concerned(&self, mutation: &Mutation) -> Option<Vec<InUse>> {
+        let (inodes, removed) = {
+            let cache = self.shared.leases.lock();
+            match mutation {
+                Mutation::Link { inode, .. } | Mutation::SetAttributes { inode, .. } => (vec![*inode], None),
+                Mutation::Unlink { parent, name } => {
+                    let unlinked = cache.guess(*parent, name);
+                    (unlinked.into_iter().collect(), unlinked)
+                }
+                Mutation::Rename { parent, name, new_parent, new_name, .. } => {
+                    let replaced = cache.guess(*new_parent, new_name);
+                    (cache.guess(*parent, name).into_iter().chain(replaced).collect(), replaced)
+                }
+                _ => (Vec::new(), None),
+            }
+        };
+        let mut in_use = Vec::new();
+        for inode in inodes {
+            let Some(file) = self.shared.files.get(inode) else { continue };
+            let mut inner = file.lock();
+            let is_registered = [OpenMode::Read, OpenMode::Write].map(|mode| inner.registration(mode).registered);
+            let is_registered = is_registered.contains(&true);
+            let is_read = inner.registration(OpenMode::Read).references > 0;
+            // The cluster must learn that the file is open, or buffered changes must be stored first.
+            let has_unregistered_reader = is_read && !inner.registration(OpenMode::Read).registered;
+            let waits = matches!(mutation, Mutation::SetAttributes { .. }) && !inner.is_clean();
+            if (removed == Some(inode) && has_unregistered_reader) || waits {
+                return None;
+            }
+            in_use.extend(inner.certain().map(|attributes| InUse { attributes, is_registered }));
+        }
+        Some(in_use)
+    }
+}

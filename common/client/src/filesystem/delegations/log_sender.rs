@@ -1,0 +1,211 @@
+//! Sends the operation log to the cluster. The log is stored after one second, or earlier if the delay would otherwise
+//! be observable. A request to the cluster, or an fsync of a file, waits for the logged operations that could affect
+//! its result. A recall of an exclusive lease and an fsync of a directory wait for all of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{ChangeEffects, LoggedOperation, Mutation, MutationResult, Query, QueryResult};
+use cairn_runtime::telemetry::metric_names::MOUNT_REFUSED_OPERATIONS;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::Delegations;
+use super::operation_log::{Next, Sending, Waiting};
+use crate::backend::unexpected;
+use crate::cluster::{Changed, ClientError, NoCache};
+use crate::on_behalf_of::user;
+
+tokio::task_local! {
+    /// Notified when the current flush has put a file's data into the log.
+    static LOGGED: Mutex<Option<oneshot::Sender<()>>>;
+}
+
+/// The timeout for closing a session that has become unusable.
+const CLOSE_WITHIN: Duration = Duration::from_secs(2);
+
+/// Runs a flush, and signals `logged` as soon as the flush has put the file's data into the log.
+pub(crate) fn signal_when_logged<F: Future>(logged: oneshot::Sender<()>, flush: F) -> impl Future<Output = F::Output> {
+    LOGGED.scope(Mutex::new(Some(logged)), flush)
+}
+
+impl Delegations {
+    /// Appends a mutation to the log, after all waiting operations, and waits for its result.
+    pub(crate) async fn send_with_log(&self, inode: InodeId, mutation: Mutation) -> Result<Changed, ClientError> {
+        let (answer_to, answer) = oneshot::channel();
+        let is_certain = !refers_to_blocks(&mutation);
+        let number = {
+            let (mut cache, mut log) = (self.shared.leases.lock(), self.log.lock());
+            let time = self.shared.leases.clock().time_of_day();
+            let user = user().filter(|_| mutation.is_audited());
+            let operation = LoggedOperation { time, inode: None, user, mutation };
+            let (number, first) = log.append(Waiting { operation, touches: vec![inode], answer_to: Some(answer_to) });
+            first.into_iter().for_each(|inode| cache.pin(inode));
+            number
+        };
+        let nobody_waits =
+            is_certain && LOGGED.try_with(|logged| logged.lock().take().map(|logged| logged.send(()))).is_ok();
+        if nobody_waits {
+            self.log.gather(number).await;
+        }
+        self.store_log(number).await?;
+        answer.await.unwrap_or_else(|_| Err(self.shared.session_is_over()))
+    }
+
+    /// Waits until the cluster has stored all operations up to this number.
+    pub(crate) async fn store_log(&self, number: u64) -> Result<(), ClientError> {
+        loop {
+            let mut progress = self.log.progress();
+            match self.log.next(number) {
+                Next::Stored => return Ok(()),
+                Next::Lost => return Err(self.shared.session_is_over()),
+                Next::Wait => drop(progress.changed().await),
+                Next::Send(sending) => {
+                    if let Err(error) = self.send(sending).await {
+                        return Err(self.log_is_lost(error).await);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Stores the log if it has many operations or if the oldest has waited for the flush interval.
+    pub(crate) async fn store_log_if_due(&self) -> Result<(), ClientError> {
+        let (is_due, newest) = {
+            let log = self.log.lock();
+            (log.is_due(self.shared.settings.flush_interval), log.newest())
+        };
+        if is_due { self.store_log(newest).await } else { Ok(()) }
+    }
+
+    /// Waits until the cluster has stored the changes that this client has made locally for applications.
+    pub(crate) async fn store_local_changes(&self) -> Result<(), ClientError> {
+        let newest = self.log.lock().newest_made();
+        self.store_log(newest).await
+    }
+
+    /// Waits until the cluster has stored all operations.
+    pub(crate) async fn store_whole_log(&self) -> Result<(), ClientError> {
+        let newest = self.log.lock().newest();
+        self.store_log(newest).await
+    }
+
+    /// Waits until the cluster has stored the operations that could affect the result of a query.
+    pub(crate) async fn store_log_for(&self, query: &Query) -> Result<(), ClientError> {
+        match query.inode() {
+            Some(shown) => self.store_log_of(shown).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Removes from a listing the attributes of inodes that have unsent changes. A response that consists only of such
+    /// attributes is useless. In that case this returns the operation up to which the log must be stored before the
+    /// query is repeated.
+    pub(crate) fn take_out_unsent(&self, answer: &mut Result<QueryResult, FsError>) -> Option<u64> {
+        let log = self.log.lock();
+        match answer {
+            Ok(QueryResult::Attributes(attributes)) => log.newest_of(attributes.inode),
+            Ok(QueryResult::Entries { entries, .. }) if log.unsent() > 0 => {
+                for entry in entries.iter_mut().filter(|entry| log.newest_of(entry.inode).is_some()) {
+                    entry.attributes = None;
+                }
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// Waits until the cluster has stored the operations that affect an inode.
+    pub(crate) async fn store_log_of(&self, inode: InodeId) -> Result<(), ClientError> {
+        let newest = self.log.lock().newest_of(inode);
+        match newest {
+            Some(newest) => self.store_log(newest).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn send(&self, mut sending: Sending<'_>) -> Result<(), ClientError> {
+        let operations = sending.batch.iter().map(|waiting| waiting.operation.clone()).collect();
+        let batch = Mutation::Batch { operations };
+        let Changed { result, effects } =
+            self.shared.backend.submit(RequestId::random(), batch, Arc::new(NoCache)).await?;
+        let MutationResult::Batch { stored, refused } = result? else {
+            return Err(unexpected("a batch"));
+        };
+        let mut results: Vec<Result<MutationResult, FsError>> = vec![Ok(MutationResult::Done); sending.batch.len()];
+        for (number, attributes) in stored {
+            results[number as usize] = Ok(MutationResult::Attributes(attributes));
+        }
+        for (number, error) in refused {
+            results[number as usize] = Err(error);
+        }
+        let mut cache = self.shared.leases.lock();
+        cache.told(&effects);
+        let mut newest = sending.newest().into_iter();
+        let untouched = sending.stored();
+        untouched.iter().for_each(|inode| cache.unpin(*inode));
+        for (Waiting { operation, touches, answer_to }, result) in
+            std::mem::take(&mut sending.batch).into_iter().zip(results)
+        {
+            let is_newest = newest.next().unwrap_or_default();
+            let Some(answer_to) = answer_to else {
+                if let Err(error) = result {
+                    metrics::counter!(MOUNT_REFUSED_OPERATIONS).increment(1);
+                    tracing::error!(
+                        %error, ?operation,
+                        "the cluster refused an operation that this client had already performed locally; this is a bug"
+                    );
+                }
+                continue;
+            };
+            let mut held = Vec::new();
+            let result = result.map(|result| {
+                let MutationResult::Attributes(mut attributes) = result else { return result };
+                let shown = cache.remembered(attributes.inode);
+                if let Some(shown) = shown.filter(|_| !is_newest) {
+                    // The response does not reflect links that were added or removed later in the log.
+                    (attributes.links, attributes.ctime) = (shown.links, shown.ctime.max(attributes.ctime));
+                }
+                if !effects.changed.contains(&attributes.inode) && (is_newest || shown.is_some()) {
+                    held.push(attributes);
+                }
+                match &operation.mutation {
+                    Mutation::CommitStored { .. } => MutationResult::Committed { attributes, appended_at: 0 },
+                    _ => MutationResult::Attributes(attributes),
+                }
+            });
+            let own = ChangeEffects { changed: touches.clone(), held, ..effects.clone() };
+            self.log.lock().answered(&touches);
+            if answer_to.send(Ok(Changed { result, effects: own })).is_err() {
+                self.log.lock().settled(&touches);
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes the session because the state that applications have seen differs from the cluster's. Only a new session
+    /// can repair that, and the client opens one when the cluster has ended this one.
+    async fn log_is_lost(&self, error: ClientError) -> ClientError {
+        if !matches!(error, ClientError::SessionFenced { .. }) {
+            tracing::error!(
+                %error,
+                "the cluster refused operations that this client had already performed locally; the client closes its \
+                 session and opens a new one"
+            );
+            if let Err(error) = self.shared.backend.close(CLOSE_WITHIN).await {
+                tracing::warn!(%error, "cannot close the session");
+            }
+        }
+        self.shared.session_is_over()
+    }
+}
+
+/// Returns whether the server may reject a commit until its blocks are uploaded again. No namespace operation may be
+/// logged after such a commit until it has succeeded.
+fn refers_to_blocks(mutation: &Mutation) -> bool {
+    let Mutation::CommitStored { extents, .. } = mutation else { return false };
+    extents.iter().any(|new| matches!(new.extent.content, ExtentContent::Block(_)))
+}

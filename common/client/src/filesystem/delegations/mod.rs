@@ -1,0 +1,183 @@
+//! Keeps the directory delegations and the operation log. A delegation is an exclusive lease on a directory, under
+//! which the client performs namespace operations locally and commits them later through the log. Only this module and
+//! its submodules take the lock of the log.
+
+mod local_mutations;
+mod log_sender;
+mod operation_log;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::Mutation;
+use cairn_proto::tunables::tunables;
+
+use self::operation_log::{OperationLog, Settling};
+use super::cache::MetadataCache;
+use super::shared::Shared;
+use crate::lease::{DelegatedInodes, InFlightRequest};
+use crate::lease_manager::GivingUp;
+
+pub(super) use log_sender::signal_when_logged;
+pub use operation_log::LogPosition;
+
+/// The delegations that this client holds, and the operations under them that the cluster has not stored yet.
+pub struct Delegations {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    log: OperationLog,
+}
+
+impl Delegations {
+    pub(super) fn new(shared: &Arc<Shared>, cache: &Arc<MetadataCache>) -> Arc<Self> {
+        Arc::new(Self { shared: shared.clone(), cache: cache.clone(), log: OperationLog::default() })
+    }
+
+    /// Returns whether the client performs namespace operations locally where it can.
+    pub fn makes_changes_itself(&self) -> bool {
+        self.log.lock().is_on()
+    }
+
+    /// Returns how many of the locally performed operations have been sent and stored.
+    pub fn log_position(&self) -> LogPosition {
+        self.log.lock().position()
+    }
+
+    /// Returns the number of logged operations that the cluster has not stored yet.
+    pub fn unsent_operations(&self) -> u64 {
+        self.log.lock().unsent()
+    }
+
+    /// Returns whether the cluster is known to support delegations. The first call makes the client find this out in
+    /// the background.
+    pub(super) fn is_offered(&self) -> bool {
+        self.log.lock().is_offered()
+    }
+
+    /// Returns whether the client lacks the delegation of a directory and can request it.
+    pub(super) fn may_request(&self, directory: InodeId) -> bool {
+        let mut log = self.log.lock();
+        !log.held.holds(directory) && log.is_offered()
+    }
+
+    /// Runs `read` on the delegated inodes. It must not take any lock.
+    pub(super) fn inspect<T>(&self, read: impl FnOnce(&DelegatedInodes) -> T) -> T {
+        read(&self.log.lock().held)
+    }
+
+    /// Returns whether few of the reserved inode numbers are left.
+    pub(super) fn needs_numbers(&self) -> bool {
+        self.log.lock().needs_numbers(u64::from(tunables().inodes_reserved) / 2)
+    }
+
+    /// Adds a range of newly reserved inode numbers.
+    pub(super) fn add_numbers(&self, first: InodeId, count: u32) {
+        self.log.lock().add_numbers(first, count);
+    }
+
+    /// Records the response to a request for a delegation. `held` is the directory, if the cluster has delegated it.
+    /// Returns the delegation if it was recalled in the meantime, in which case the caller must release it.
+    pub(super) fn record_directory(&self, in_flight: InFlightRequest, held: Option<InodeId>) -> Option<GivingUp<'_>> {
+        let was_recalled = {
+            // Both updates happen under one lock, so a concurrent recall finds either the request or the delegation.
+            let mut cache = self.shared.leases.lock();
+            let was_recalled = cache.exclusive_answered(in_flight, held);
+            if let Some(directory) = held.filter(|_| !was_recalled) {
+                self.log.lock().held.take(directory);
+            }
+            was_recalled
+        };
+        let directory = held.filter(|_| was_recalled)?;
+        Some(self.shared.leases.begin_giving_up(|| {
+            // Another request may have acquired the delegation since.
+            self.log.lock().held.give_up(directory);
+            vec![directory]
+        }))
+    }
+
+    /// Records the response to a request for leases on existing inodes. `places` has the directory of each inode that
+    /// is not a directory itself.
+    pub(super) fn record_leases(
+        &self,
+        in_flight: InFlightRequest,
+        held: &[InodeId],
+        places: &BTreeMap<InodeId, InodeId>,
+    ) {
+        // Both locks are held together, so a concurrent recall finds either the request or the recorded leases.
+        let mut cache = self.shared.leases.lock();
+        let mut log = self.log.lock();
+        for inode in held {
+            // If the inode was recalled or opened in the meantime, that code path releases the lease.
+            if !cache.was_recalled(&in_flight, *inode) {
+                match places.get(inode) {
+                    Some(directory) => log.held.take_leased(*inode, *directory),
+                    None => log.held.take(*inode),
+                }
+            }
+        }
+        cache.exclusive_answered(in_flight, None);
+    }
+
+    /// Records that other clients may know about an inode from now on.
+    pub(super) fn mark_seen(&self, inode: InodeId) {
+        self.log.lock().held.seen(inode);
+    }
+
+    /// Marks inodes as visible to other clients if the cluster is renaming or linking them, because the new name may be
+    /// in a shared directory.
+    pub(super) fn names_leave(&self, mutation: &Mutation, inodes: &[InodeId]) {
+        if matches!(mutation, Mutation::Rename { .. } | Mutation::Link { .. }) {
+            let mut log = self.log.lock();
+            inodes.iter().for_each(|inode| log.held.seen(*inode));
+        }
+    }
+
+    /// Hands a lease over to a file that an application is opening. This applies to a lease that was acquired, or is
+    /// being requested, in order to remove or rename the file.
+    pub(super) fn leave_lease_to_file(&self, inode: InodeId) {
+        let (mut cache, mut log) = (self.shared.leases.lock(), self.log.lock());
+        log.held.open_leased(inode);
+        cache.gave_up(inode);
+    }
+
+    /// Starts to release all delegations if the recalled inode is one of them, because a client that accesses one inode
+    /// is likely to access those near it. From then on, this client makes no changes under those delegations.
+    pub(super) fn stop_logged_mutations(&self, recalled: InodeId) -> GivingUp<'_> {
+        self.shared.leases.begin_giving_up(|| {
+            let mut log = self.log.lock();
+            if !log.held.includes(recalled) {
+                return Vec::new();
+            }
+            if let Some(directory) = log.held.place_of(recalled) {
+                self.cache.recent_recalls().note(directory, self.shared.leases.time().now);
+            }
+            log.held.give_up_all()
+        })
+    }
+
+    /// Starts to release the delegation of a directory, if the client holds it.
+    pub(super) fn begin_release(&self, directory: InodeId) -> GivingUp<'_> {
+        self.shared
+            .leases
+            .begin_giving_up(|| Vec::from_iter(self.log.lock().held.give_up(directory).then_some(directory)))
+    }
+
+    /// Starts to release the oldest delegations if the client holds too many.
+    pub(super) fn begin_surplus_release(&self) -> GivingUp<'_> {
+        self.shared.leases.begin_giving_up(|| self.log.lock().held.give_up_surplus())
+    }
+
+    /// See [`OperationLog::hurry`].
+    pub(super) fn hurry<'f>(
+        &self,
+        lock: &'f tokio::sync::Mutex<()>,
+    ) -> impl Future<Output = tokio::sync::MutexGuard<'f, ()>> {
+        self.log.hurry(lock)
+    }
+
+    /// See [`OperationLog::settling`].
+    pub(super) fn settling(&self, inode: InodeId) -> Settling<'_> {
+        self.log.settling(inode)
+    }
+}

@@ -1,0 +1,437 @@
+//! The operation log holds the changes that this client has made locally and the cluster has not stored yet, in the
+//! order in which applications saw them. The client sends them in batches, one batch at a time, so the changes that
+//! survive a client crash are a prefix of those that it made.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::time::Duration;
+
+use crate::cluster::{Changed, ClientError};
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, NewNode};
+use cairn_proto::tunables::{EXTENT_OVERHEAD_BYTES, tunables};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::Instant;
+
+use crate::lease::DelegatedInodes;
+
+/// The size of an operation in bytes, excluding file names and file data.
+const OPERATION_BYTES: usize = 96;
+
+/// The time for which an operation that no application waits for is held back, so that others can join its batch. A
+/// call that changes the same file must wait for that operation, and therefore [ends the delay](OperationLog::hurry).
+const GATHER: Duration = Duration::from_millis(40);
+
+/// The channel that delivers an operation's result to the task that waits for it to be stored.
+pub(super) type AnswerTo = oneshot::Sender<Result<Changed, ClientError>>;
+
+/// An operation in the log.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    /// The operation as it is sent to the cluster.
+    pub(super) operation: LoggedOperation,
+    /// The inodes whose state in the cluster is outdated until this operation is stored.
+    pub(super) touches: Vec<InodeId>,
+    /// The receiver of the result, or `None` if the outcome is certain.
+    pub(super) answer_to: Option<AnswerTo>,
+}
+
+/// The progress of storing the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Progress {
+    /// Operations up to this number are stored.
+    pub(super) stored: u64,
+    /// Whether the operations that were not stored have been lost.
+    pub(super) is_lost: bool,
+}
+
+/// The numbers of the newest operations that have been made, sent and stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogPosition {
+    /// The newest operation that this client made for an application.
+    pub made: u64,
+    /// The newest operation that is in flight or stored.
+    pub sent: u64,
+    /// The newest operation that the cluster has stored.
+    pub stored: u64,
+}
+
+/// The next step for a task that waits for operations to be stored.
+pub(super) enum Next<'l> {
+    /// The operations are stored, so nothing remains to be done.
+    Stored,
+    /// The operations are lost, and nothing more will be stored.
+    Lost,
+    /// Another task is sending a batch, so this task must wait for progress.
+    Wait,
+    /// This task must send the batch.
+    Send(Sending<'l>),
+}
+
+/// The client's operation log. Its lock may be taken while the lock of the `LeaseManager` is held.
+#[derive(Debug)]
+pub(super) struct OperationLog {
+    state: Mutex<LogState>,
+    progress: watch::Sender<Progress>,
+    hurried: Notify,
+}
+
+/// The state that the log's lock protects.
+#[derive(Debug, Default)]
+pub(super) struct LogState {
+    /// The delegations under which this client may make changes locally.
+    pub(super) held: DelegatedInodes,
+    /// The inode numbers that are reserved for this client, as ranges from the next free number to an exclusive end.
+    pub(super) numbers: VecDeque<(u64, u64)>,
+    /// Whether the cluster's feature level supports the operation log and the features that were introduced with it.
+    is_offered: bool,
+    /// Whether a caller has asked for `is_offered`, so that the client needs to find it out.
+    is_wanted: bool,
+    waiting: VecDeque<(Instant, Waiting)>,
+    /// The number of the newest operation.
+    newest: u64,
+    newest_made: u64,
+    progress: Progress,
+    /// For each inode, the number of the newest operation that affects it.
+    touched: HashMap<InodeId, u64>,
+    /// The files for which the response to a flush has arrived but has not been applied to the client's state yet.
+    unsettled: HashSet<InodeId>,
+    /// Counts the calls of `settled`.
+    settlements: u64,
+    is_sending: bool,
+}
+
+/// A guard that exists while the response to a file's flush is awaited or being applied.
+#[must_use = "what the answer says is overwritten by older answers otherwise"]
+pub(crate) struct Settling<'l> {
+    log: &'l OperationLog,
+    inode: InodeId,
+}
+
+/// A batch in flight. If it is dropped before it is [stored](Self::stored), all unstored operations are lost.
+pub(super) struct Sending<'l> {
+    log: &'l OperationLog,
+    /// The operations.
+    pub(super) batch: Vec<Waiting>,
+    is_stored: bool,
+}
+
+impl Default for OperationLog {
+    fn default() -> Self {
+        Self { state: Mutex::default(), progress: watch::Sender::new(Progress::default()), hurried: Notify::new() }
+    }
+}
+
+impl OperationLog {
+    /// Locks the state of the log.
+    pub(super) fn lock(&self) -> MutexGuard<'_, LogState> {
+        self.state.lock()
+    }
+
+    /// Returns a receiver that is notified whenever a batch is stored or the log is lost.
+    pub(super) fn progress(&self) -> watch::Receiver<Progress> {
+        self.progress.subscribe()
+    }
+
+    /// Returns a guard for a flush of this file that is about to enter the log. The caller keeps the guard until it has
+    /// applied the response.
+    pub(super) fn settling(&self, inode: InodeId) -> Settling<'_> {
+        Settling { log: self, inode }
+    }
+
+    /// Waits briefly for other operations to join this one in a batch. Returns early if another task stores or needs
+    /// the operation.
+    pub(super) async fn gather(&self, number: u64) {
+        let mut progress = self.progress();
+        tokio::select! {
+            () = self.hurried.notified() => {}
+            _ = progress.wait_for(|progress| progress.is_lost || progress.stored >= number) => {}
+            () = tokio::time::sleep(GATHER) => {}
+        }
+    }
+
+    /// Acquires a lock that orders a file's changes. If its holder is waiting in [`Self::gather`], that wait ends, and
+    /// the holder's operation is stored immediately.
+    pub(super) async fn hurry<'f>(&self, lock: &'f tokio::sync::Mutex<()>) -> tokio::sync::MutexGuard<'f, ()> {
+        match lock.try_lock() {
+            Ok(guard) => guard,
+            Err(_) => {
+                self.hurried.notify_waiters();
+                lock.lock().await
+            }
+        }
+    }
+
+    /// Returns the next step for a task that waits until the operations up to this number are stored.
+    pub(super) fn next(&self, number: u64) -> Next<'_> {
+        let mut state = self.state.lock();
+        if state.progress.stored >= number {
+            return Next::Stored;
+        }
+        if state.progress.is_lost {
+            return Next::Lost;
+        }
+        if std::mem::replace(&mut state.is_sending, true) {
+            return Next::Wait;
+        }
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while let Some((_, waiting)) = state.waiting.front() {
+            bytes += size(&waiting.operation.mutation);
+            if batch.len() == tunables().operations_per_batch || (bytes > tunables().batch_bytes && !batch.is_empty()) {
+                break;
+            }
+            batch.extend(state.waiting.pop_front().map(|(_, waiting)| waiting));
+        }
+        Next::Send(Sending { log: self, batch, is_stored: false })
+    }
+}
+
+impl LogState {
+    /// Returns whether changes may be made locally, which requires reserved inode numbers and a log that was not lost.
+    pub(super) fn is_on(&self) -> bool {
+        !self.progress.is_lost && !self.numbers.is_empty()
+    }
+
+    /// Returns whether a caller must wait before it adds another operation.
+    pub(super) fn is_full(&self) -> bool {
+        self.waiting.len() >= tunables().log_operations
+    }
+
+    /// Records that the response to a flush has arrived with the current state of these files. They must not be changed
+    /// locally until the response has been applied, because it would overwrite the change.
+    pub(super) fn answered(&mut self, files: &[InodeId]) {
+        self.unsettled.extend(files);
+    }
+
+    /// Records that the response has been applied to these files, or never will be.
+    pub(super) fn settled(&mut self, files: &[InodeId]) {
+        self.unsettled.retain(|inode| !files.contains(inode));
+        self.settlements += 1;
+    }
+
+    /// Returns a number that changes whenever the response to a flush has been applied to its file.
+    pub(super) fn settlements(&self) -> u64 {
+        self.settlements
+    }
+
+    /// Returns whether any of these files has a response that has not been applied yet.
+    pub(super) fn is_unsettled(&self, inodes: impl FnOnce() -> Vec<InodeId>) -> bool {
+        !self.unsettled.is_empty() && inodes().iter().any(|inode| self.unsettled.contains(inode))
+    }
+
+    /// Returns whether operations should be stored although no caller needs them, because there are many or the oldest
+    /// has reached `age`.
+    pub(super) fn is_due(&self, age: Duration) -> bool {
+        let is_old = self.waiting.front().is_some_and(|(since, _)| since.elapsed() >= age);
+        is_old || self.waiting.len() >= tunables().log_operations_due
+    }
+
+    /// Returns the number of the newest operation.
+    pub(super) fn newest(&self) -> u64 {
+        self.newest
+    }
+
+    /// Returns the number of the newest change that this client has made locally for an application. All later
+    /// operations are flushes and releases, which need no ordering relative to namespace operations on other files.
+    pub(super) fn newest_made(&self) -> u64 {
+        self.newest_made
+    }
+
+    /// Returns the current position of the log.
+    pub(super) fn position(&self) -> LogPosition {
+        let sent = self.newest - self.waiting.len() as u64;
+        LogPosition { made: self.newest_made, sent, stored: self.progress.stored }
+    }
+
+    /// Returns the number of operations that are waiting to be stored.
+    pub(super) fn unsent(&self) -> u64 {
+        if self.progress.is_lost { 0 } else { self.newest - self.progress.stored }
+    }
+
+    /// Returns the number of the newest unstored operation that affects an inode.
+    pub(super) fn newest_of(&self, inode: InodeId) -> Option<u64> {
+        self.touched.get(&inode).copied()
+    }
+
+    /// Returns whether the cluster's feature level is known to support the operation log and the features that were
+    /// introduced with it. The first call makes the client find this out in the background.
+    pub(super) fn is_offered(&mut self) -> bool {
+        self.is_wanted = true;
+        self.is_offered
+    }
+
+    /// Returns whether more inode numbers should be reserved.
+    pub(super) fn needs_numbers(&self, min: u64) -> bool {
+        (self.is_wanted || !self.held.is_empty()) && self.numbers_left() < min
+    }
+
+    /// Adds a range of newly reserved inode numbers.
+    pub(super) fn add_numbers(&mut self, first: InodeId, count: u32) {
+        self.is_offered = true;
+        self.numbers.push_back((first.0, first.0 + u64::from(count)));
+    }
+
+    /// Returns the next reserved inode number.
+    pub(super) fn next_number(&self) -> Option<InodeId> {
+        self.numbers.front().map(|(next, _)| InodeId(*next))
+    }
+
+    /// Marks the next reserved inode number as used.
+    pub(super) fn take_number(&mut self) {
+        if let Some((next, end)) = self.numbers.front_mut() {
+            *next += 1;
+            if next == end {
+                self.numbers.pop_front();
+            }
+        }
+    }
+
+    /// Returns how many reserved inode numbers are left.
+    pub(super) fn numbers_left(&self) -> u64 {
+        self.numbers.iter().map(|(next, end)| end - next).sum()
+    }
+
+    /// Appends an operation. Returns its number, and those of its inodes that no earlier unstored operation affects.
+    pub(super) fn append(&mut self, waiting: Waiting) -> (u64, Vec<InodeId>) {
+        self.newest += 1;
+        let number = self.newest;
+        if waiting.answer_to.is_none() && !matches!(waiting.operation.mutation, Mutation::Release { .. }) {
+            self.newest_made = number;
+        }
+        let first = waiting.touches.iter().copied().filter(|inode| self.touched.insert(*inode, number).is_none());
+        let first = first.collect();
+        self.waiting.push_back((Instant::now(), waiting));
+        (number, first)
+    }
+}
+
+impl Drop for Settling<'_> {
+    fn drop(&mut self) {
+        self.log.lock().settled(&[self.inode]);
+    }
+}
+
+impl Sending<'_> {
+    /// Returns, for each operation in the batch, whether no later operation affects the same inodes.
+    pub(super) fn newest(&self) -> Vec<bool> {
+        let state = self.log.lock();
+        let is_newest = |(number, waiting): (u64, &Waiting)| {
+            waiting.touches.iter().all(|inode| state.newest_of(*inode) == Some(number))
+        };
+        (state.progress.stored + 1..).zip(&self.batch).map(is_newest).collect()
+    }
+
+    /// Records that the cluster has stored the batch. Returns the inodes that no unstored operation affects any longer.
+    pub(super) fn stored(&mut self) -> Vec<InodeId> {
+        self.is_stored = true;
+        let mut state = self.log.lock();
+        state.is_sending = false;
+        let mut untouched = Vec::new();
+        for waiting in &self.batch {
+            state.progress.stored += 1;
+            let number = state.progress.stored;
+            for inode in &waiting.touches {
+                if state.touched.get(inode) == Some(&number) {
+                    state.touched.remove(inode);
+                    untouched.push(*inode);
+                }
+            }
+        }
+        self.log.progress.send_replace(state.progress);
+        untouched
+    }
+}
+
+impl Drop for Sending<'_> {
+    fn drop(&mut self) {
+        if self.is_stored {
+            return;
+        }
+        let lost = {
+            let mut state = self.log.lock();
+            state.progress.is_lost = true;
+            self.log.progress.send_replace(state.progress);
+            self.batch.len() + state.waiting.drain(..).count()
+        };
+        tracing::error!(operations = lost, "changes that applications have made could not be stored and are lost");
+    }
+}
+
+/// Returns the approximate size of an operation in a message, in bytes.
+fn size(mutation: &Mutation) -> usize {
+    OPERATION_BYTES
+        + match mutation {
+            Mutation::Create { name, node: NewNode::Symlink(target), .. } => name.as_bytes().len() + target.len(),
+            Mutation::Create { name, .. }
+            | Mutation::Link { name, .. }
+            | Mutation::Unlink { name, .. }
+            | Mutation::RemoveDirectory { name, .. } => name.as_bytes().len(),
+            Mutation::Rename { name, new_name, .. } => name.as_bytes().len() + new_name.as_bytes().len(),
+            Mutation::CommitStored { extents, .. } => {
+                let data = extents.iter().map(|new| match &new.extent.content {
+                    ExtentContent::Inline(bytes) => bytes.len(),
+                    _ => 0,
+                });
+                data.sum::<usize>() + extents.len() * EXTENT_OVERHEAD_BYTES
+            }
+            Mutation::Release { opens } => opens.len() * 8,
+            _ => 0,
+        }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::clock::Timestamp;
+    use cairn_proto::name::Name;
+
+    use super::*;
+
+    fn unlink(touches: &[u64]) -> Waiting {
+        let mutation = Mutation::Unlink { parent: InodeId(1), name: Name::new(&b"name"[..]).unwrap() };
+        let operation = LoggedOperation { time: Timestamp::default(), inode: None, user: None, mutation };
+        Waiting { operation, touches: touches.iter().copied().map(InodeId).collect(), answer_to: None }
+    }
+
+    #[test]
+    fn one_batch_goes_out_at_a_time_and_in_order() {
+        let log = OperationLog::default();
+        for _ in 0..tunables().operations_per_batch + 1 {
+            log.lock().append(unlink(&[7]));
+        }
+        assert_eq!(log.lock().append(unlink(&[7, 8])).1, [InodeId(8)]);
+        let Next::Send(mut first) = log.next(1) else { panic!("nobody sends") };
+        assert_eq!(first.batch.len(), tunables().operations_per_batch);
+        assert!(first.newest().iter().all(|is_newest| !is_newest));
+        assert!(matches!(log.next(1), Next::Wait));
+        assert!(first.stored().is_empty(), "later ones touch the inode");
+        assert!(matches!(log.next(1), Next::Stored));
+        let newest = log.lock().newest();
+        let Next::Send(mut rest) = log.next(newest) else { panic!("nobody sends") };
+        assert_eq!(rest.stored(), [InodeId(7), InodeId(8)]);
+        assert_eq!(log.lock().newest_of(InodeId(7)), None);
+    }
+
+    #[test]
+    fn what_is_not_stored_is_lost_with_all_behind_it() {
+        let log = OperationLog::default();
+        log.lock().append(unlink(&[]));
+        let Next::Send(sending) = log.next(1) else { panic!("nobody sends") };
+        log.lock().append(unlink(&[]));
+        drop(sending);
+        assert!(matches!(log.next(2), Next::Lost));
+        assert!(log.progress().borrow().is_lost && !log.lock().is_on());
+    }
+
+    #[test]
+    fn numbers_are_used_up() {
+        let mut state = LogState::default();
+        state.numbers.extend([(5, 7), (9, 10)]);
+        let mut taken = Vec::new();
+        while let Some(number) = state.next_number() {
+            taken.push(number.0);
+            state.take_number();
+        }
+        assert_eq!(taken, [5, 6, 9]);
+    }
+}

@@ -1,0 +1,555 @@
+//! Lists directories. A listing is a stream of pages, each of which continues after a cookie. A directory of any size
+//! can therefore be listed while other clients change it, and an entry that exists throughout appears exactly once.
+
+mod offset;
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query, QueryResult};
+use cairn_proto::tunables::tunables;
+
+use self::offset::{DOT, DOT_DOT, DirectoryOffset};
+use super::Caller;
+use super::access_times::AccessTimes;
+use super::cache::MetadataCache;
+use super::lookups::Lookups;
+use super::router::Router;
+use super::shared::Shared;
+use crate::backend::unexpected;
+use crate::cluster::ClientError;
+use crate::lease::{ListingEntries, ListingEntry, WholeListing, by_name_hash};
+use crate::open_files::HandleTable;
+
+/// The number of entries whose attributes are looked up together.
+const LOOKED_UP_AT_ONCE: usize = 128;
+
+/// An open directory.
+#[derive(Debug)]
+pub struct DirectoryHandle {
+    inode: InodeId,
+    stream: tokio::sync::Mutex<Stream>,
+}
+
+/// The state of a listing in progress.
+#[derive(Debug, Default)]
+struct Stream {
+    /// The entries in cookie order: either one page from the server or the whole directory.
+    entries: ListingEntries,
+    /// The attributes that arrived with the entries, by index. Some may be missing.
+    came_along: Vec<Option<Attributes>>,
+    /// The index of the first entry that has not been returned yet.
+    next: usize,
+    /// Whether the entries are the whole directory and their cookies are name hashes.
+    is_by_hash: bool,
+    /// The server's cookie of the last entry that was returned. A listing by name hash does not use it.
+    position: u64,
+    /// Whether these are the last entries.
+    end: bool,
+    /// The largest cookie in the listing, which excludes entries that were created after the listing began.
+    up_to: u64,
+    parent: Option<InodeId>,
+    /// Whether attributes were requested for entries of this page. If so, the next page is fetched with attributes.
+    is_looked_at: bool,
+}
+
+/// A part of a directory, in the server's order and with its cookies. A complete directory is a [`WholeListing`].
+pub(super) struct Page {
+    entries: ListingEntries,
+    came_along: Vec<Option<Attributes>>,
+    /// The cookie after which the next page begins, or `None` if this is the last page.
+    pub(super) next: Option<u64>,
+    /// The largest cookie that an entry of the listing can have.
+    up_to: u64,
+    /// Whether the attributes in `came_along` were just fetched.
+    fresh: bool,
+}
+
+/// The information that is returned for an entry in addition to its name.
+struct EntryReply {
+    attributes: Option<Attributes>,
+    /// The kernel's TTL for the name and the attributes.
+    ttl: Duration,
+}
+
+/// A directory entry in the form that the kernel needs.
+#[derive(Clone, Debug)]
+pub struct ListedEntry<'a> {
+    /// The inode.
+    pub inode: InodeId,
+    /// The offset at which the listing continues after this entry.
+    pub cookie: u64,
+    /// The file type.
+    pub kind: NodeKind,
+    /// The file name.
+    pub name: &'a [u8],
+    /// The attributes, if they were requested. `.` and `..` have none.
+    pub attributes: Option<Attributes>,
+    /// The kernel's TTL for the name and the attributes, if that was requested.
+    pub ttl: Duration,
+}
+
+/// The information that a listing includes in addition to the names.
+trait Detail: Sync {
+    /// Whether the listing includes attributes.
+    const ATTRIBUTES: bool;
+    /// Returns what the current leases allow the client to report about a range of entries.
+    fn replies(
+        &self,
+        cache: &MetadataCache,
+        directory: InodeId,
+        entries: &ListingEntries,
+        places: Range<usize>,
+    ) -> Vec<EntryReply>;
+    /// Signals that none of the replies was used.
+    fn counted_nothing(&self) {}
+}
+
+/// A listing with only names and file types.
+struct NamesOnly;
+
+/// A listing with attributes that the caller must not cache.
+struct WithAttributes;
+
+/// A listing with attributes that the kernel may cache.
+struct ForKernel<F> {
+    counting: F,
+}
+
+impl Detail for NamesOnly {
+    const ATTRIBUTES: bool = false;
+
+    fn replies(&self, _: &MetadataCache, _: InodeId, _: &ListingEntries, places: Range<usize>) -> Vec<EntryReply> {
+        places.map(|_| EntryReply { attributes: None, ttl: Duration::ZERO }).collect()
+    }
+}
+
+impl Detail for WithAttributes {
+    const ATTRIBUTES: bool = true;
+
+    fn replies(
+        &self,
+        cache: &MetadataCache,
+        _: InodeId,
+        entries: &ListingEntries,
+        places: Range<usize>,
+    ) -> Vec<EntryReply> {
+        let attributes = |entry: &ListingEntry| cache.try_attributes(entry.inode);
+        entries[places].iter().map(|entry| EntryReply { attributes: attributes(entry), ttl: Duration::ZERO }).collect()
+    }
+}
+
+impl<F: Fn(bool) + Sync> Detail for ForKernel<F> {
+    const ATTRIBUTES: bool = true;
+
+    fn replies(
+        &self,
+        cache: &MetadataCache,
+        directory: InodeId,
+        entries: &ListingEntries,
+        places: Range<usize>,
+    ) -> Vec<EntryReply> {
+        (self.counting)(true);
+        let cached = cache.cached_entries(directory, entries, places);
+        cached.into_iter().map(|(attributes, ttl)| EntryReply { attributes, ttl }).collect()
+    }
+
+    fn counted_nothing(&self) {
+        (self.counting)(false);
+    }
+}
+
+impl Page {
+    /// Returns a completely cached directory as a single page.
+    fn cached(entries: ListingEntries) -> Self {
+        let up_to = entries.last().map_or(DOT_DOT, |entry| entry.cookie);
+        Self { entries, came_along: Vec::new(), next: None, up_to, fresh: false }
+    }
+}
+
+impl Stream {
+    /// Creates a listing in the server's order that begins with this page.
+    fn by_cookie(first: Page) -> Self {
+        let mut stream = Self { up_to: first.up_to, ..Self::default() };
+        stream.go_on(first);
+        stream
+    }
+
+    /// Creates a listing of exactly these entries, in the order of their name hashes.
+    fn by_hash(entries: ListingEntries) -> Self {
+        Self { entries, is_by_hash: true, end: true, ..Self::default() }
+    }
+
+    /// Moves to a position in the server's order.
+    fn seek_cookie(&mut self, cookie: u64) {
+        if self.is_by_hash || cookie != self.position {
+            *self = Self { position: cookie, up_to: self.up_to, parent: self.parent, ..Self::default() };
+        }
+    }
+
+    /// Returns the offset that follows an entry of this listing.
+    fn offset_behind(&self, entry: &ListingEntry) -> u64 {
+        let place = if self.is_by_hash { DirectoryOffset::NameHash } else { DirectoryOffset::Cookie };
+        place(entry.cookie).encode()
+    }
+
+    /// Continues the listing with those entries of the page that follow the current position.
+    fn go_on(&mut self, page: Page) {
+        self.next = page.entries.partition_point(|entry| entry.cookie <= self.position);
+        (self.entries, self.came_along, self.end) = (page.entries, page.came_along, page.next.is_none());
+    }
+}
+
+/// The open directories and their listings.
+pub struct Directories {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    router: Arc<Router>,
+    access_times: Arc<AccessTimes>,
+    lookups: Arc<Lookups>,
+    handles: HandleTable<DirectoryHandle>,
+}
+
+impl Directories {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        cache: &Arc<MetadataCache>,
+        router: &Arc<Router>,
+        access_times: &Arc<AccessTimes>,
+        lookups: &Arc<Lookups>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            router: router.clone(),
+            access_times: access_times.clone(),
+            lookups: lookups.clone(),
+            handles: HandleTable::default(),
+        })
+    }
+
+    /// Returns the open directories.
+    pub(super) fn table(&self) -> &HandleTable<DirectoryHandle> {
+        &self.handles
+    }
+
+    /// Opens a directory and returns the handle's number.
+    pub fn open_directory(&self, inode: InodeId) -> u64 {
+        self.handles.insert(DirectoryHandle { inode, stream: tokio::sync::Mutex::default() }).0
+    }
+
+    /// Passes the entries that follow the cookie `after` to `take` until it rejects one. The next call returns the
+    /// rejected entry again. A cookie of 0 starts a new listing of the current contents. If `plus` is set, the entries
+    /// include their attributes.
+    pub async fn list(
+        &self,
+        caller: Caller,
+        handle: u64,
+        after: u64,
+        plus: bool,
+        take: impl FnMut(&ListedEntry<'_>) -> bool + Send,
+    ) -> Result<(), ClientError> {
+        if plus {
+            self.list_with(caller, handle, after, WithAttributes, take).await
+        } else {
+            self.list_with(caller, handle, after, NamesOnly, take).await
+        }
+    }
+
+    /// Like [`Self::list`], with attributes and with TTLs for the names and attributes. `counting` is called with true
+    /// before TTLs are computed, and with false if none of them was returned.
+    pub async fn list_for_kernel(
+        &self,
+        caller: Caller,
+        handle: u64,
+        after: u64,
+        counting: impl Fn(bool) + Send + Sync,
+        take: impl FnMut(&ListedEntry<'_>) -> bool + Send,
+    ) -> Result<(), ClientError> {
+        self.list_with(caller, handle, after, ForKernel { counting }, take).await
+    }
+
+    async fn list_with<D: Detail>(
+        &self,
+        caller: Caller,
+        handle: u64,
+        after: u64,
+        detail: D,
+        mut take: impl FnMut(&ListedEntry<'_>) -> bool + Send,
+    ) -> Result<(), ClientError> {
+        let directory = self.handles.get(handle)?;
+        let inode = directory.inode;
+        let mut stream = directory.stream.lock().await;
+        // Whether this call fetched the attributes that arrived with the entries.
+        let mut fresh = false;
+        if after == 0 {
+            if !self.shared.settings.no_directory_atime {
+                self.access_times.accessed(inode);
+            }
+            (*stream, fresh) = self.begin(caller.request, inode, D::ATTRIBUTES).await?;
+        }
+        let mut taken = 0;
+        for (cookie, inode) in [(DOT, inode), (DOT_DOT, stream.parent.unwrap_or(inode))] {
+            if after < cookie {
+                let (name, kind) = (&b".."[..cookie as usize], NodeKind::Directory);
+                if !take(&ListedEntry { inode, cookie, kind, name, attributes: None, ttl: Duration::ZERO }) {
+                    return Ok(());
+                }
+                taken += 1;
+            }
+        }
+        self.seek_listing(caller.request, inode, &mut stream, DirectoryOffset::decode(after)).await?;
+        // The kernel always asks for attributes in the first request of a listing. In later requests it asks only if
+        // the application has accessed entries.
+        stream.is_looked_at |= D::ATTRIBUTES && after > 0;
+        loop {
+            while stream.next < stream.entries.len() {
+                let until = stream.entries.len().min(stream.next + LOOKED_UP_AT_ONCE);
+                let entries = stream.entries.clone();
+                let replies = detail.replies(&self.cache, inode, &entries, stream.next..until);
+                for EntryReply { attributes, ttl } in replies {
+                    let entry = &entries[stream.next];
+                    let came_along = || {
+                        let attributes = stream.came_along.get(stream.next).copied().flatten();
+                        attributes.filter(|_| fresh).map(|fresh| self.cache.observe(fresh))
+                    };
+                    let attributes = if D::ATTRIBUTES { attributes.or_else(came_along) } else { None };
+                    if D::ATTRIBUTES && attributes.is_none() {
+                        break;
+                    }
+                    let (inode, cookie, kind) = (entry.inode, stream.offset_behind(entry), entry.kind);
+                    let name = entry.name.as_bytes();
+                    if !take(&ListedEntry { inode, cookie, kind, name, attributes, ttl }) {
+                        return Ok(());
+                    }
+                    stream.position = entry.cookie;
+                    stream.next += 1;
+                    taken += 1;
+                }
+                if stream.next < until {
+                    if taken > 0 {
+                        return Ok(());
+                    }
+                    detail.counted_nothing();
+                    self.fetch_attributes(caller.request, inode, &mut stream, fresh).await?;
+                    fresh = true;
+                }
+            }
+            // Return the available entries before fetching more.
+            if stream.end || taken > 0 {
+                return Ok(());
+            }
+            let (after, up_to) = (stream.position, stream.up_to);
+            let up_to = if up_to == 0 { u64::MAX } else { up_to };
+            let plus = D::ATTRIBUTES || std::mem::take(&mut stream.is_looked_at);
+            let page = self.page(caller.request, inode, after, up_to, tunables().page_entries, plus).await?;
+            fresh = page.fresh;
+            stream.go_on(page);
+        }
+    }
+
+    /// Moves a listing to an offset, and switches to the order that the offset belongs to.
+    async fn seek_listing(
+        &self,
+        request: RequestId,
+        inode: InodeId,
+        stream: &mut Stream,
+        place: DirectoryOffset,
+    ) -> Result<(), ClientError> {
+        match place {
+            DirectoryOffset::Start if stream.is_by_hash => stream.next = 0,
+            DirectoryOffset::Start => stream.seek_cookie(0),
+            DirectoryOffset::Cookie(cookie) => stream.seek_cookie(cookie),
+            DirectoryOffset::NameHash(hash) => {
+                if !stream.is_by_hash {
+                    let entries = self.all_by_name_hash(request, inode).await?;
+                    *stream = Stream { parent: stream.parent, ..Stream::by_hash(entries) };
+                }
+                stream.next = stream.entries.partition_point(|entry| entry.cookie <= hash);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the entries for an offset that comes from another listing by name hash. No two names in that listing had
+    /// the same hash. If two entries collide now, the one with the larger cookie is newer than the offset and may be
+    /// omitted.
+    async fn all_by_name_hash(&self, request: RequestId, inode: InodeId) -> Result<ListingEntries, ClientError> {
+        if let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode) {
+            return Ok(entries);
+        }
+        let (mut all, mut next, mut up_to) = (Vec::new(), Some(0), u64::MAX);
+        while let Some(after) = next {
+            let page = self.page(request, inode, after, up_to, tunables().page_entries, false).await?;
+            all.extend(page.entries.iter().filter(|entry| entry.cookie > after).cloned());
+            (next, up_to) = (page.next, up_to.min(page.up_to));
+        }
+        all = Arc::unwrap_or_clone(by_name_hash(all));
+        all.dedup_by_key(|entry| entry.cookie);
+        Ok(Arc::new(all))
+    }
+
+    /// Fetches the attributes of the next entry, which no lease covers. `fresh` means that they were also missing from
+    /// the page that was just fetched, because another client holds the exclusive lease.
+    async fn fetch_attributes(
+        &self,
+        request: RequestId,
+        inode: InodeId,
+        stream: &mut Stream,
+        fresh: bool,
+    ) -> Result<(), ClientError> {
+        if fresh {
+            let ListingEntry { inode, cookie, .. } = stream.entries[stream.next];
+            match self.lookups.attributes(request, inode).await {
+                Ok(attributes) => {
+                    stream.came_along.resize(stream.entries.len(), None);
+                    let place = stream.next;
+                    stream.came_along[place] = Some(attributes);
+                }
+                // The inode has been removed in the meantime.
+                Err(ClientError::Fs(FsError::Stale | FsError::NotFound)) => {
+                    stream.position = cookie;
+                    stream.next += 1;
+                }
+                Err(error) => return Err(error),
+            }
+            return Ok(());
+        }
+        // The attributes that arrived with the entries may be outdated, so they are fetched again for all entries at
+        // once.
+        if !stream.is_by_hash {
+            let up_to = if stream.up_to == 0 { u64::MAX } else { stream.up_to };
+            let page = self.fetch_page(request, inode, stream.position, up_to, tunables().page_entries, true).await?;
+            stream.go_on(page);
+            return Ok(());
+        }
+        let (mut next, mut up_to, mut known) = (Some(0), u64::MAX, HashMap::new());
+        while let Some(after) = next.filter(|_| known.len() <= 2 * stream.entries.len()) {
+            let page = self.fetch_page(request, inode, after, up_to, tunables().page_entries, true).await?;
+            known.extend(page.came_along.into_iter().flatten().map(|attributes| (attributes.inode, attributes)));
+            (next, up_to) = (page.next, up_to.min(page.up_to));
+        }
+        stream.came_along = stream.entries.iter().map(|entry| known.get(&entry.inode).copied()).collect();
+        Ok(())
+    }
+
+    /// Starts a new listing. Also returns whether its entries come with freshly fetched attributes.
+    async fn begin(&self, request: RequestId, inode: InodeId, plus: bool) -> Result<(Stream, bool), ClientError> {
+        let first = async {
+            match self.cached_listing(inode) {
+                Some(WholeListing::ByNameHash(entries)) => Ok((Stream::by_hash(entries), false)),
+                Some(WholeListing::ByCookie(entries)) => Ok((Stream::by_cookie(Page::cached(entries)), false)),
+                None => {
+                    let page =
+                        self.fetch_page(request, inode, 0, u64::MAX, tunables().first_page_entries, plus).await?;
+                    Ok((Stream::by_cookie(page), plus))
+                }
+            }
+        };
+        let ((stream, fresh), parent) = futures::try_join!(first, self.parent(request, inode))?;
+        Ok((Stream { parent: Some(parent), ..stream }, fresh))
+    }
+
+    /// Returns all entries of a directory, if they are cached.
+    fn cached_listing(&self, inode: InodeId) -> Option<WholeListing> {
+        let most = tunables().numbered_listing_entries;
+        self.shared
+            .leases
+            .read_cached(|cache, time| cache.whole_listing(inode, most, time))
+            .inspect(|_| self.shared.leases.hit())
+    }
+
+    /// Returns the parent of a directory.
+    pub async fn parent(&self, request: RequestId, inode: InodeId) -> Result<InodeId, ClientError> {
+        if inode == InodeId::ROOT {
+            return Ok(inode);
+        }
+        if let Some(parent) = self.shared.leases.read_cached(|cache, time| cache.parent(inode, time)) {
+            return Ok(parent);
+        }
+        match self.router.query(request, Query::Parent { inode }).await? {
+            QueryResult::Attributes(parent) => Ok(parent.inode),
+            _ => Err(unexpected("a query for a parent")),
+        }
+    }
+
+    /// Returns a page with the entries that follow `after`. A page from the cache also includes the earlier entries.
+    async fn page(
+        &self,
+        request: RequestId,
+        inode: InodeId,
+        after: u64,
+        up_to: u64,
+        limit: u32,
+        plus: bool,
+    ) -> Result<Page, ClientError> {
+        let cached = self.shared.leases.read_cached(|cache, time| cache.whole_listing(inode, 0, time));
+        if let Some(WholeListing::ByCookie(entries)) = cached {
+            let page = Page::cached(entries);
+            // Entries that were created after the listing began must not appear in it.
+            if page.up_to <= up_to {
+                self.shared.leases.hit();
+                return Ok(page);
+            }
+        }
+        self.fetch_page(request, inode, after, up_to, limit, plus).await
+    }
+
+    /// Returns the entries that follow `after`, and the cookie at which to continue unless they are the last. Entries
+    /// that are fetched from the server are fetched with their attributes.
+    pub(super) async fn entries_behind(
+        &self,
+        request: RequestId,
+        inode: InodeId,
+        after: u64,
+    ) -> Result<(Vec<ListingEntry>, Option<u64>), ClientError> {
+        if after == 0
+            && let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode)
+        {
+            // This is the order in which a shell expands `*`.
+            let mut entries = Arc::unwrap_or_clone(entries);
+            entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+            return Ok((entries, None));
+        }
+        let page = self.page(request, inode, after, u64::MAX, tunables().page_entries, true).await?;
+        Ok((page.entries.iter().filter(|entry| entry.cookie > after).cloned().collect(), page.next))
+    }
+
+    pub(super) async fn fetch_page(
+        &self,
+        request: RequestId,
+        inode: InodeId,
+        after: u64,
+        up_to: u64,
+        limit: u32,
+        plus: bool,
+    ) -> Result<Page, ClientError> {
+        let query = Query::ReadDirectory { inode, after, up_to, limit, attributes: plus };
+        match self.router.query(request, query).await? {
+            QueryResult::Entries { entries, end, last_cookie } => {
+                let next = (!end).then(|| entries.last().map_or(after, |entry| entry.cookie));
+                let came_along = entries.iter().map(|entry| entry.attributes).collect();
+                let entries = Arc::new(entries.iter().map(ListingEntry::from).collect());
+                Ok(Page { entries, came_along, next, up_to: last_cookie, fresh: plus })
+            }
+            _ => Err(unexpected("a query for entries")),
+        }
+    }
+
+    /// Closes a directory.
+    pub fn release_directory(&self, handle: u64) {
+        self.handles.remove(handle);
+    }
+
+    /// Fails if the server does not let this client list a directory. Other errors are left to the listing.
+    pub async fn check_listing(&self, request: RequestId, directory: InodeId) -> Result<(), ClientError> {
+        match self.fetch_page(request, directory, 0, u64::MAX, 1, false).await {
+            Ok(_) | Err(ClientError::Fs(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}

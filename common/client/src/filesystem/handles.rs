@@ -1,0 +1,217 @@
+//! Opens, creates and releases files.
+
+use std::sync::Arc;
+
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, NewNode, NodeKind, OpenMode};
+
+use super::Caller;
+use super::access_times::AccessTimes;
+use super::cache::MetadataCache;
+use super::delegation_policy::DelegationPolicy;
+use super::locks::Locks;
+use super::registrations::Registrations;
+use super::shared::Shared;
+use super::updates::Updates;
+use crate::cluster::ClientError;
+use crate::open_files::{FileHandle, FileState, HandleTable, KernelPages, OpenOptions, OpenReference};
+
+/// The files that applications have open, by handle number.
+pub struct Handles {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    access_times: Arc<AccessTimes>,
+    policy: Arc<DelegationPolicy>,
+    registrations: Arc<Registrations>,
+    updates: Arc<Updates>,
+    locks: Arc<Locks>,
+    table: HandleTable<FileHandle>,
+}
+
+impl Handles {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        cache: &Arc<MetadataCache>,
+        access_times: &Arc<AccessTimes>,
+        policy: &Arc<DelegationPolicy>,
+        registrations: &Arc<Registrations>,
+        updates: &Arc<Updates>,
+        locks: &Arc<Locks>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            access_times: access_times.clone(),
+            policy: policy.clone(),
+            registrations: registrations.clone(),
+            updates: updates.clone(),
+            locks: locks.clone(),
+            table: HandleTable::default(),
+        })
+    }
+
+    /// Returns the open files.
+    pub(super) fn table(&self) -> &HandleTable<FileHandle> {
+        &self.table
+    }
+
+    /// Returns the open file with this handle number.
+    pub fn handle(&self, number: u64) -> Result<Arc<FileHandle>, ClientError> {
+        self.table.get(number)
+    }
+
+    /// Opens a file and returns the handle's number.
+    pub async fn open(&self, caller: Caller, inode: InodeId, options: OpenOptions) -> Result<u64, ClientError> {
+        let reference = self.shared.files.reference(inode, options.mode());
+        let known = self.registrations.keep_open(caller.request, &reference).await?;
+        Ok(self.add_handle(reference, options, known)?.0)
+    }
+
+    /// Opens a file from memory, and returns the handle with its number. Returns `None` if the open needs the cluster.
+    pub fn try_open(&self, inode: InodeId, options: OpenOptions) -> Option<(u64, Arc<FileHandle>)> {
+        let reference = self.shared.files.reference(inode, options.mode());
+        let known = self.cache.opens_from_memory(&reference)?;
+        self.add_handle(reference, options, known.attributes).ok()
+    }
+
+    /// Creates a file and opens it. Fails with `Stale` if another client created the name concurrently and the caller
+    /// cannot open that file without a permission check. The kernel then looks the name up again.
+    pub async fn create(
+        &self,
+        caller: Caller,
+        parent: InodeId,
+        name: Name,
+        mode: u32,
+        options: OpenOptions,
+    ) -> Result<(Attributes, u64), ClientError> {
+        let Caller { request, uid, gid, umask, .. } = caller;
+        let mutation = Mutation::Create {
+            parent,
+            name,
+            node: NewNode::File,
+            mode: mode & 0o7777,
+            umask,
+            uid,
+            gid,
+            exclusive: options.exclusive,
+            open: Some(options.mode()),
+            exclusive_lease: options.write,
+        };
+        loop {
+            let (attributes, is_new, reference) =
+                self.registrations.make_and_open(request, parent, mutation.clone(), options.mode()).await?;
+            let shown = reference.file().observe(attributes);
+            if is_new {
+                self.policy.has_made_name(request, parent).await;
+                return Ok((shown, self.add_handle(reference, options, None)?.0));
+            }
+            if attributes.kind != NodeKind::File || uid != 0 {
+                return Err(FsError::Stale.into());
+            }
+            match self.open_found(caller, reference, shown, options).await {
+                // The existing file has been removed since, so the create can be retried.
+                Err(ClientError::Fs(FsError::Stale)) => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Opens the existing file that a create has found.
+    async fn open_found(
+        &self,
+        caller: Caller,
+        reference: OpenReference,
+        mut shown: Attributes,
+        options: OpenOptions,
+    ) -> Result<(Attributes, u64), ClientError> {
+        self.registrations.register(caller.request, &reference).await?;
+        if options.truncate {
+            // Linux assumes that the file is new, and does not truncate it.
+            let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
+            shown = self.updates.set_attributes(caller, shown.inode, changes).await?;
+        }
+        Ok((shown, self.add_handle(reference, options, None)?.0))
+    }
+
+    /// Creates and opens an unnamed file (O_TMPFILE). link(2) can give it a name later, unless O_EXCL was set.
+    pub async fn create_unnamed(
+        &self,
+        caller: Caller,
+        parent: InodeId,
+        mode: u32,
+        options: OpenOptions,
+    ) -> Result<(Attributes, u64), ClientError> {
+        let Caller { request, uid, gid, umask, .. } = caller;
+        let mutation = Mutation::CreateUnnamed {
+            parent,
+            mode: mode & 0o7777,
+            umask,
+            uid,
+            gid,
+            open: options.mode(),
+            exclusive_lease: options.write,
+            may_be_named: !options.exclusive,
+        };
+        let (attributes, _, reference) =
+            self.registrations.make_and_open(request, parent, mutation, options.mode()).await?;
+        let shown = reference.file().observe(attributes);
+        Ok((shown, self.add_handle(reference, options, None)?.0))
+    }
+
+    /// Creates the handle for an open file. `known` holds the attributes if they were just read from memory. Fails with
+    /// `Stale` if the name by which the caller found the file has been removed since. The kernel then looks the name up
+    /// again.
+    fn add_handle(
+        &self,
+        reference: OpenReference,
+        options: OpenOptions,
+        known: Option<Attributes>,
+    ) -> Result<(u64, Arc<FileHandle>), FsError> {
+        if reference.came_too_late() {
+            return Err(FsError::Stale);
+        }
+        let pages = self.kernel_pages(reference.file(), options, known);
+        let (number, handle) = self.table.insert(FileHandle::new(reference, options, pages));
+        if pages == KernelPages::Keep && !options.write {
+            self.access_times.opened_to_read(&handle);
+        }
+        Ok((number, handle))
+    }
+
+    /// Decides how a new handle uses the kernel's page cache.
+    fn kernel_pages(&self, file: &FileState, options: OpenOptions, known: Option<Attributes>) -> KernelPages {
+        let time = self.shared.leases.time();
+        let is_alone = !self.cache.recent_recalls().contains(file.inode, time.now);
+        let may_cache = match options.mode() {
+            // Only the cluster knows where the file ends.
+            OpenMode::Write if options.append => false,
+            OpenMode::Write => is_alone && file.lock().exclusive_lease.may_buffer(&time),
+            OpenMode::Read => is_alone,
+        };
+        if !may_cache {
+            return KernelPages::Bypass;
+        }
+        let Some(attributes) = known.or_else(|| self.cache.try_attributes_of(file)) else {
+            return KernelPages::Bypass;
+        };
+        let version = attributes.data_version;
+        // The pages are kept if they belong to this version and no other client has changed the file since they were
+        // read.
+        let keeps = self.shared.leases.read_cached(|cache, time| Some(cache.opened(file.inode, version, time)));
+        if keeps == Some(true) { KernelPages::Keep } else { KernelPages::Renew }
+    }
+
+    /// Releases a handle after its last descriptor has been closed.
+    pub fn release(&self, handle: u64) {
+        if let Some(closed) = self.table.remove(handle) {
+            self.locks.release_locks(closed.file().inode, handle);
+        }
+    }
+
+    /// Returns the number of open file handles.
+    pub fn open_handles(&self) -> usize {
+        self.table.count()
+    }
+}

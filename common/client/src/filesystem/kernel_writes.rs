@@ -1,0 +1,159 @@
+//! Handles the kernel's WRITE requests, which also change the kernel's cached pages of a file.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_proto::ids::InodeId;
+
+use super::Caller;
+use super::cache::MetadataCache;
+use super::handles::Handles;
+use super::shared::Shared;
+use super::writeback::Writeback;
+use super::writes::{Place, Writer};
+use crate::cluster::ClientError;
+
+/// A WRITE, as the kernel describes it.
+#[derive(Clone, Copy, Debug)]
+pub struct KernelWrite {
+    /// The file.
+    pub inode: InodeId,
+    /// The handle of the open file.
+    pub handle: u64,
+    /// The offset of the write, unless it appends.
+    pub offset: u64,
+    /// Whether the write bypasses the page cache.
+    pub past_pages: bool,
+    /// Whether this is the writeback of pages that were modified through a memory mapping. It then contains all bytes
+    /// of those pages, including the unchanged ones.
+    pub stores_mapping: bool,
+    /// Whether the descriptor currently has O_APPEND.
+    pub append: bool,
+    /// Whether the descriptor currently has O_DIRECT.
+    pub direct: bool,
+    /// Whether the data must be on stable storage when the write returns (O_SYNC, O_DSYNC or RWF_DSYNC).
+    pub synchronous: bool,
+}
+
+impl KernelWrite {
+    /// Returns whether the client itself must sync the write. Linux sends an fsync after a synchronous write only if
+    /// the write goes through the page cache (`fuse_cache_write_iter`).
+    fn must_sync(&self) -> bool {
+        self.synchronous && (self.direct || self.past_pages)
+    }
+
+    /// Returns whether the write appends through the page cache, which happens when `fcntl` sets O_APPEND after the
+    /// open. The kernel has then copied the bytes to the last end of file that it saw, and another client may have
+    /// changed the length since.
+    fn appends_through_pages(&self) -> bool {
+        self.append && !self.past_pages
+    }
+
+    /// Returns the offset and length of the changed range, where a length of 0 extends to the end. An append returns
+    /// the whole file, because the kernel may not know where the file ended.
+    fn range(&self, bytes: usize) -> (u64, u64) {
+        if self.append { (0, 0) } else { (self.offset, bytes as u64) }
+    }
+}
+
+/// Performs WRITE requests, and keeps the kernel's pages consistent with their results.
+pub struct KernelWrites {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    writeback: Arc<Writeback>,
+    handles: Arc<Handles>,
+    writer: Arc<Writer>,
+}
+
+impl KernelWrites {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        cache: &Arc<MetadataCache>,
+        writeback: &Arc<Writeback>,
+        handles: &Arc<Handles>,
+        writer: &Arc<Writer>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            writeback: writeback.clone(),
+            handles: handles.clone(),
+            writer: writer.clone(),
+        })
+    }
+
+    /// Buffers a WRITE without waiting. Returns `None` if the write has to wait.
+    pub fn try_write_for_kernel(
+        self: &Arc<Self>,
+        caller: Caller,
+        write: &KernelWrite,
+        data: &[u8],
+    ) -> Option<Result<u32, ClientError>> {
+        if self.is_of_the_past(write) {
+            return Some(Err(self.shared.session_is_over()));
+        }
+        if !write.past_pages {
+            self.cache.pages().fills_pages(write.inode);
+        }
+        if write.must_sync() || (write.past_pages && self.cache.pages().was_read_lately(write.inode)) {
+            return None;
+        }
+        let is_at_end = || self.cache.try_attributes(write.inode).is_some_and(|shown| shown.size == write.offset);
+        if write.appends_through_pages() && !is_at_end() {
+            // The pages of this write must be dropped, which requires waiting.
+            return None;
+        }
+        let handle = self.handles.handle(write.handle).ok()?;
+        // After a rejected write the pages must be dropped, which requires waiting.
+        let written = self
+            .writer
+            .try_write_to(caller, handle.file(), Place::new(write.offset, write.append), data)
+            .filter(Result::is_ok);
+        if written.is_some() && write.past_pages && self.cache.pages().was_read_lately(write.inode) {
+            // A concurrent READ may have filled pages with older data.
+            self.cache.pages().fills_unleased(write.inode);
+            let (this, inode) = (self.clone(), write.inode);
+            self.shared.runtime.spawn(async move { this.cache.pages().drop_pages_beside_write(inode).await });
+        }
+        written
+    }
+
+    /// Handles a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
+    pub async fn write_for_kernel(&self, caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32, ClientError> {
+        if self.is_of_the_past(&write) {
+            return Err(self.shared.session_is_over());
+        }
+        let waiting = self.cache.pages().write_waits(write.inode);
+        let written = self.write_and_sync(caller, &write, data).await;
+        if written.is_err() && !write.past_pages && !write.stores_mapping {
+            // Linux has already copied the bytes into its pages, and not every version reverts that after an error.
+            self.cache.pages().fills_unleased(write.inode);
+        }
+        if write.appends_through_pages() {
+            // The bytes may have been stored at another offset than the one at which the pages show them.
+            self.cache.pages().fills_unleased(write.inode);
+        }
+        drop(waiting);
+        self.cache.pages().drop_pages_beside_write(write.inode).await;
+        written
+    }
+
+    async fn write_and_sync(&self, caller: Caller, write: &KernelWrite, data: Bytes) -> Result<u32, ClientError> {
+        let handle = self.handles.handle(write.handle)?;
+        let range = write.range(data.len());
+        let written = self.writer.write_to(caller, handle.file(), Place::new(write.offset, write.append), data).await?;
+        if write.must_sync() {
+            self.writeback.sync(caller.request, &handle).await?;
+        }
+        if write.past_pages {
+            self.cache.pages().written_past_pages(write.inode, range).await;
+        }
+        Ok(written)
+    }
+
+    /// Returns whether a WRITE contains pages from an earlier session, which would overwrite other clients' newer
+    /// writes.
+    fn is_of_the_past(&self, write: &KernelWrite) -> bool {
+        write.stores_mapping && self.cache.pages().has_inherited(write.inode)
+    }
+}

@@ -1,0 +1,164 @@
+//! Decides when this client grants locks locally, and reports those locks to the cluster ([`crate::lock_table`]).
+
+use std::time::Duration;
+
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query, QueryResult};
+use futures::future::join_all;
+
+use super::Locks;
+use crate::backend::unexpected;
+use crate::cluster::ClientError;
+use crate::lock_table::{Decision, ToTell, Using};
+
+/// The timeout for closing the session after the server has refused locally granted locks.
+const CLOSE_WITHIN: Duration = Duration::from_secs(2);
+
+/// The way in which a lock is requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Attempt {
+    /// The application does not wait.
+    Once,
+    /// The application will wait under this ticket if the lock is refused.
+    BeforeWait(u64),
+    /// The ticket has reached its turn in the leader's queue. The request must go to the server, because that ends the
+    /// turn.
+    InTurn(u64),
+}
+
+impl Attempt {
+    /// Returns the ticket in the form that the server expects, which is 0 if the application does not wait.
+    pub(super) fn ticket(self) -> u64 {
+        match self {
+            Self::Once => 0,
+            Self::BeforeWait(ticket) | Self::InTurn(ticket) => ticket,
+        }
+    }
+}
+
+impl Locks {
+    /// Locks a range locally, and returns whether that succeeded. Returns `None` if the request must go to the cluster,
+    /// which then knows all locks on the file.
+    pub(super) async fn lock_here(
+        &self,
+        request: RequestId,
+        owned: &Using,
+        handle: u64,
+        lock: &LockRequest,
+        attempt: Attempt,
+    ) -> Result<Option<bool>, ClientError> {
+        if matches!(attempt, Attempt::InTurn(_)) {
+            // Local granting cannot resume in the meantime, because it starts only while no other owner uses the file.
+            self.tell_locks(request, lock.inode).await?;
+            return Ok(None);
+        }
+        if self.may_keep_locks(lock.inode) && owned.begin_asking() {
+            // The lease must be held before the query is sent, or the response would prove nothing.
+            let is_alone = self.may_keep_locks(lock.inode) && self.is_unlocked(request, lock.inode).await?;
+            owned.asked(is_alone);
+        }
+        loop {
+            let told = self.shared.locks.told();
+            if !self.may_keep_locks(lock.inode) {
+                self.tell_locks(request, lock.inode).await?;
+            }
+            match owned.lock_here(lock, handle, attempt != Attempt::Once) {
+                Decision::Made => return Ok(Some(true)),
+                Decision::Refused => return Ok(Some(false)),
+                Decision::ByCluster => return Ok(None),
+                Decision::TellFirst => self.tell_locks(request, lock.inode).await?,
+                Decision::Wait => told.await,
+            }
+        }
+    }
+
+    /// Unlocks a range locally. Returns false if the request must go to the cluster.
+    pub(super) async fn unlock_here(
+        &self,
+        request: RequestId,
+        owned: &Using,
+        inode: InodeId,
+        range: LockRange,
+    ) -> Result<bool, ClientError> {
+        loop {
+            let told = self.shared.locks.told();
+            match owned.unlock_here(range) {
+                Decision::Wait => told.await,
+                Decision::TellFirst => self.tell_locks(request, inode).await?,
+                decision => return Ok(decision == Decision::Made),
+            }
+        }
+    }
+
+    /// Returns whether this client may grant locks locally. That requires that no other client can lock the file
+    /// without a recall.
+    fn may_keep_locks(&self, inode: InodeId) -> bool {
+        let holds = || {
+            let file = self.shared.files.get(inode);
+            file.is_some_and(|file| file.lock().exclusive_lease.may_buffer(&self.shared.leases.time()))
+        };
+        self.shared.settings.delays_names && holds() && self.delegations.is_offered()
+    }
+
+    /// Returns whether the cluster has no locks on a file. The caller ensures that no application on this client holds
+    /// any.
+    async fn is_unlocked(&self, request: RequestId, inode: InodeId) -> Result<bool, ClientError> {
+        let owner = LockOwner { kind: LockKind::Unseen, id: u64::MAX };
+        let lock = LockRequest { inode, owner, range: LockRange::WHOLE, write: true, pid: 0 };
+        match self.router.query(request, Query::LockInTheWay { session: self.shared.backend.session(), lock }).await? {
+            QueryResult::Lock(held) => Ok(held.is_none()),
+            _ => Err(unexpected("a query for a lock")),
+        }
+    }
+
+    /// Reports all locally granted locks on a file to the cluster, which manages the file's locks from then on.
+    pub(super) async fn tell_locks(&self, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
+        let telling = loop {
+            let told = self.shared.locks.told();
+            match self.shared.locks.begin_telling(inode) {
+                ToTell::Nothing => return Ok(()),
+                ToTell::Wait => told.await,
+                ToTell::Locks(telling) => break telling,
+            }
+        };
+        let submit = |lock: &LockRequest| {
+            self.router.submit(request, Mutation::SetLock { lock: *lock, ticket: 0, behind: false })
+        };
+        for result in join_all(telling.locks.iter().map(submit)).await {
+            match result {
+                Ok(MutationResult::Done) => {}
+                Err(ClientError::Fs(FsError::Stale)) => tracing::debug!(
+                    %request, %inode,
+                    "the locked file no longer exists"
+                ),
+                Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => return Err(error),
+                // The application must not continue as if it held the lock. Ending the session makes its calls fail.
+                refusal => {
+                    tracing::error!(
+                        %request, %inode, ?refusal,
+                        "the server refused a lock that the client had granted locally; ending the session"
+                    );
+                    if let Err(error) = self.shared.backend.close(CLOSE_WITHIN).await {
+                        tracing::warn!(%error, "cannot close the session");
+                    }
+                    return Err(self.shared.session_is_over());
+                }
+            }
+        }
+        telling.over();
+        Ok(())
+    }
+
+    /// Reports a file's locks before its exclusive lease is released. Retries until that succeeds or the session has
+    /// ended, which also ends all locks.
+    pub(crate) async fn tell_locks_for_good(&self, request: RequestId, inode: InodeId) {
+        while let Err(error @ ClientError::TimedOut { .. }) = self.tell_locks(request, inode).await {
+            tracing::warn!(
+                %request, %inode, %error,
+                "another client is waiting for locks that cannot be reported to the cluster yet"
+            );
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! Implements flock(2) and fcntl(2) locks. The cluster grants them, except that this client does while it holds the
+//! file's exclusive lease (`kept_locks`). A waiting request joins the leader's queue and retries when its turn comes.
+
+mod kept_locks;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::lock_spans::{self, LockSpan};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query, QueryResult};
+use futures::future::join_all;
+use tokio::sync::OwnedMutexGuard;
+
+use self::kept_locks::Attempt;
+use super::delegations::Delegations;
+use super::router::Router;
+use super::shared::Shared;
+use crate::backend::unexpected;
+use crate::cluster::ClientError;
+use crate::detached_call::run_detached;
+use crate::lock_table::Using;
+
+/// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
+/// detects a failed leader.
+const POLL: Duration = Duration::from_millis(1000);
+
+/// The outcome of waiting for a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Locked {
+    /// The caller holds the lock.
+    Granted,
+    /// The caller was interrupted and does not hold the lock.
+    Interrupted,
+}
+
+/// A lock that has just been granted. While this value exists, its owner cannot change any lock on the file.
+struct GivenLock {
+    owned: Using,
+    /// The locks that the owner held in the range before.
+    replaced: Vec<LockSpan>,
+    _changing: OwnedMutexGuard<()>,
+}
+
+/// Acquires and releases file locks for applications.
+pub struct Locks {
+    shared: Arc<Shared>,
+    delegations: Arc<Delegations>,
+    router: Arc<Router>,
+}
+
+impl Locks {
+    pub(super) fn new(shared: &Arc<Shared>, delegations: &Arc<Delegations>, router: &Arc<Router>) -> Arc<Self> {
+        Arc::new(Self { shared: shared.clone(), delegations: delegations.clone(), router: router.clone() })
+    }
+
+    /// Locks a range through an open file. Fails with `Locked` if a lock of another owner conflicts.
+    pub async fn lock(self: &Arc<Self>, request: RequestId, handle: u64, lock: LockRequest) -> Result<(), ClientError> {
+        if self.try_lock(request, handle, lock, Attempt::Once).await? { Ok(()) } else { Err(FsError::Locked.into()) }
+    }
+
+    /// Locks a range, and waits until the lock is available or `interrupted` completes. Fails if no leader responds
+    /// within the call timeout.
+    pub async fn lock_waiting(
+        self: &Arc<Self>,
+        request: RequestId,
+        handle: u64,
+        lock: LockRequest,
+        interrupted: impl Future<Output = ()>,
+    ) -> Result<Locked, ClientError> {
+        let ticket = self.shared.locks.ticket();
+        if self.try_lock(request, handle, lock, Attempt::BeforeWait(ticket)).await? {
+            return Ok(Locked::Granted);
+        }
+        let result = self.wait_in_queue(request, handle, lock, ticket, interrupted).await;
+        if !matches!(result, Ok(Locked::Granted)) {
+            let backend = self.shared.backend.clone();
+            self.shared.runtime.spawn(async move {
+                if let Err(error) = backend.leave_lock_queue(request, ticket).await {
+                    tracing::debug!(
+                        %request, %error,
+                        "cannot cancel a wait for a lock; the wait will expire automatically"
+                    );
+                }
+            });
+        }
+        result
+    }
+
+    async fn wait_in_queue(
+        self: &Arc<Self>,
+        request: RequestId,
+        handle: u64,
+        lock: LockRequest,
+        ticket: u64,
+        interrupted: impl Future<Output = ()>,
+    ) -> Result<Locked, ClientError> {
+        tokio::pin!(interrupted);
+        loop {
+            let turn = tokio::select! {
+                turn = self.shared.backend.await_lock(request, ticket, lock, POLL) => turn?,
+                () = &mut interrupted => return Ok(Locked::Interrupted),
+            };
+            match turn {
+                LockWait::Busy => {}
+                // This attempt cannot be interrupted. It is short, and its outcome is definite.
+                LockWait::Free => {
+                    if self.try_lock(request, handle, lock, Attempt::InTurn(ticket)).await? {
+                        return Ok(Locked::Granted);
+                    }
+                }
+                LockWait::Deadlock => return Err(FsError::Deadlock.into()),
+                LockWait::TooMany => return Err(FsError::NoLocks.into()),
+            }
+        }
+    }
+
+    /// Makes one attempt, which returns within the call timeout. A lock that is granted after the timeout is released
+    /// again.
+    async fn try_lock(
+        self: &Arc<Self>,
+        request: RequestId,
+        handle: u64,
+        lock: LockRequest,
+        attempt: Attempt,
+    ) -> Result<bool, ClientError> {
+        check(lock.range)?;
+        let (locks, returning) = (self.clone(), self.clone());
+        let call = async move { locks.request_lock(request, handle, lock, attempt).await };
+        let give_back = move |late: Option<GivenLock>| async move {
+            if let Some(given) = late {
+                returning.give_back(request, given, handle, &lock).await;
+            }
+        };
+        let given = run_detached(self.shared.bound(), "lock", call, give_back).await?;
+        Ok(given.is_some())
+    }
+
+    /// Requests a lock. Returns `None` if a lock of another owner conflicts.
+    async fn request_lock(
+        &self,
+        request: RequestId,
+        handle: u64,
+        lock: LockRequest,
+        attempt: Attempt,
+    ) -> Result<Option<GivenLock>, ClientError> {
+        // A waiting request need not do this, because the release wakes it.
+        if attempt == Attempt::Once {
+            self.finish_releases(request, lock.inode, Some(&lock)).await;
+        }
+        let owned = self.shared.locks.enter(lock.inode, lock.owner);
+        let changing = owned.changing().await;
+        let replaced = owned.held_within(lock.range);
+        let is_given = self.lock_owned(request, &owned, handle, lock, attempt).await?;
+        Ok(is_given.then_some(GivenLock { owned, replaced, _changing: changing }))
+    }
+
+    /// Returns false if another owner's lock conflicts. The caller holds the owner's `changing` guard.
+    async fn lock_owned(
+        &self,
+        request: RequestId,
+        owned: &Using,
+        handle: u64,
+        lock: LockRequest,
+        attempt: Attempt,
+    ) -> Result<bool, ClientError> {
+        let _room = owned.reserve(lock.range, Some((lock.write, lock.pid)))?;
+        if let Some(is_given) = self.lock_here(request, owned, handle, &lock, attempt).await? {
+            return Ok(is_given);
+        }
+        match self.router.submit(request, Mutation::SetLock { lock, ticket: attempt.ticket(), behind: false }).await? {
+            MutationResult::Done => {
+                owned.given(&lock, handle);
+                Ok(true)
+            }
+            MutationResult::LockRefused => {
+                if lock.owner.kind == LockKind::Flock {
+                    owned.gone(LockRange::WHOLE);
+                }
+                Ok(false)
+            }
+            _ => Err(unexpected("a lock request")),
+        }
+    }
+
+    /// Undoes a lock whose call has timed out. It restores the locks that the application held in the range before,
+    /// because the application still relies on them.
+    async fn give_back(&self, request: RequestId, given: GivenLock, handle: u64, lock: &LockRequest) {
+        tracing::warn!(%request, inode = %lock.inode, "a lock was acquired after its call had timed out; releasing it");
+        let mut added = vec![LockSpan { range: lock.range, write: lock.write, pid: lock.pid }];
+        for &LockSpan { range, write, pid } in &given.replaced {
+            added = lock_spans::replace(&added, range, None);
+            if write != lock.write {
+                let before = LockRequest { range, write, pid, ..*lock };
+                let restored = self.lock_owned(request, &given.owned, handle, before, Attempt::Once).await;
+                if restored != Ok(true) {
+                    tracing::error!(%request, ?restored, "cannot restore the previous type of a lock");
+                }
+            }
+        }
+        for span in added {
+            if let Err(error) = self.unlock_owned(request, &given.owned, lock.inode, lock.owner, span.range).await {
+                tracing::error!(%request, %error, "cannot release a lock that was acquired too late");
+            }
+        }
+    }
+
+    /// Unlocks a range. This sends no request if the owner holds no lock in the range.
+    pub async fn unlock(
+        &self,
+        request: RequestId,
+        inode: InodeId,
+        owner: LockOwner,
+        range: LockRange,
+    ) -> Result<(), ClientError> {
+        check(range)?;
+        let Some(owned) = self.shared.locks.find(inode, owner) else { return Ok(()) };
+        let _changing = owned.changing().await;
+        if !owned.holds_any(range) {
+            return Ok(());
+        }
+        self.unlock_owned(request, &owned, inode, owner, range).await
+    }
+
+    async fn unlock_owned(
+        &self,
+        request: RequestId,
+        owned: &Using,
+        inode: InodeId,
+        owner: LockOwner,
+        range: LockRange,
+    ) -> Result<(), ClientError> {
+        let _room = owned.reserve(range, None)?;
+        if self.unlock_here(request, owned, inode, range).await? {
+            return Ok(());
+        }
+        let result = self.router.submit(request, Mutation::Unlock { inode, owners: vec![owner], range }).await;
+        // An error means that the session has ended, and its locks have ended with it.
+        owned.gone(range);
+        result.map(|_| ())
+    }
+
+    /// Returns a lock that conflicts with `lock`, and whether an application on this client holds it.
+    pub async fn lock_in_the_way(
+        &self,
+        request: RequestId,
+        lock: LockRequest,
+    ) -> Result<Option<(HeldLock, bool)>, ClientError> {
+        self.finish_releases(request, lock.inode, Some(&lock)).await;
+        self.tell_locks(request, lock.inode).await?;
+        let session = self.shared.backend.session();
+        match self.router.query(request, Query::LockInTheWay { session, lock }).await? {
+            QueryResult::Lock(held) => Ok(held.map(|held| (held, held.session == session))),
+            _ => Err(unexpected("a query for a lock")),
+        }
+    }
+
+    /// Returns whether an application on this client holds or is requesting a lock on the file.
+    pub fn concerns_locks(&self, inode: InodeId) -> bool {
+        self.shared.locks.concerns(inode)
+    }
+
+    /// Returns whether a process holds or is requesting locks that closing the file would release.
+    pub fn closes_locks(&self, inode: InodeId, process: u64) -> bool {
+        self.shared.locks.has(inode, LockOwner { kind: LockKind::Posix, id: process })
+    }
+
+    /// Releases the POSIX locks of a process that has closed a descriptor of the file. This includes locks that it
+    /// acquired through other descriptors.
+    pub async fn close_locks(&self, request: RequestId, inode: InodeId, process: u64) {
+        let owner = LockOwner { kind: LockKind::Posix, id: process };
+        if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
+            tracing::warn!(%request, %inode, %error, "cannot release the locks of a process that closed the file");
+        }
+    }
+
+    /// Releases the locks that belong to an open file that has been released.
+    pub(super) fn release_locks(self: &Arc<Self>, inode: InodeId, handle: u64) {
+        for owner in self.shared.locks.handle_is_gone(inode, handle) {
+            let locks = self.clone();
+            self.shared.runtime.spawn(async move { locks.unlock_closed(RequestId::random(), inode, owner).await });
+        }
+    }
+
+    async fn unlock_closed(&self, request: RequestId, inode: InodeId, owner: LockOwner) {
+        if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
+            tracing::warn!(%request, %inode, %error, "cannot release the locks of an open file after its last close");
+        }
+    }
+
+    /// Waits until the locks of open files that were closed before this call have been released. It waits for all such
+    /// locks on the file, or at least for those that conflict with `wanted`.
+    async fn finish_releases(&self, request: RequestId, inode: InodeId, wanted: Option<&LockRequest>) {
+        let handles = self.shared.locks.locking_handles(inode, wanted);
+        if handles.is_empty() {
+            return;
+        }
+        self.shared.kernel().await_releases(&handles).await;
+        // An owner's changes are made in order, so this waits for the unlock that is in flight, or makes it
+        // unnecessary.
+        join_all(
+            self.shared.locks.closed_owners(inode).into_iter().map(|owner| self.unlock_closed(request, inode, owner)),
+        )
+        .await;
+    }
+
+    /// Completes pending releases of a file's locks, because the leader is about to refuse another client's request
+    /// over one of them (`RELEASE_CHECK`).
+    pub(super) async fn handle_release_check(self: Arc<Self>, inode: InodeId, ticket: u64) {
+        let request = RequestId::random();
+        self.finish_releases(request, inode, None).await;
+        if let Err(error) = self.shared.backend.recall_done(ticket, false).await {
+            tracing::debug!(%request, %inode, %error, "the response to a release check was not delivered");
+        }
+    }
+}
+
+/// Rejects an invalid range. Linux sends only valid ranges, and the lock table relies on that.
+fn check(range: LockRange) -> Result<(), ClientError> {
+    if range.is_valid() { Ok(()) } else { Err(FsError::Invalid.into()) }
+}

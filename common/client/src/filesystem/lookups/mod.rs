@@ -1,0 +1,155 @@
+//! Looks up directory entries, attributes, symlink targets and extended attributes. Whatever leases cover is served
+//! from memory, and everything else is one linearizable query.
+
+mod attribute_prefetch;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::mode::CAPABILITY_XATTR;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, Query, QueryResult, Statfs};
+
+use self::attribute_prefetch::Neighbours;
+use super::Caller;
+use super::access_times::AccessTimes;
+use super::cache::MetadataCache;
+use super::router::Router;
+use super::shared::Shared;
+use super::xattr_names::{TRUSTED, check_name};
+use crate::backend::unexpected;
+use crate::cluster::ClientError;
+
+/// Reads metadata from the cache or from the cluster.
+pub struct Lookups {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    router: Arc<Router>,
+    access_times: Arc<AccessTimes>,
+    neighbours: Neighbours,
+}
+
+impl Lookups {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        cache: &Arc<MetadataCache>,
+        router: &Arc<Router>,
+        access_times: &Arc<AccessTimes>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            router: router.clone(),
+            access_times: access_times.clone(),
+            neighbours: Neighbours::default(),
+        })
+    }
+
+    /// Returns the attributes of the inode that a name refers to.
+    pub async fn lookup(&self, caller: Caller, parent: InodeId, name: Name) -> Result<Attributes, ClientError> {
+        if let Some(answer) = self.cache.try_lookup(parent, &name) {
+            return answer;
+        }
+        self.bring_neighbours(caller.request, parent, &name).await;
+        if let Some(answer) = self.cache.try_lookup(parent, &name) {
+            return answer;
+        }
+        match self.router.query(caller.request, Query::Lookup { parent, name }).await? {
+            QueryResult::Attributes(attributes) => Ok(self.cache.observe(attributes)),
+            _ => Err(unexpected("a lookup")),
+        }
+    }
+
+    /// Returns the attributes of an inode.
+    pub async fn attributes(&self, request: RequestId, inode: InodeId) -> Result<Attributes, ClientError> {
+        if let Some(attributes) = self.cache.try_attributes(inode) {
+            return Ok(attributes);
+        }
+        // The counter is read before the query, so that a commit that overtakes the response is detected.
+        let file = self.shared.files.get(inode).map(|file| {
+            let stale_marks = file.lock().stale_marks();
+            (file, stale_marks)
+        });
+        let fresh = match self.router.query(request, Query::Attributes { inode }).await {
+            Ok(QueryResult::Attributes(fresh)) => fresh,
+            Ok(_) => return Err(unexpected("a query for attributes")),
+            Err(error) => return self.unlinked_or(inode, error),
+        };
+        Ok(match file {
+            Some((file, stale_marks)) => file.observe_answer(fresh, stale_marks),
+            None => self.cache.observe(fresh),
+        })
+    }
+
+    /// Returns the attributes of a removed inode that is still in use, if the error is `Stale`. Otherwise returns the
+    /// error.
+    fn unlinked_or(&self, inode: InodeId, error: ClientError) -> Result<Attributes, ClientError> {
+        match error {
+            ClientError::Fs(FsError::Stale) => self.cache.unlinked().gone(inode).ok_or(error),
+            _ => Err(error),
+        }
+    }
+
+    /// Returns the target of a symlink.
+    pub async fn read_link(&self, caller: Caller, inode: InodeId) -> Result<Bytes, ClientError> {
+        let target = match self.cache.try_read_link(inode) {
+            Some(target) => target,
+            None => match self.router.query(caller.request, Query::ReadLink { inode }).await? {
+                QueryResult::Bytes(target) => target,
+                _ => return Err(unexpected("a readlink request")),
+            },
+        };
+        self.access_times.accessed(inode);
+        Ok(target)
+    }
+
+    /// Returns the value of an extended attribute.
+    pub async fn xattr(&self, caller: Caller, inode: InodeId, name: Bytes) -> Result<Bytes, ClientError> {
+        check_name(&name)?;
+        if let Some(answer) = self.cache.try_xattr(inode, &name) {
+            return answer;
+        }
+        let capability_of = if name == CAPABILITY_XATTR { self.shared.files.get(inode) } else { None };
+        let generation = capability_of.as_ref().map(|file| file.lock().capability_epoch);
+        match self.router.query(caller.request, Query::Xattr { inode, name }).await {
+            Ok(QueryResult::Bytes(value)) => Ok(value),
+            Ok(_) => Err(unexpected("a query for an extended attribute")),
+            Err(error) => {
+                if let (ClientError::Fs(FsError::NoAttribute), Some(file)) = (&error, capability_of) {
+                    let mut inner = file.lock();
+                    inner.no_capability |= generation == Some(inner.capability_epoch);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Returns all attribute names, each followed by a NUL. Names in `trusted.` are included only if `shows_trusted` is
+    /// set.
+    pub async fn xattr_names(&self, caller: Caller, inode: InodeId, shows_trusted: bool) -> Result<Bytes, ClientError> {
+        let remembered = self.shared.leases.read_cached(|cache, time| cache.xattr_names(inode, time));
+        let names = match remembered {
+            Some(names) => names,
+            None => match self.router.query(caller.request, Query::Xattrs { inode }).await? {
+                QueryResult::Names(names) => names,
+                _ => return Err(unexpected("a query for extended attribute names")),
+            },
+        };
+        let mut list = Vec::new();
+        for name in names.iter().filter(|name| shows_trusted || !name.starts_with(TRUSTED)) {
+            list.extend_from_slice(name);
+            list.push(0);
+        }
+        Ok(list.into())
+    }
+
+    /// Returns the usage of space and inodes.
+    pub async fn statfs(&self, caller: Caller) -> Result<Statfs, ClientError> {
+        match self.router.query(caller.request, Query::Statfs).await? {
+            QueryResult::Statfs(statfs) => Ok(statfs),
+            _ => Err(unexpected("statfs")),
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! Reads files. A read resolves the extents of the newest known version, fetches their blocks, and overlays this
+//! client's dirty bytes.
+
+mod converted_blocks;
+mod seek;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::ids::{DataVersion, RequestId};
+use cairn_proto::protocol::metadata::Query;
+use cairn_proto::tunables::tunables;
+use futures::future::try_join_all;
+
+use super::access_times::AccessTimes;
+use super::cache::MetadataCache;
+use super::lookups::Lookups;
+use super::router::Router;
+use super::shared::Shared;
+use super::writeback::Writeback;
+use crate::backend::unexpected;
+use crate::blocks::block_reader::BlockReader;
+use crate::cluster::ClientError;
+use crate::extent_page::ExtentPage;
+use crate::open_files::{FileHandle, FileState};
+
+/// Reads that end at or before this offset may be served without considering read-ahead.
+pub(super) const SMALL_READ_BYTES: u64 = 128 << 10;
+
+/// A consistent snapshot of the file state that a read needs.
+struct View {
+    end: u64,
+    remote_size: u64,
+    version: Option<DataVersion>,
+    dirty: Vec<(u64, Bytes)>,
+}
+
+/// Reads the data of files.
+pub struct Reader {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    router: Arc<Router>,
+    access_times: Arc<AccessTimes>,
+    lookups: Arc<Lookups>,
+    writeback: Arc<Writeback>,
+    blocks: Arc<BlockReader>,
+}
+
+impl Reader {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        cache: &Arc<MetadataCache>,
+        router: &Arc<Router>,
+        access_times: &Arc<AccessTimes>,
+        lookups: &Arc<Lookups>,
+        writeback: &Arc<Writeback>,
+        blocks: &Arc<BlockReader>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            router: router.clone(),
+            access_times: access_times.clone(),
+            lookups: lookups.clone(),
+            writeback: writeback.clone(),
+            blocks: blocks.clone(),
+        })
+    }
+
+    /// Reads up to `length` bytes. Returns fewer only at the end of the file.
+    pub async fn read(
+        &self,
+        request: RequestId,
+        handle: &FileHandle,
+        offset: u64,
+        length: u32,
+    ) -> Result<Vec<u8>, ClientError> {
+        let file = handle.file();
+        self.access_times.handle_accessed(handle);
+        let (view, mut buffer, sequential) = loop {
+            // This ensures that the known version is the newest, either through a lease or by asking the leader.
+            self.lookups.attributes(request, file.inode).await?;
+            let view = view(file, offset, u64::from(length));
+            if offset >= view.end {
+                return Ok(Vec::new());
+            }
+            let sequential = handle.pattern.lock().observe(offset, view.end - offset);
+            let mut buffer = vec![0; (view.end - offset) as usize];
+            let remote_end = view.end.min(view.remote_size);
+            if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
+                let target = &mut buffer[..(remote_end - offset) as usize];
+                let extents = self.extents(request, file, view.version, (offset, remote_end)).await?;
+                if file.lock().remote_size() < remote_end {
+                    // The file was truncated after its length was read. The truncated range must not be returned as
+                    // zeros.
+                    continue;
+                }
+                let reading = self.read_extents(request, &extents, offset, target, sequential);
+                let Some(read) = self.unless_converted(request, file, &extents, reading).await else { continue };
+                match read {
+                    // The block may have been deleted because the file changed during the read and no longer references
+                    // it.
+                    Err(ClientError::NoReplica { .. }) if self.has_changed(request, file, view.version).await? => {
+                        continue;
+                    }
+                    other => other?,
+                }
+            }
+            break (view, buffer, sequential);
+        };
+        for (start, bytes) in &view.dirty {
+            let at = (start - offset) as usize;
+            buffer[at..at + bytes.len()].copy_from_slice(bytes);
+        }
+        if sequential {
+            self.read_ahead(request, file, view.end);
+        }
+        Ok(buffer)
+    }
+
+    /// Returns whether the file's current data version differs from `version`.
+    async fn has_changed(
+        &self,
+        request: RequestId,
+        file: &FileState,
+        version: Option<DataVersion>,
+    ) -> Result<bool, ClientError> {
+        self.lookups.attributes(request, file.inode).await?;
+        Ok(file.lock().version() != version)
+    }
+
+    /// Fills `target` with the data of the extents. Holes are left as zeros.
+    async fn read_extents(
+        &self,
+        request: RequestId,
+        extents: &[Extent],
+        offset: u64,
+        target: &mut [u8],
+        sequential: bool,
+    ) -> Result<(), ClientError> {
+        let mut fetches = Vec::new();
+        let (mut rest, mut at) = (target, offset);
+        for extent in extents {
+            // Overlapping extents indicate a bug in the server. They fail this read instead of causing a panic.
+            let Some(hole) = extent.offset.checked_sub(at) else { return Err(unexpected("a query for extents")) };
+            let (_, from) = rest.split_at_mut(hole as usize);
+            let (part, behind) = from.split_at_mut(extent.length as usize);
+            (rest, at) = (behind, extent.end());
+            match extent.content {
+                ExtentContent::Inline(ref bytes) => part.copy_from_slice(bytes),
+                ExtentContent::Unwritten => {}
+                ExtentContent::Block(reference) => {
+                    let ahead = sequential && extent.length * 2 >= u64::from(reference.block_length).min(1 << 20);
+                    fetches.push(async move { self.blocks.read(request, reference, part, ahead).await });
+                }
+            }
+        }
+        try_join_all(fetches).await.map(|_| ())
+    }
+
+    /// Returns the extents within `[from, to)`, clipped to that range, of `version` or a newer version.
+    async fn extents(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        version: Option<DataVersion>,
+        (from, to): (u64, u64),
+    ) -> Result<Vec<Extent>, ClientError> {
+        let (mut found, mut at) = (Vec::new(), from);
+        while at < to {
+            let (extents, complete_to) = self.extents_page(request, file, version, (at, to)).await?;
+            found.extend(extents);
+            at = complete_to;
+        }
+        Ok(found)
+    }
+
+    /// Returns the first extents of a range, as many as fit into one response. Also returns the offset up to which they
+    /// are complete, which is greater than `from` and at most `to`.
+    async fn extents_page(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        version: Option<DataVersion>,
+        (from, to): (u64, u64),
+    ) -> Result<(Vec<Extent>, u64), ClientError> {
+        if let Some(version) = version
+            && let Some(extents) = self.known_extents(file, version, from, to)
+        {
+            return Ok((extents, to));
+        }
+        let until = to.max((from / tunables().extent_window_bytes + 1) * tunables().extent_window_bytes);
+        let query = Query::Extents { inode: file.inode, from, to: until };
+        let result = self.router.query(request, query.clone()).await?;
+        let page = ExtentPage::of(&query, &result).ok_or_else(|| unexpected("a query for extents"))?;
+        let end = page.covered().end.min(to);
+        let found = page.extents().iter().filter_map(|extent| extent.slice(from, end)).collect();
+        let mut inner = file.lock();
+        inner.saw_bytes(page.version(), page.file_size());
+        inner.extents.insert_page(&page);
+        Ok((found, end))
+    }
+
+    /// Returns the extents within `[from, to)` from memory, or `None` if they are not cached.
+    fn known_extents(&self, file: &FileState, version: DataVersion, from: u64, to: u64) -> Option<Vec<Extent>> {
+        let mut inner = file.lock();
+        if let Some(extents) = inner.extents.lookup(version, from, to) {
+            return Some(extents);
+        }
+        let all = self.shared.leases.read_cached(|cache, time| cache.extents(file.inode, version, time))?;
+        inner.extents.insert_all(version, &all);
+        inner.extents.lookup(version, from, to)
+    }
+
+    /// Reads from memory. Returns `None` if the read needs the metadata servers or a block that is not in memory.
+    pub fn try_read(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>> {
+        let file = handle.file();
+        self.cache.try_attributes(file.inode)?;
+        let view = view(file, offset, u64::from(length));
+        if offset >= view.end {
+            return Some(Vec::new());
+        }
+        let mut buffer = vec![0; (view.end - offset) as usize];
+        let remote_end = view.end.min(view.remote_size);
+        if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
+            for extent in self.known_extents(file, view.version?, offset, remote_end)? {
+                let part = &mut buffer[(extent.offset - offset) as usize..][..extent.length as usize];
+                match extent.content {
+                    ExtentContent::Inline(bytes) => part.copy_from_slice(&bytes),
+                    ExtentContent::Unwritten => {}
+                    ExtentContent::Block(reference) if self.blocks.read_cached(reference, part) => {}
+                    ExtentContent::Block(_) => return None,
+                }
+            }
+        }
+        for (start, bytes) in &view.dirty {
+            let at = (start - offset) as usize;
+            buffer[at..at + bytes.len()].copy_from_slice(bytes);
+        }
+        handle.pattern.lock().observe(offset, view.end - offset);
+        self.access_times.handle_accessed(handle);
+        Some(buffer)
+    }
+
+    /// Starts to fetch the blocks that follow `from`, as far as their extents are known.
+    fn read_ahead(&self, request: RequestId, file: &Arc<FileState>, from: u64) {
+        let span = u64::from(self.shared.settings.read_ahead_blocks) * tunables().block_bytes;
+        let extents = {
+            let inner = file.lock();
+            let to = (from + span).min(inner.remote_size());
+            let Some(version) = inner.version() else { return };
+            if from >= to { None } else { inner.extents.lookup(version, from, to) }
+        };
+        for extent in extents.into_iter().flatten().take(self.shared.settings.read_ahead_blocks as usize + 1) {
+            if let ExtentContent::Block(reference) = extent.content {
+                self.blocks.fetch_ahead(request, reference);
+            }
+        }
+    }
+}
+
+fn view(file: &FileState, offset: u64, length: u64) -> View {
+    let inner = file.lock();
+    let end = inner.shown_size().min(offset.saturating_add(length));
+    View { end, remote_size: inner.remote_size(), version: inner.version(), dirty: inner.shown_bytes(offset, end) }
+}
+
+/// Returns whether the dirty bytes cover all of `[from, to)`.
+fn covers(dirty: &[(u64, Bytes)], from: u64, to: u64) -> bool {
+    let mut at = from;
+    for (start, bytes) in dirty {
+        if *start > at {
+            return false;
+        }
+        at = at.max(start + bytes.len() as u64);
+    }
+    at >= to
+}

@@ -1,0 +1,225 @@
+//! Handles recalls, by which the leader takes back a lease that another client is waiting for. The steps are:
+//!
+//! 1. The client stops caching new data about the inode, both in its own cache and in the kernel.
+//! 2. It invalidates the kernel's caches, while it continues to accept writes and serve reads.
+//! 3. It flushes the dirty data, reports its locks to the cluster, and releases the exclusive lease.
+//! 4. It acknowledges the recall.
+//!
+//! Each recall runs in its own task, and no recall waits for another. A shared recall depends on no other request, and
+//! an exclusive recall depends only on commits, which do not wait for other clients.
+
+mod orphaned_registrations;
+pub(super) mod session_events;
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
+use cairn_proto::protocol::metadata::{OpenMode, SessionEvent};
+use cairn_runtime::telemetry::metric_names::{MOUNT_RECALL_SECONDS, MOUNT_RECALLS};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::cache::MetadataCache;
+use super::delegations::Delegations;
+use super::locks::Locks;
+use super::registrations::Registrations;
+use super::router::Router;
+use super::shared::Shared;
+use super::writeback::Writeback;
+use crate::cluster::ClientError;
+use crate::open_files::FileState;
+
+/// The interval at which the client reports upload progress to the leader while another client is waiting for the data.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Marks a recall as being handled. If the handling stops halfway, the leader's next retransmission starts it again.
+struct HandlingRecall<'a> {
+    recalls: &'a Mutex<BTreeSet<u64>>,
+    ticket: u64,
+}
+
+impl<'a> HandlingRecall<'a> {
+    /// Starts to handle a recall. Returns `None` if it is already being handled.
+    fn begin(recalls: &'a Mutex<BTreeSet<u64>>, ticket: u64) -> Option<Self> {
+        let is_new = recalls.lock().insert(ticket);
+        // `then_some` would create and drop a guard, which would remove the ticket of the running handler.
+        is_new.then(|| Self { recalls, ticket })
+    }
+}
+
+impl Drop for HandlingRecall<'_> {
+    fn drop(&mut self) {
+        self.recalls.lock().remove(&self.ticket);
+    }
+}
+
+/// Responds when the leader takes back one lease, or all shared leases with a new lease epoch.
+pub(crate) struct Recalls {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    delegations: Arc<Delegations>,
+    router: Arc<Router>,
+    registrations: Arc<Registrations>,
+    writeback: Arc<Writeback>,
+    locks: Arc<Locks>,
+    /// The tickets of the recalls that are being handled.
+    tickets: Mutex<BTreeSet<u64>>,
+    /// Held while the client switches to a new lease epoch.
+    taking_over: tokio::sync::Mutex<()>,
+    newest_epoch: watch::Sender<LeaseGeneration>,
+}
+
+impl Recalls {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        cache: &Arc<MetadataCache>,
+        delegations: &Arc<Delegations>,
+        router: &Arc<Router>,
+        registrations: &Arc<Registrations>,
+        writeback: &Arc<Writeback>,
+        locks: &Arc<Locks>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            delegations: delegations.clone(),
+            router: router.clone(),
+            registrations: registrations.clone(),
+            writeback: writeback.clone(),
+            locks: locks.clone(),
+            tickets: Mutex::default(),
+            taking_over: tokio::sync::Mutex::default(),
+            newest_epoch: watch::Sender::new(LeaseGeneration(0)),
+        })
+    }
+
+    /// Handles a recall and ignores duplicates. The leader resends a recall until it is acknowledged.
+    async fn handle_recall(self: Arc<Self>, event: SessionEvent) {
+        let SessionEvent::Recall { inode, ticket, exclusive, last_name } = event;
+        let Some(_handling) = HandlingRecall::begin(&self.tickets, ticket) else { return };
+        let begun = Instant::now();
+        let request = RequestId::random();
+        // From now on, responses to earlier requests are not cached, and replies to the kernel have no TTL.
+        let now = self.shared.leases.time().now;
+        self.cache.recent_recalls().note(inode, now);
+        let giving_up = exclusive.then(|| self.shared.leases.begin_giving_up(|| vec![inode]));
+        let (before, cached) = {
+            let mut leases = self.shared.leases.lock();
+            (leases.remembered(inode), leases.recall(inode, exclusive, now))
+        };
+        // This follows the recall above, so that it includes delegations that arrived in the meantime.
+        let held =
+            exclusive.then(|| self.delegations.stop_logged_mutations(inode)).filter(|held| !held.inodes().is_empty());
+        self.delegations.mark_seen(inode);
+        if let Some(before) = before {
+            self.cache.remember_recalled(before);
+        }
+        self.cache.mark_capability_stale(inode);
+        if let Some(file) = self.shared.files.get(inode).filter(|_| exclusive) {
+            file.lock().exclusive_lease.announce_recall();
+        }
+        self.cache.invalidate_kernel(inode, cached, exclusive).await;
+        if let Some(held) = held {
+            self.router.give_exclusive_up(request, held).await;
+        } else if exclusive {
+            self.give_lease_up(request, inode).await;
+        }
+        drop(giving_up);
+        let open = self.is_open(inode, last_name);
+        if let Err(error) = self.shared.backend.recall_done(ticket, open).await {
+            tracing::warn!(%request, %inode, %error, "cannot respond to a recall");
+        }
+        let kind = if exclusive { "exclusive" } else { "shared" };
+        metrics::counter!(MOUNT_RECALLS, "kind" => kind).increment(1);
+        metrics::histogram!(MOUNT_RECALL_SECONDS, "kind" => kind).record(begun.elapsed());
+    }
+
+    /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.
+    async fn give_lease_up(&self, request: RequestId, inode: InodeId) {
+        // This runs even if the client does not know about the lease, because the response that includes it may be in
+        // flight. The reference creates the file's state if there is none. A concurrent open must see there that the
+        // lease is ending, because the cluster may process the release after it has given that open a new lease.
+        let reference = self.shared.files.reference(inode, OpenMode::Read);
+        let file = reference.file();
+        file.lock().exclusive_lease.recalled();
+        let store = async {
+            self.flush_for_good(request, file).await;
+            self.locks.tell_locks_for_good(request, inode).await;
+        };
+        tokio::select! {
+            () = store => {}
+            never = self.tell_of_progress() => match never {},
+        }
+        file.lock().exclusive_lease.leave();
+        self.registrations.report_given_up(request, file).await;
+    }
+
+    /// Reports progress to the leader while file data is being transferred, so that a slow client is not considered
+    /// dead.
+    async fn tell_of_progress(&self) -> Infallible {
+        let Some(transport) = self.shared.backend.transport() else { return std::future::pending().await };
+        let mut moved = transport.moving(None);
+        loop {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            let now = transport.moving(None);
+            if std::mem::replace(&mut moved, now) < now
+                && let Err(error) = self.shared.backend.still_sending().await
+            {
+                tracing::debug!(%error, "cannot notify the leader that data is still being sent");
+            }
+        }
+    }
+
+    /// Flushes a file, and retries after timeouts, until it is clean or the flush fails with another error. The flush
+    /// itself reports any lost data.
+    async fn flush_for_good(&self, request: RequestId, file: &Arc<FileState>) {
+        while file.is_dirty() {
+            match self.writeback.flush_for_other(request, file).await {
+                Ok(()) => {}
+                // The data is still buffered, and the other client is still waiting for it.
+                Err(error @ ClientError::TimedOut { .. }) => {
+                    let inode = file.inode;
+                    tracing::warn!(
+                        %request, %inode, %error,
+                        "another client is waiting for data that cannot be committed yet"
+                    );
+                }
+                Err(_) => return,
+            }
+        }
+    }
+
+    /// Returns whether applications have the file open. If the recall is for the removal of the last name, a result of
+    /// true makes the leader register this client as a reader. The client must then release that registration when the
+    /// file is closed. A file that is open for writing is always registered.
+    fn is_open(&self, inode: InodeId, last_name: bool) -> bool {
+        let Some(file) = self.shared.files.get(inode) else { return false };
+        let mut inner = file.lock();
+        if !last_name {
+            return inner.is_open();
+        }
+        let reading = inner.registration(OpenMode::Read);
+        let is_read = reading.references > 0;
+        reading.registered |= is_read;
+        is_read
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reminder_of_a_recall_that_is_being_handled_changes_nothing() {
+        let recalls = Mutex::default();
+        let first = HandlingRecall::begin(&recalls, 7);
+        assert!(first.is_some());
+        assert!(HandlingRecall::begin(&recalls, 7).is_none());
+        assert!(HandlingRecall::begin(&recalls, 7).is_none(), "the first goes on");
+        drop(first);
+        assert!(HandlingRecall::begin(&recalls, 7).is_some(), "it ended, perhaps halfway");
+    }
+}

@@ -1,0 +1,103 @@
+//! Releases orphaned registrations, by which the cluster keeps a file open for this client without the client's
+//! knowledge. They arise when another client removes a file's last name while this client is unresponsive. The leader
+//! cannot ask whether the file is open here, so it registers this client as a reader to protect the file. When the
+//! client is reachable again, it adopts these registrations and releases those that no application uses. Otherwise the
+//! files would remain until the session ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
+use cairn_proto::protocol::metadata::{OpenMode, Query, QueryResult};
+use cairn_proto::tunables::tunables;
+use tokio::sync::OwnedMutexGuard;
+
+use super::Recalls;
+use crate::backend::unexpected;
+use crate::cluster::ClientError;
+use crate::open_files::OpenReference;
+
+/// The interval at which the client checks whether the leader has renewed its leases.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// One page of the files that the cluster keeps open for this client's readers. The server may return fewer than were
+/// requested, so only an empty response shows that there are no more.
+struct RegistrationPage {
+    inodes: Vec<InodeId>,
+    /// The page says nothing about inodes with a larger number.
+    complete_to: InodeId,
+}
+
+impl Recalls {
+    /// Adopts the registrations that the leader made while this client was unresponsive.
+    pub(super) async fn take_over_orphaned_registrations(self: Arc<Self>, generation: LeaseGeneration) {
+        // Valid leases show that the leader has heard from this client. From then on it sends recalls instead of
+        // registering the client automatically.
+        while !self.shared.leases.time().shared_valid() {
+            if *self.newest_epoch.borrow() != generation || self.shared.backend.is_fenced() {
+                return;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        match self.find_orphaned_registrations().await {
+            Ok(0) => {}
+            Ok(count) => tracing::info!(
+                count,
+                "took over files that the cluster kept open for this client while it was unresponsive"
+            ),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot take over the files that the cluster kept open for this client; they may remain until the \
+                 unmount"
+            ),
+        }
+    }
+
+    /// Adopts the orphaned registrations and returns their number.
+    async fn find_orphaned_registrations(&self) -> Result<usize, ClientError> {
+        let (mut after, mut count) = (InodeId(0), 0);
+        loop {
+            let Some(page) = self.open_registrations(after).await? else { return Ok(count) };
+            let unknown: Vec<_> = page.inodes.iter().filter_map(|inode| self.hold_if_unregistered(*inode)).collect();
+            let mut complete_to = page.complete_to;
+            if !unknown.is_empty() {
+                // Query again now that the registrations are locked, because some may have been released since the
+                // first query.
+                let Some(still) = self.open_registrations(after).await? else { return Ok(count) };
+                for (reference, _registering) in
+                    unknown.iter().filter(|(reference, _)| still.inodes.contains(&reference.file().inode))
+                {
+                    reference.file().lock().registration(OpenMode::Read).registered = true;
+                    count += 1;
+                }
+                // New registrations may have pushed some of them to the next page.
+                complete_to = complete_to.min(still.complete_to);
+            }
+            after = complete_to;
+        }
+    }
+
+    /// Locks a file's registration if the client believes that the file is not registered for reading. Returns `None`
+    /// while an open is in flight, because that open registers the file.
+    fn hold_if_unregistered(&self, inode: InodeId) -> Option<(OpenReference, OwnedMutexGuard<()>)> {
+        let reference = self.shared.files.reference(inode, OpenMode::Read);
+        let registering = reference.file().registering.clone().try_lock_owned().ok()?;
+        let is_known = reference.file().lock().registration(OpenMode::Read).registered;
+        (!is_known).then_some((reference, registering))
+    }
+
+    /// Returns the page that follows `after`, or `None` if there are no more.
+    async fn open_registrations(&self, after: InodeId) -> Result<Option<RegistrationPage>, ClientError> {
+        let query = Query::KeptForReaders {
+            session: self.shared.backend.session(),
+            after,
+            limit: tunables().registrations_page,
+        };
+        match self.router.query(RequestId::random(), query).await? {
+            QueryResult::Inodes(inodes) => {
+                Ok(inodes.last().copied().map(|complete_to| RegistrationPage { inodes, complete_to }))
+            }
+            _ => Err(unexpected("a query for open registrations")),
+        }
+    }
+}

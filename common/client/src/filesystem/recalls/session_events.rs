@@ -1,0 +1,131 @@
+//! Handles the events of a session, which are recalls and new lease epochs. To switch to a new epoch, the client drops
+//! its cache, invalidates the kernel's caches, reclaims the leases on open files, and checks in, in that order. The
+//! leader may not change anything before that.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use cairn_proto::ids::{DataVersion, InodeId, LeaseGeneration, RequestId};
+use cairn_proto::protocol::locks::RELEASE_CHECK;
+use cairn_proto::protocol::metadata::{Query, QueryResult, SessionEvent};
+use cairn_proto::tunables::tunables;
+use cairn_runtime::persistent;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use super::Recalls;
+use crate::cluster::{ClientError, ClientEvent};
+use crate::open_files::FileState;
+
+/// The delay before a failed reclaim is retried.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Handles events until the session ends or the file system is dropped.
+pub(crate) async fn run(recalls: Weak<Recalls>, mut events: UnboundedReceiver<ClientEvent>) {
+    while let Some(event) = events.recv().await {
+        let Some(recalls) = recalls.upgrade() else { return };
+        match event {
+            ClientEvent::FromLeader(SessionEvent::Recall { inode, ticket, .. }) if ticket & RELEASE_CHECK != 0 => {
+                tokio::spawn(recalls.locks.clone().handle_release_check(inode, ticket));
+            }
+            ClientEvent::FromLeader(event) => drop(tokio::spawn(async move {
+                let SessionEvent::Recall { inode, exclusive, .. } = event;
+                recalls.clone().handle_recall(event).await;
+                if !exclusive {
+                    recalls.refresh_held_attributes(inode).await;
+                }
+            })),
+            ClientEvent::NewGeneration(generation) => {
+                recalls.newest_epoch.send_replace(generation);
+                // The task is restarted after a panic, because the client gets no leases unless it completes.
+                tokio::spawn(persistent::run("reclaiming leases in a new lease epoch", move || {
+                    let recalls = recalls.clone();
+                    async move { recalls.take_over(generation).await }
+                }));
+            }
+        }
+    }
+}
+
+impl Recalls {
+    /// Fetches new attributes after a shared recall of a file that this client holds exclusively. The leader sends such
+    /// a recall when it has changed the file itself: the allocated size falls as it collects the extents of a large
+    /// truncation.
+    async fn refresh_held_attributes(&self, inode: InodeId) {
+        if !self.shared.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.is_held()) {
+            return;
+        }
+        match self.router.query(RequestId::random(), Query::Attributes { inode }).await {
+            Ok(QueryResult::Attributes(fresh)) => {
+                self.cache.observe(fresh);
+                self.shared.kernel().invalidate_attributes(inode).await;
+            }
+            other => tracing::debug!(
+                %inode, ?other,
+                "cannot refresh the attributes of a file on which the client has an exclusive lease"
+            ),
+        }
+    }
+
+    async fn take_over(self: &Arc<Self>, generation: LeaseGeneration) {
+        let _one_at_a_time = self.taking_over.lock().await;
+        let is_newest = || *self.newest_epoch.borrow() == generation;
+        if !is_newest() {
+            return;
+        }
+        let begun = Instant::now();
+        let is_first = self.shared.leases.time().generation == LeaseGeneration(0);
+        let cached = self.shared.leases.lock().adopt(generation, self.shared.leases.time().now);
+        self.shared.leases.clock().adopt(generation);
+        self.cache.invalidate_kernel_caches(&cached).await;
+        let invalidated = begun.elapsed();
+        let open = self.shared.files.open_files();
+        let versions: Vec<(Arc<FileState>, Option<DataVersion>)> =
+            open.iter().map(|file| (file.clone(), file.lock().version())).collect();
+        for batch in open.chunks(tunables().leases_per_message) {
+            let inodes: Vec<InodeId> = batch.iter().map(|file| file.inode).collect();
+            while let Err(error) = self.reclaim(inodes.clone()).await {
+                tracing::warn!(%error, "the leases of open files are not reclaimed yet");
+                if !is_newest() || matches!(error, ClientError::SessionFenced { .. }) {
+                    return;
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+        let reclaimed = begun.elapsed();
+        for (file, before) in versions {
+            let leased = self.shared.leases.lock().remembered(file.inode).map(|attributes| attributes.data_version);
+            let exclusive = file.lock().exclusive_lease.is_held();
+            // The data has not changed, and cannot change until this client has acknowledged a recall.
+            let is_unchanged = exclusive || (leased.is_some() && leased == before);
+            // An unnecessary notification is harmful. The kernel would discard the size that a read has been waiting
+            // for during the election, and would end that read at the old size.
+            if !is_unchanged && self.cache.pages().may_have_leased_pages(file.inode) {
+                self.cache.pages().recall_pages(file.inode).await;
+            }
+        }
+        self.shared.backend.check_in(generation);
+        if !is_first {
+            tokio::spawn(self.clone().take_over_orphaned_registrations(generation));
+        }
+        // The duration is logged because every mutation in the cluster waits for the check-in.
+        let (files, took) = (open.len(), begun.elapsed());
+        tracing::info!(
+            %generation, files, ?invalidated, ?reclaimed, ?took,
+            "the client checks in with another leader, or for a new lease epoch"
+        );
+    }
+
+    async fn reclaim(&self, inodes: Vec<InodeId>) -> Result<(), ClientError> {
+        let in_flight_query = self.shared.leases.begin_query();
+        let reclaimed = self.shared.backend.reclaim(RequestId::random(), inodes).await?;
+        // The old leader may have changed the allocated size of an exclusively leased file without a recall.
+        for fresh in &reclaimed.held {
+            self.cache.observe(*fresh);
+        }
+        if let Some(in_flight) = in_flight_query.into_request() {
+            let mut cache = self.shared.leases.lock();
+            cache.reclaimed(in_flight, reclaimed.generation, reclaimed.sequence, reclaimed.held);
+        }
+        Ok(())
+    }
+}

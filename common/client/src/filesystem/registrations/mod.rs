@@ -1,0 +1,208 @@
+//! Registers open files with the cluster, which keeps them from being deleted, and acquires and releases their
+//! exclusive leases.
+
+pub(super) mod release_idle;
+
+use std::sync::Arc;
+
+use cairn_proto::extent::Extent;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, OpenMode, Query};
+
+use super::cache::MetadataCache;
+use super::delegations::Delegations;
+use super::lookups::Lookups;
+use super::router::Router;
+use super::shared::Shared;
+use crate::backend::unexpected;
+use crate::cluster::ClientError;
+use crate::extent_page::AllExtents;
+use crate::lease::{Grant, InFlightRequest};
+use crate::open_files::{FileState, OpenReference};
+
+/// Maintains the cluster's record of the files that this client has open.
+pub(crate) struct Registrations {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    delegations: Arc<Delegations>,
+    router: Arc<Router>,
+    lookups: Arc<Lookups>,
+}
+
+/// The cluster's response to the registration of a file.
+struct Opened {
+    attributes: Attributes,
+    exclusive: bool,
+    extents: Option<Vec<Extent>>,
+}
+
+impl Registrations {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        cache: &Arc<MetadataCache>,
+        delegations: &Arc<Delegations>,
+        router: &Arc<Router>,
+        lookups: &Arc<Lookups>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            delegations: delegations.clone(),
+            router: router.clone(),
+            lookups: lookups.clone(),
+        })
+    }
+
+    /// Ensures, through a lease or a registration, that a file is not deleted while the reference exists. Returns the
+    /// file's attributes if they were read for that purpose.
+    pub(super) async fn keep_open(
+        self: &Arc<Self>,
+        request: RequestId,
+        reference: &OpenReference,
+    ) -> Result<Option<Attributes>, ClientError> {
+        if let Some(known) = self.cache.opens_from_memory(reference) {
+            return Ok(known.attributes);
+        }
+        if reference.mode() == OpenMode::Read {
+            // The attributes usually come with a lease, which the reference then pins.
+            self.lookups.attributes(request, reference.file().inode).await?;
+            if let Some(known) = self.cache.opens_from_memory(reference) {
+                return Ok(known.attributes);
+            }
+        }
+        self.register(request, reference).await?;
+        Ok(None)
+    }
+
+    /// Submits a mutation that creates and opens a file. Also returns whether the file is new.
+    pub(super) async fn make_and_open(
+        self: &Arc<Self>,
+        request: RequestId,
+        parent: InodeId,
+        mutation: Mutation,
+        mode: OpenMode,
+    ) -> Result<(Attributes, bool, OpenReference), ClientError> {
+        let in_flight = self.shared.leases.lock().begin_exclusive_request();
+        let (attributes, created, exclusive) = match self.router.submit(request, mutation).await {
+            Ok(MutationResult::Node { attributes, created, exclusive }) => (attributes, created, exclusive),
+            other => {
+                self.shared.leases.lock().exclusive_answered(in_flight, None);
+                return Err(other.err().unwrap_or_else(|| unexpected("a create request")));
+            }
+        };
+        let reference = self.shared.files.reference(attributes.inode, mode);
+        if created {
+            let extents = Some(Vec::new());
+            self.registered(reference.file(), mode, in_flight, Opened { attributes, exclusive, extents });
+            let mut inner = reference.file().lock();
+            inner.no_capability = true;
+            inner.made_in = Some(parent);
+            inner.exclusive_lease.made();
+        } else {
+            self.shared.leases.lock().exclusive_answered(in_flight, None);
+        }
+        Ok((attributes, created, reference))
+    }
+
+    /// Registers the file as open with the cluster, unless it is already registered.
+    pub(super) async fn register(
+        self: &Arc<Self>,
+        request: RequestId,
+        reference: &OpenReference,
+    ) -> Result<(), ClientError> {
+        let _registering = reference.file().registering.lock().await;
+        let mode = reference.mode();
+        if reference.file().lock().registration(mode).registered {
+            // The leases may have expired, so the leader must confirm that the session is still alive.
+            self.router.query(request, Query::Attributes { inode: reference.file().inode }).await?;
+            return Ok(());
+        }
+        self.delegations.leave_lease_to_file(reference.file().inode);
+        let mutation = Mutation::Open { inode: reference.file().inode, mode, exclusive_lease: mode == OpenMode::Write };
+        self.open_in_cluster(request, reference.file(), mode, mutation).await
+    }
+
+    /// Requests the exclusive lease on a file that is registered for writing, unless the lease is already held or was
+    /// recently refused. Returns whether writes may be buffered.
+    pub(super) async fn acquire_exclusive(
+        self: &Arc<Self>,
+        request: RequestId,
+        file: &Arc<FileState>,
+    ) -> Result<bool, ClientError> {
+        let _registering = file.registering.lock().await;
+        {
+            let mut inner = file.lock();
+            let time = self.shared.leases.time();
+            let registered = inner.registration(OpenMode::Write).registered;
+            if inner.exclusive_lease.may_buffer(&time) {
+                return Ok(true);
+            }
+            if !registered || !inner.exclusive_lease.may_ask(time.now) {
+                return Ok(false);
+            }
+        }
+        let mutation = Mutation::AcquireExclusive { inode: file.inode };
+        self.open_in_cluster(request, file, OpenMode::Write, mutation).await?;
+        Ok(file.lock().exclusive_lease.may_buffer(&self.shared.leases.time()))
+    }
+
+    /// Submits a mutation that registers a file or requests its exclusive lease. The caller holds the file's
+    /// `registering` lock.
+    async fn open_in_cluster(
+        self: &Arc<Self>,
+        request: RequestId,
+        file: &Arc<FileState>,
+        mode: OpenMode,
+        mutation: Mutation,
+    ) -> Result<(), ClientError> {
+        let in_flight = self.shared.leases.lock().begin_exclusive_request();
+        match self.router.submit(request, mutation).await {
+            Ok(MutationResult::Opened { attributes, exclusive, extents }) => {
+                self.registered(file, mode, in_flight, Opened { attributes, exclusive, extents });
+                Ok(())
+            }
+            other => {
+                self.shared.leases.lock().exclusive_answered(in_flight, None);
+                Err(other.err().unwrap_or_else(|| unexpected("an open request")))
+            }
+        }
+    }
+
+    /// Records that the cluster has registered a file, and applies the exclusive lease if the response includes it.
+    fn registered(self: &Arc<Self>, file: &Arc<FileState>, mode: OpenMode, in_flight: InFlightRequest, opened: Opened) {
+        let mut inner = file.lock();
+        inner.merge(opened.attributes);
+        inner.registration(mode).registered = true;
+        if let Some(extents) = opened.extents {
+            inner.extents.insert_all(opened.attributes.data_version, &AllExtents::complete(extents));
+        }
+        let recalled = self.shared.leases.lock().exclusive_answered(in_flight, Some(file.inode));
+        if mode == OpenMode::Write {
+            let now = self.shared.leases.time().now;
+            if !inner.exclusive_lease.is_held() {
+                // While the lease was not held, another client may have set a capability without causing a recall.
+                inner.mark_capability_stale();
+            }
+            if inner.exclusive_lease.answered(opened.exclusive, recalled, now) == Grant::GiveUp {
+                inner.exclusive_lease.leave();
+                let (registrations, file) = (self.clone(), file.clone());
+                tokio::spawn(async move {
+                    registrations.report_given_up(RequestId::random(), &file).await;
+                });
+            }
+        }
+    }
+
+    /// Sends the release of a file's exclusive lease to the cluster. The client has already stopped using the lease.
+    pub(super) async fn report_given_up(&self, request: RequestId, file: &FileState) {
+        let inode = file.inode;
+        let giving_up = self.shared.leases.begin_giving_up(|| vec![inode]);
+        let given_up = self.router.submit(request, Mutation::GiveUpExclusive { inodes: vec![inode] }).await;
+        if let Err(error) = given_up {
+            tracing::warn!(%request, %inode, %error, "cannot release an exclusive lease");
+        }
+        drop(giving_up);
+        file.lock().exclusive_lease.ended();
+        file.exclusive_ended.notify_waiters();
+    }
+}

@@ -1,0 +1,174 @@
+//! Releases unused registrations in batches. The release is delayed after the last close, so that reopening a file
+//! needs no request. A registration for writing is released only after the file has been flushed, and the exclusive
+//! lease ends with it. This module also returns the shared leases of inodes that the cache has evicted.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::metadata::{Mutation, OpenMode};
+use cairn_proto::tunables::tunables;
+use cairn_runtime::persistent;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+
+use super::Registrations;
+use crate::cluster::ClientError;
+use crate::open_files::{FileInner, FileState};
+
+/// The minimum interval between two scans of the idle registrations.
+const TICK: Duration = Duration::from_millis(25);
+/// The ratio of the interval between scans to the duration of a scan, and the maximum interval. The ratio limits the
+/// CPU time when thousands of registrations are idle.
+const PAUSE_FOR_LOOK: (u32, Duration) = (30, Duration::from_millis(250));
+
+type Candidate = (Arc<FileState>, OpenMode, OwnedMutexGuard<()>);
+
+/// Releases idle registrations until the file system is dropped.
+pub(crate) async fn run(registrations: Weak<Registrations>) {
+    persistent::run("releasing idle files", || look_for_idle(registrations.clone())).await;
+}
+
+async fn look_for_idle(registrations: Weak<Registrations>) {
+    let mut took = Duration::ZERO;
+    loop {
+        tokio::time::sleep((took * PAUSE_FOR_LOOK.0).clamp(TICK, PAUSE_FOR_LOOK.1)).await;
+        let Some(registrations) = registrations.upgrade() else { return };
+        let began = Instant::now();
+        release_idle(&registrations, false).await;
+        return_surplus(&registrations);
+        took = began.elapsed();
+    }
+}
+
+/// Releases the registrations that have been idle for long enough, or all idle registrations if `all` is set.
+pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
+    let settings = &registrations.shared.settings;
+    let idle = registrations.shared.files.take_idle();
+    if idle.is_empty() {
+        return;
+    }
+    let crowded = idle.len() > settings.idle_registrations_max;
+    let (mut batch, mut later): (Vec<Candidate>, Vec<_>) = (Vec::new(), Vec::new());
+    for (file, mode) in idle {
+        let delay = match mode {
+            OpenMode::Read => settings.read_release_delay,
+            OpenMode::Write => settings.write_release_delay,
+        };
+        let (used, registered, idle_for, is_needed) = {
+            let mut inner = file.lock();
+            let is_needed = !inner.is_clean() || has_unknown_reader(registrations, file.inode, &mut inner);
+            let registration = inner.registration(mode);
+            registration.queued = false;
+            let idle_for = registration.idle_since.map_or(Duration::ZERO, |since| since.elapsed());
+            (registration.references > 0, registration.registered, idle_for, is_needed)
+        };
+        if used {
+            // The registration is queued again when its last reference is dropped.
+            continue;
+        }
+        if !registered {
+            registrations.shared.files.forget_if_idle(&file);
+            continue;
+        }
+        let due = all || crowded || idle_for >= delay;
+        let must_wait = mode == OpenMode::Write && (is_needed || registrations.shared.locks.keeps_any(file.inode));
+        match file.registering.clone().try_lock_owned() {
+            Ok(guard) if due && !must_wait && batch.len() < tunables().release_batch => batch.push((file, mode, guard)),
+            _ => later.push((file, mode)),
+        }
+    }
+    for (file, mode) in &later {
+        file.lock().registration(*mode).queued = true;
+    }
+    registrations.shared.files.put_back_idle(later);
+    // An application may have started to use a file before its `registering` lock was taken.
+    let mut locked = Vec::new();
+    batch.retain(|(file, mode, _)| {
+        let mut inner = file.lock();
+        let clean = *mode == OpenMode::Read || inner.is_clean();
+        let is_needed = *mode == OpenMode::Write && has_unknown_reader(registrations, file.inode, &mut inner);
+        let registration = inner.registration(*mode);
+        let mut released = clean && registration.references == 0 && registration.registered;
+        if released && *mode == OpenMode::Write && (is_needed || !registrations.shared.locks.end_keeping(file.inode)) {
+            // An application has just opened the file for reading, or has locked it through a read-only descriptor.
+            (released, registration.queued) = (false, true);
+            locked.push((file.clone(), *mode));
+        }
+        if released && *mode == OpenMode::Write {
+            // Applications that have the file open for reading have pages that this lease covers.
+            if inner.exclusive_lease.is_held() && inner.registration(OpenMode::Read).references > 0 {
+                registrations.cache.pages().fills_unleased(file.inode);
+            }
+            inner.exclusive_lease.leave();
+        }
+        released
+    });
+    registrations.shared.files.put_back_idle(locked);
+    if !batch.is_empty() {
+        release(registrations, batch).await;
+    }
+}
+
+/// Returns whether the file is open for reading with neither a registration nor a shared lease. A file can be opened
+/// that way under the exclusive lease. Only the registration for writing then keeps another client from deleting it.
+fn has_unknown_reader(registrations: &Registrations, inode: InodeId, inner: &mut FileInner) -> bool {
+    let reading = inner.registration(OpenMode::Read);
+    reading.references > 0 && !reading.registered && registrations.shared.leases.lock().remembered(inode).is_none()
+}
+
+async fn release(registrations: &Registrations, mut batch: Vec<Candidate>) {
+    batch.sort_by_key(|(file, mode, _)| (file.inode, *mode));
+    batch.dedup_by_key(|(file, mode, _)| (file.inode, *mode));
+    let opens: Vec<(InodeId, OpenMode)> = batch.iter().map(|(file, mode, _)| (file.inode, *mode)).collect();
+    let count = opens.len();
+    let mut released = registrations.router.submit(RequestId::random(), Mutation::Release { opens }).await.map(drop);
+    // An unlink does not register a reader that is already registered. The release of a reader therefore must not wait
+    // in the log while the file is reopened, because it would end the registration that the new reader depends on.
+    if released.is_ok() && batch.iter().any(|(_, mode, _)| *mode == OpenMode::Read) {
+        released = registrations.delegations.store_whole_log().await;
+    }
+    match released {
+        Ok(()) | Err(ClientError::SessionFenced { .. }) => {}
+        Err(error) => tracing::error!(%error, count, "cannot release the registrations of idle files"),
+    }
+    for (file, mode, guard) in batch {
+        {
+            let mut inner = file.lock();
+            inner.registration(mode).registered = false;
+            if mode == OpenMode::Write {
+                registrations.shared.leases.lock().gave_up(file.inode);
+                inner.exclusive_lease.ended();
+                inner.mark_capability_stale();
+            }
+        }
+        file.exclusive_ended.notify_waiters();
+        drop(guard);
+        registrations.shared.files.forget_if_idle(&file);
+    }
+}
+
+/// Returns evicted shared leases to the leader in the background. After an error, these inodes are not cached again in
+/// this lease epoch, because the leader may still process the request.
+fn return_surplus(registrations: &Arc<Registrations>) {
+    let cached = registrations.shared.leases.lock().surplus_acls(tunables().leases_per_message);
+    if !cached.is_empty() {
+        let kernel = registrations.shared.kernel();
+        cached.into_iter().for_each(|inode| kernel.invalidate_acls(inode));
+    }
+    let (generation, inodes) = {
+        let mut cache = registrations.shared.leases.lock();
+        let time = registrations.shared.leases.time();
+        (time.generation, cache.take_surplus(tunables().leases_per_message, time.now))
+    };
+    if inodes.is_empty() {
+        return;
+    }
+    let registrations = registrations.clone();
+    tokio::spawn(async move {
+        match registrations.shared.backend.return_leases(RequestId::random(), generation, inodes.clone()).await {
+            Ok(()) => registrations.shared.leases.lock().returned(generation, &inodes),
+            Err(error) => tracing::debug!(%error, count = inodes.len(), "cannot release leases"),
+        }
+    });
+}

@@ -1,0 +1,241 @@
+//! Sends the queries and mutations of the other components. The router orders them relative to the operation log,
+//! requests leases, and caches the responses.
+
+mod mutation_properties;
+mod suspended_entries;
+
+use std::sync::Arc;
+
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, Query, QueryResult, RenameMode, TakenFor};
+use cairn_proto::tunables::tunables;
+
+use self::mutation_properties::{AfterTimeout, Follows, MutationProperties, Shortcut, Visible, WritesBack};
+use self::suspended_entries::{Before, SuspendedEntries};
+use super::cache::MetadataCache;
+use super::delegations::Delegations;
+use super::shared::Shared;
+use crate::cluster::{Changed, ClientError};
+use crate::detached_call::check_deadline;
+use crate::lease::{DelegatedInodes, LocalMutation, NameEffect};
+use crate::lease_manager::{GivingUp, LeaseManager};
+
+/// Decides how each query and mutation is carried out.
+pub(super) struct Router {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    delegations: Arc<Delegations>,
+}
+
+impl Router {
+    pub(super) fn new(shared: &Arc<Shared>, cache: &Arc<MetadataCache>, delegations: &Arc<Delegations>) -> Arc<Self> {
+        Arc::new(Self { shared: shared.clone(), cache: cache.clone(), delegations: delegations.clone() })
+    }
+
+    /// Performs a linearizable read, and caches the parts of the response that come with leases.
+    pub(super) async fn query(&self, request: RequestId, query: Query) -> Result<QueryResult, ClientError> {
+        let lease = !matches!(query, Query::Statfs | Query::LockInTheWay { .. } | Query::KeptForReaders { .. });
+        loop {
+            self.delegations.store_log_for(&query).await?;
+            let in_flight = self.shared.leases.begin_query();
+            let mut answer = self.shared.backend.query(request, query.clone(), lease).await?;
+            // The response may include inodes other than the queried one, and those may have unsent changes.
+            match self.delegations.take_out_unsent(&mut answer.result) {
+                Some(newest) => self.delegations.store_log(newest).await?,
+                None => {
+                    in_flight.answered(&query, &answer);
+                    return Ok(answer.result?);
+                }
+            }
+        }
+    }
+
+    /// Submits a mutation that justifies no new delegations; see [`Self::route`].
+    pub(super) async fn submit(&self, request: RequestId, mutation: Mutation) -> Result<MutationResult, ClientError> {
+        self.route(request, &mutation, Vec::new(), std::future::ready(false)).await
+    }
+
+    /// Carries a mutation out by the first of these routes that is possible:
+    ///
+    /// 1. The client performs it locally, under the delegations that it holds.
+    /// 2. The client performs it locally, after `acquire` has obtained more delegations and has returned true.
+    /// 3. The cluster performs it as part of a batch from the operation log.
+    /// 4. The cluster performs it in a request of its own, after the logged operations that must precede it.
+    ///
+    /// This waits for a definite outcome, however long that takes, and must be polled to completion
+    /// ([`crate::detached_call`]). While the cluster has the mutation, the cache entries that it affects are suspended.
+    /// `TimedOut` means that the mutation was not sent.
+    ///
+    /// `expected_dentries` are the directories that the kernel expects the names to refer to. If a name now refers to
+    /// something else, the mutation changes nothing and fails with `Stale`. The kernel then looks the names up again.
+    pub(super) async fn route(
+        &self,
+        request: RequestId,
+        mutation: &Mutation,
+        expected_dentries: Vec<TakenFor>,
+        acquire: impl Future<Output = bool>,
+    ) -> Result<MutationResult, ClientError> {
+        let properties = MutationProperties::of(mutation);
+        if properties.after_timeout == AfterTimeout::Abandon {
+            check_deadline("change")?;
+        }
+        if properties.shortcut == Shortcut::Local {
+            if let Some(result) = self.delegations.make_here(mutation, &expected_dentries).await? {
+                return Ok(result);
+            }
+            if acquire.await
+                && let Some(result) = self.delegations.make_here(mutation, &expected_dentries).await?
+            {
+                return Ok(result);
+            }
+        }
+        let removed = self.stop_changes_in_removed(request, mutation, &expected_dentries).await;
+        let shows_others = match properties.visible {
+            Visible::AtOnce => true,
+            Visible::UnlessLeased(inode) => !self.has_exclusive_lease(inode),
+            Visible::Never => false,
+        };
+        let is_write_back = match properties.writes_back {
+            WritesBack::Nothing => false,
+            WritesBack::Changes(inode) => self.has_buffered_changes(inode),
+            WritesBack::Locks(inode) => self.shared.locks.keeps_any(inode),
+        };
+        let suspended =
+            Arc::new(SuspendedEntries::begin(&self.shared, mutation, shows_others, is_write_back, expected_dentries));
+        self.delegations.names_leave(mutation, &suspended.inodes());
+        suspended.invalidate_kernel(&suspended.inodes()).await;
+        let mut settling = None;
+        let outcome = match (&suspended.inodes()[..], properties.shortcut) {
+            (&[inode], Shortcut::Log(file))
+                if self.delegations.makes_changes_itself() && self.has_exclusive_lease(file) =>
+            {
+                settling = Some(self.delegations.settling(inode));
+                self.delegations.send_with_log(inode, mutation.clone()).await
+            }
+            _ => match self.store_log_before(properties.follows).await {
+                Ok(()) => self.shared.backend.submit(request, mutation.clone(), suspended.clone()).await,
+                Err(error) => Err(error),
+            },
+        };
+        if let Ok(changed) = &outcome {
+            // This happens while the entries are still suspended, so no caller can get the old attributes.
+            self.cache.update_open_files(&changed.effects);
+            self.delegations.names_leave(mutation, &changed.effects.changed);
+        }
+        if let Some((change, before)) = suspended.take_change() {
+            settle(&self.shared.leases, change, mutation, before, &outcome);
+        }
+        drop(settling);
+        if let Ok(changed) = &outcome {
+            // The names may have referred to other inodes in the cluster than in this client's cache.
+            let mut others = changed.effects.changed.clone();
+            let known = suspended.inodes();
+            others.retain(|inode| !known.contains(inode));
+            suspended.invalidate_kernel(&others).await;
+        }
+        suspended.register_readers(&*self.shared.backend, &outcome).await;
+        let result = outcome.and_then(|changed| Ok(changed.result?));
+        if let Some(directory) = removed.filter(|_| result.is_err()) {
+            Box::pin(self.give_exclusive_up(request, directory)).await;
+        }
+        result
+    }
+
+    fn has_exclusive_lease(&self, inode: InodeId) -> bool {
+        self.shared.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.owns_memory())
+    }
+
+    /// Returns whether a file has data or attributes that were buffered under its exclusive lease. Unbuffered writes do
+    /// not count, because the file is clean while they are in flight, so the lease may be released before they arrive.
+    fn has_buffered_changes(&self, inode: InodeId) -> bool {
+        self.shared.files.get(inode).is_some_and(|file| {
+            let inner = file.lock();
+            inner.exclusive_lease.owns_memory() && !inner.is_clean()
+        })
+    }
+
+    /// Waits until the cluster has stored the logged operations that must precede a mutation.
+    async fn store_log_before(&self, follows: Follows) -> Result<(), ClientError> {
+        match follows {
+            Follows::Nothing => Ok(()),
+            Follows::LocalChanges => self.delegations.store_local_changes().await,
+            Follows::Inode(inode) => self.delegations.store_log_of(inode).await,
+            Follows::Everything => self.delegations.store_whole_log().await,
+        }
+    }
+
+    /// Stops local changes in a delegated directory that the cluster is about to remove. Otherwise an application could
+    /// create an entry there and lose it. Returns the delegation, which the caller must still release if the removal
+    /// fails.
+    async fn stop_changes_in_removed(
+        &self,
+        request: RequestId,
+        mutation: &Mutation,
+        expected: &[TakenFor],
+    ) -> Option<GivingUp<'_>> {
+        let (parent, name) = match mutation {
+            Mutation::RemoveDirectory { parent, name } => (*parent, name),
+            Mutation::Rename { parent, name, new_parent, new_name, mode: RenameMode::Replace }
+                if !self.is_known_file(*parent, name) =>
+            {
+                (*new_parent, new_name)
+            }
+            _ => return None,
+        };
+        if self.delegations.inspect(DelegatedInodes::is_empty) {
+            return None;
+        }
+        let taken = expected.iter().find(|taken| taken.parent == parent && taken.name == *name);
+        let known = taken.map(|taken| taken.inode).or_else(|| self.shared.leases.lock().guess(parent, name));
+        let removed = match known {
+            Some(known) => known,
+            // The directory may have just been created in a parent that other clients also use, so its name is not
+            // cached.
+            None => match self.query(request, Query::Lookup { parent, name: name.clone() }).await {
+                Ok(QueryResult::Attributes(attributes)) => attributes.inode,
+                _ => return None,
+            },
+        };
+        Some(self.delegations.begin_release(removed))
+    }
+
+    /// Returns whether a name is known to refer to a non-directory, which cannot replace a directory. Most renames move
+    /// files, and this check saves them a query.
+    fn is_known_file(&self, parent: InodeId, name: &Name) -> bool {
+        let cache = self.shared.leases.lock();
+        let known = cache.guess(parent, name).and_then(|inode| cache.remembered(inode));
+        known.is_some_and(|known| known.kind != NodeKind::Directory)
+    }
+
+    /// Stores the whole operation log, and then releases these exclusive leases on directories and their contents.
+    pub(super) async fn give_exclusive_up(&self, request: RequestId, leases: GivingUp<'_>) {
+        for inodes in leases.inodes().chunks(tunables().leases_per_message) {
+            let given_up = self.submit(request, Mutation::GiveUpExclusive { inodes: inodes.to_vec() });
+            if let Err(error) = given_up.await {
+                tracing::warn!(%request, %error, "cannot release directory delegations");
+            }
+        }
+    }
+}
+
+fn settle(
+    leases: &LeaseManager,
+    change: LocalMutation,
+    mutation: &Mutation,
+    before: Before,
+    outcome: &Result<Changed, ClientError>,
+) {
+    let mut cache = leases.lock();
+    match outcome {
+        Ok(Changed { result: Ok(result), effects }) => {
+            // A rename onto another name of the same inode changes nothing. Both names remain, regardless of what the
+            // cache had for them.
+            let before = if effects.changed.is_empty() { (None, None) } else { before };
+            cache.mutation_made(change, effects, NameEffect::of(mutation, result, before));
+        }
+        Ok(Changed { result: Err(_), .. }) => cache.mutation_refused(change),
+        // The session has ended or there is a bug, so the outcome is unknown.
+        Err(_) => cache.mutation_unknown(change),
+    }
+}

@@ -1,0 +1,179 @@
+//! Suspends the cache entries of the inodes that a mutation affects, from before it is sent until its response arrives.
+//! This is necessary because other clients see the mutation as soon as the leader has applied it.
+
+use std::sync::Arc;
+
+use crate::cluster::{Changed, ClientError, LeaseTime, SenderMemory};
+use async_trait::async_trait;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Covered, Mutation, OpenMode, Query, QueryResult, TakenFor};
+use parking_lot::Mutex;
+
+use crate::backend::Backend;
+use crate::filesystem::shared::Shared;
+use crate::kernel_caches::KernelCaches;
+use crate::lease::{KnownName, LeaseCache, LocalMutation, MutationScope};
+use crate::lease_manager::LeaseManager;
+use crate::on_behalf_of::user;
+use crate::open_files::{OpenFiles, OpenReference};
+
+/// The suspended cache entries of one mutation.
+pub(super) struct SuspendedEntries {
+    leases: Arc<LeaseManager>,
+    files: Arc<OpenFiles>,
+    kernel: Arc<dyn KernelCaches>,
+    /// Whether other clients can see the mutation's effects as soon as the leader has applied it.
+    shows_others: bool,
+    /// See [`SenderMemory::is_write_back`].
+    is_write_back: bool,
+    /// Whether the mutation may remove the last name of a file.
+    removes: bool,
+    expected_dentries: Vec<TakenFor>,
+    /// The user on whose behalf the mutation is made.
+    user: Option<u32>,
+    inner: Mutex<Inner>,
+}
+
+/// The cached lookup results for the old and the new name of a rename, at the time when it is sent.
+pub(super) type Before = (Option<KnownName>, Option<KnownName>);
+
+struct Inner {
+    /// The in-flight mutation, or `None` once the response has arrived.
+    change: Option<(LocalMutation, Before)>,
+    covered: Vec<Covered>,
+    /// The files that applications have open for reading, possibly without the cluster's knowledge.
+    readers: Vec<OpenReference>,
+}
+
+impl SuspendedEntries {
+    /// Suspends the entries that the mutation is known to affect, so that they are no longer served from memory.
+    pub(super) fn begin(
+        shared: &Shared,
+        mutation: &Mutation,
+        shows_others: bool,
+        is_write_back: bool,
+        expected_dentries: Vec<TakenFor>,
+    ) -> Self {
+        let (Shared { leases, files, .. }, kernel) = (shared, shared.kernel());
+        let (change, inodes) = {
+            let mut cache = leases.lock();
+            let before = names_before(mutation, &mut cache, &leases.time());
+            let scope = MutationScope::of(mutation, &cache);
+            let inodes = scope.inodes.clone();
+            ((cache.begin_mutation(scope), before), inodes)
+        };
+        let suspended = Self {
+            leases: leases.clone(),
+            files: files.clone(),
+            kernel,
+            shows_others,
+            is_write_back,
+            removes: matches!(mutation, Mutation::Unlink { .. } | Mutation::Rename { .. }),
+            expected_dentries,
+            user: user(),
+            inner: Mutex::new(Inner { change: Some(change), covered: Vec::new(), readers: Vec::new() }),
+        };
+        suspended.add(&inodes);
+        suspended
+    }
+
+    /// Records suspended inodes and their current readers. Any later open goes to the cluster, because the entry is
+    /// already suspended.
+    fn add(&self, inodes: &[InodeId]) {
+        let mut inner = self.inner.lock();
+        for inode in inodes {
+            let reader = if self.removes { self.files.reference_reader(*inode) } else { None };
+            inner.covered.push(Covered { inode: *inode, open: reader.is_some() });
+            inner.readers.extend(reader);
+        }
+    }
+
+    /// Invalidates the attributes that the kernel may have cached of these inodes.
+    pub(super) async fn invalidate_kernel(&self, inodes: &[InodeId]) {
+        if !self.shows_others {
+            return;
+        }
+        let cached = self.leases.lock().kernel_cached_among(inodes, self.leases.time().now);
+        for inode in cached {
+            self.kernel.invalidate_attributes(inode).await;
+        }
+    }
+
+    /// Returns the inodes whose entries are suspended.
+    pub(super) fn inodes(&self) -> Vec<InodeId> {
+        self.inner.lock().covered.iter().map(|covered| covered.inode).collect()
+    }
+
+    /// Removes and returns the in-flight mutation, so that the caller can apply the response to the cache.
+    pub(super) fn take_change(&self) -> Option<(LocalMutation, Before)> {
+        self.inner.lock().change.take()
+    }
+
+    /// Records that the leader keeps a file for this client, if the mutation removed its last name while it was open.
+    pub(super) async fn register_readers(&self, backend: &dyn Backend, outcome: &Result<Changed, ClientError>) {
+        let readers = std::mem::take(&mut self.inner.lock().readers);
+        let Ok(Changed { result: Ok(_), effects }) = outcome else { return };
+        for reader in readers {
+            let inode = reader.file().inode;
+            if !effects.changed.contains(&inode) {
+                continue;
+            }
+            let has_name = match effects.held.iter().find(|attributes| attributes.inode == inode) {
+                Some(attributes) => attributes.links > 0,
+                None => has_name(backend, inode).await,
+            };
+            if !has_name {
+                reader.file().lock().registration(OpenMode::Read).registered = true;
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl SenderMemory for SuspendedEntries {
+    fn suspended(&self) -> Vec<Covered> {
+        self.inner.lock().covered.clone()
+    }
+
+    fn expected_dentries(&self) -> Vec<TakenFor> {
+        self.expected_dentries.clone()
+    }
+
+    fn user(&self) -> Option<u32> {
+        self.user
+    }
+
+    fn is_write_back(&self) -> bool {
+        self.is_write_back
+    }
+
+    async fn suspend(&self, mut inodes: Vec<InodeId>) {
+        let known = self.inodes();
+        inodes.retain(|inode| !known.contains(inode));
+        if let Some((change, _)) = &mut self.inner.lock().change {
+            self.leases.lock().extend_mutation(change, inodes.clone());
+        }
+        self.add(&inodes);
+        self.invalidate_kernel(&inodes).await;
+    }
+}
+
+fn names_before(mutation: &Mutation, cache: &mut LeaseCache, time: &LeaseTime) -> Before {
+    match mutation {
+        Mutation::Rename { parent, name, new_parent, new_name, .. } => {
+            (cache.name(*parent, name, time), cache.name(*new_parent, new_name, time))
+        }
+        _ => (None, None),
+    }
+}
+
+/// Returns whether a file still has a name or has been deleted entirely. If the query fails, the file counts as having
+/// no name. That is safe because the server ignores the release of a registration that does not exist.
+async fn has_name(backend: &dyn Backend, inode: InodeId) -> bool {
+    match backend.query(RequestId::random(), Query::Attributes { inode }, false).await.map(|answer| answer.result) {
+        Ok(Ok(QueryResult::Attributes(attributes))) => attributes.links > 0,
+        Ok(Err(FsError::Stale)) => true,
+        _ => false,
+    }
+}

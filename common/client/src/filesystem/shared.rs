@@ -1,0 +1,55 @@
+//! The resources that all components of a file system use. This module contains no file system logic.
+
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use tokio::runtime::Handle;
+
+use crate::backend::Backend;
+use crate::cluster::ClientError;
+use crate::detached_call::Bound;
+use crate::kernel_caches::{KernelCaches, NoKernel};
+use crate::lease_manager::LeaseManager;
+use crate::lock_table::LockTable;
+use crate::open_files::OpenFiles;
+use crate::settings::MountSettings;
+
+/// The connection to the cluster and to the kernel, the settings, and the tables of leases, files and locks.
+pub(super) struct Shared {
+    pub(super) backend: Arc<dyn Backend>,
+    pub(super) settings: MountSettings,
+    pub(super) runtime: Handle,
+    pub(super) leases: Arc<LeaseManager>,
+    pub(super) files: Arc<OpenFiles>,
+    pub(super) locks: Arc<LockTable>,
+    kernel: RwLock<Arc<dyn KernelCaches>>,
+}
+
+impl Shared {
+    /// Creates empty tables. Must be called on the runtime that is to run the background tasks.
+    pub(super) fn new(backend: Arc<dyn Backend>, settings: MountSettings) -> Arc<Self> {
+        let leases = Arc::new(LeaseManager::new(backend.leases(), settings.cache));
+        let files = Arc::new(OpenFiles::new(leases.clone()));
+        let (runtime, locks) = (Handle::current(), Arc::default());
+        Arc::new(Self { backend, settings, runtime, leases, files, locks, kernel: RwLock::new(Arc::new(NoKernel)) })
+    }
+
+    /// Sets the kernel whose caches are invalidated when leases end. No reply may have a TTL before this is called.
+    pub(super) fn set_kernel(&self, kernel: Arc<dyn KernelCaches>) {
+        *self.kernel.write() = kernel;
+    }
+
+    pub(super) fn kernel(&self) -> Arc<dyn KernelCaches> {
+        self.kernel.read().clone()
+    }
+
+    /// Returns the timeout for an application's call.
+    pub(super) fn bound(&self) -> Bound {
+        Bound::new(self.settings.call_timeout, self.backend.transport())
+    }
+
+    /// Returns the error for a call that fails because the session has ended.
+    pub(super) fn session_is_over(&self) -> ClientError {
+        ClientError::SessionFenced { session: self.backend.session() }
+    }
+}

@@ -1,0 +1,231 @@
+//! Changes the attributes and extended attributes of inodes, and truncates files. A change that conflicts with buffered
+//! writes is ordered after them.
+
+mod permissions;
+mod ranges;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::limits::{FILE_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
+use cairn_proto::mode::CAPABILITY_XATTR;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, MutationResult, XattrMode};
+use tokio::time::Instant;
+
+use super::Caller;
+use super::access_times::AccessTimes;
+use super::cache::MetadataCache;
+use super::delegations::Delegations;
+use super::lookups::Lookups;
+use super::router::Router;
+use super::shared::Shared;
+use super::writeback::Writeback;
+use super::xattr_names::check_name;
+use crate::backend::unexpected;
+use crate::cluster::ClientError;
+use crate::open_files::{FileState, PendingChanges};
+
+/// Changes existing inodes in all ways other than writes and namespace operations.
+pub struct Updates {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    delegations: Arc<Delegations>,
+    router: Arc<Router>,
+    access_times: Arc<AccessTimes>,
+    lookups: Arc<Lookups>,
+    writeback: Arc<Writeback>,
+}
+
+impl Updates {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        cache: &Arc<MetadataCache>,
+        delegations: &Arc<Delegations>,
+        router: &Arc<Router>,
+        access_times: &Arc<AccessTimes>,
+        lookups: &Arc<Lookups>,
+        writeback: &Arc<Writeback>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            delegations: delegations.clone(),
+            router: router.clone(),
+            access_times: access_times.clone(),
+            lookups: lookups.clone(),
+            writeback: writeback.clone(),
+        })
+    }
+
+    /// Changes attributes. The file's dirty bytes are committed first, because a later commit would change the mtime,
+    /// mode and size again. This includes bytes beyond a new size, because another client may read them until the
+    /// cluster has truncated the file.
+    pub async fn set_attributes(
+        &self,
+        caller: Caller,
+        inode: InodeId,
+        changes: AttributeChanges,
+    ) -> Result<Attributes, ClientError> {
+        if changes.size.is_some_and(|size| size > FILE_MAX_BYTES) {
+            return Err(FsError::FileTooBig.into());
+        }
+        let request = caller.request;
+        if let Some(shown) = self.set_in_memory(inode, &changes) {
+            return Ok(shown);
+        }
+        if changes.atime.is_some() {
+            self.access_times.access_time_is_set(inode).await;
+        }
+        match self.change_attributes(request, inode, Mutation::SetAttributes { inode, changes }).await {
+            Err(ClientError::Fs(FsError::Stale)) => self
+                .cache
+                .unlinked()
+                .gone(inode)
+                .and_then(|_| self.cache.unlinked().change(inode, &changes))
+                .ok_or(FsError::Stale.into()),
+            result => result,
+        }
+    }
+
+    /// Flushes an inode's buffered changes, and then submits a mutation that returns its new attributes.
+    async fn change_attributes(
+        &self,
+        request: RequestId,
+        inode: InodeId,
+        mutation: Mutation,
+    ) -> Result<Attributes, ClientError> {
+        let resizes = matches!(&mutation, Mutation::SetAttributes { changes, .. } if changes.size.is_some());
+        let file = self.shared.files.get(inode).filter(|file| resizes || file.is_dirty());
+        let Some(file) = file else {
+            let result = self.router.submit(request, mutation).await?;
+            return attributes_of(result).map(|fresh| self.cache.observe(fresh));
+        };
+        let fresh = attributes_of(self.change_behind_writes(request, &file, mutation).await?)?;
+        Ok(file.observe(fresh))
+    }
+
+    /// Submits a change to a file's data or length, after all earlier writes.
+    async fn change_behind_writes(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        mutation: Mutation,
+    ) -> Result<MutationResult, ClientError> {
+        let _ordering = self.delegations.hurry(&file.ordering).await;
+        {
+            let _changing = file.changing.lock().await;
+            // fsync or close reports data that is permanently lost. This call continues, because it may free the
+            // missing space.
+            let flushed = self.writeback.flush_locked(request, file).await;
+            if let Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) = flushed {
+                return Err(error);
+            }
+        }
+        let sets_mtime = sets_mtime(&mutation);
+        let result = self.router.submit(request, mutation).await?;
+        // The attributes must be merged before a later change of the file can begin.
+        if let MutationResult::Attributes(fresh) | MutationResult::Ranged { attributes: fresh, .. } = &result {
+            let mut inner = file.lock();
+            inner.merge(*fresh);
+            // Data that could not be stored for lack of space is committed later, and must not overwrite the new mtime.
+            inner.local_mtime = inner.local_mtime.filter(|_| !sets_mtime);
+        }
+        Ok(result)
+    }
+
+    /// Buffers attribute changes under the exclusive lease until the next flush. Returns `None` if they cannot be
+    /// buffered, which is always the case for a change of the length.
+    fn set_in_memory(&self, inode: InodeId, changes: &AttributeChanges) -> Option<Attributes> {
+        let file = self.shared.files.get(inode)?;
+        let shown = {
+            let mut inner = file.lock();
+            let time = self.shared.leases.time();
+            let known = inner
+                .certain()
+                .filter(|_| inner.exclusive_lease.may_buffer(&time) && self.cache.may_answer_exclusively(inode, &inner))
+                .filter(|known| !inner.is_writing_directly && PendingChanges::may_wait(changes, known))
+                .filter(|known| self.cache.may_keep_changes(&inner.shown(*known), changes))?;
+            if changes.atime.is_some() {
+                inner.access_time_is_set();
+            }
+            let before = inner.shown(known).ctime;
+            inner.pending.get_or_insert_default().add(changes, self.shared.leases.clock().time_of_day(), before);
+            inner.dirty_since.get_or_insert_with(Instant::now);
+            inner.shown(known)
+        };
+        self.shared.files.mark_dirty(&file);
+        Some(shown)
+    }
+
+    /// Sets an extended attribute.
+    pub async fn set_xattr(
+        &self,
+        caller: Caller,
+        inode: InodeId,
+        name: Bytes,
+        value: Bytes,
+        mode: XattrMode,
+    ) -> Result<(), ClientError> {
+        check_name(&name)?;
+        if value.len() > XATTR_VALUE_MAX_BYTES {
+            return Err(FsError::TooBig.into());
+        }
+        if name == CAPABILITY_XATTR {
+            // Earlier writes would remove the capability if they were committed after it.
+            self.writeback.flush_inode(caller.request, inode).await?;
+        }
+        self.cache.mark_capability_stale(inode);
+        let result = self.router.submit(caller.request, Mutation::SetXattr { inode, name, value, mode }).await;
+        self.cache.mark_capability_stale(inode);
+        result.map(|_| ())
+    }
+
+    /// Removes an extended attribute.
+    pub async fn remove_xattr(&self, caller: Caller, inode: InodeId, name: Bytes) -> Result<(), ClientError> {
+        check_name(&name)?;
+        self.router.submit(caller.request, Mutation::RemoveXattr { inode, name }).await.map(|_| ())
+    }
+
+    /// Removes a file's capabilities, which must happen before a write may be buffered. Linux does this itself for
+    /// writes through the page cache, but it queries the capabilities only once, and another client may have set them
+    /// since.
+    pub(super) async fn take_capability(&self, caller: Caller, file: &FileState) -> Result<(), ClientError> {
+        let generation = {
+            let mut inner = file.lock();
+            if inner.is_without_capability() {
+                return Ok(());
+            }
+            inner.capability_epoch
+        };
+        let name = Bytes::from_static(CAPABILITY_XATTR);
+        let taken = match self.lookups.xattr(caller, file.inode, name.clone()).await {
+            Ok(_) => self.remove_xattr(caller, file.inode, name).await,
+            Err(error) => Err(error),
+        };
+        match taken {
+            Ok(()) | Err(ClientError::Fs(FsError::NoAttribute)) => {}
+            Err(error) => return Err(error),
+        }
+        let mut inner = file.lock();
+        inner.no_capability |= generation == inner.capability_epoch;
+        Ok(())
+    }
+}
+
+fn attributes_of(result: MutationResult) -> Result<Attributes, ClientError> {
+    match result {
+        MutationResult::Attributes(attributes) => Ok(attributes),
+        _ => Err(unexpected("a change of attributes")),
+    }
+}
+
+/// Returns whether a mutation sets the file's modification time.
+fn sets_mtime(mutation: &Mutation) -> bool {
+    match mutation {
+        Mutation::SetAttributes { changes, .. } => changes.size.is_some() || changes.mtime.is_some(),
+        Mutation::Allocate { .. } | Mutation::CopyRange { .. } => true,
+        _ => false,
+    }
+}

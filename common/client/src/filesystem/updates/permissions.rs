@@ -1,0 +1,123 @@
+//! Changes access control lists (ACLs) and the setgid bit, both of which depend on the caller's groups. ACLs are read
+//! as extended attributes, and the kernel enforces them.
+//!
+//! Linux clears the setgid bit when a user outside the group changes the file's data or owner. The metadata server does
+//! not know a user's groups, and clears the bit only on executable files ([`cairn_proto::mode::after_write`]). The
+//! client handles the other case with a separate change of mode.
+
+use bytes::Bytes;
+use cairn_proto::ids::InodeId;
+use cairn_proto::mode::{SETGID, after_write};
+use cairn_proto::posix_acl::{AclKind, PosixAcl};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, NodeKind};
+
+use super::Updates;
+use crate::cluster::ClientError;
+use crate::filesystem::{Caller, CallerGroups};
+
+impl Updates {
+    /// Sets or removes an ACL. Like chmod(2), setting an access ACL clears the setgid bit if the caller is not in the
+    /// inode's group (`in_group_or_capable` in Linux). `groups` is awaited only if the result depends on it.
+    pub async fn set_acl(
+        &self,
+        caller: Caller,
+        inode: InodeId,
+        kind: AclKind,
+        acl: Option<Bytes>,
+        groups: impl Future<Output = CallerGroups> + Send,
+    ) -> Result<(), ClientError> {
+        let may_clear = kind == AclKind::Access && acl.is_some();
+        let clear_sgid = may_clear && {
+            let now = self.lookups.attributes(caller.request, inode).await?;
+            now.mode & SETGID != 0 && now.gid != caller.gid && {
+                let groups = groups.await;
+                !groups.keeps_setgid && !groups.supplementary.contains(&now.gid)
+            }
+        };
+        let has_none = self.cache.try_attributes(inode).is_some_and(|known| match kind {
+            AclKind::Access => !known.xattrs.access_acl,
+            AclKind::Default => !known.xattrs.default_acl,
+        });
+        if acl.is_none() && has_none {
+            return Ok(());
+        }
+        // `cp -p` sets such a minimal ACL on every file, so it is handled as a change of mode.
+        if kind == AclKind::Access
+            && has_none
+            && let Some(mode) = acl.as_ref().and_then(|acl| self.mode_by(inode, acl, clear_sgid))
+        {
+            self.set_attributes(caller, inode, AttributeChanges { mode: Some(mode), ..Default::default() }).await?;
+            // The reply to setxattr(2) has no attributes, and the kernel would cache an older reply that arrives late.
+            self.shared.kernel().invalidate_attributes(inode).await;
+            return Ok(());
+        }
+        let mutation = Mutation::SetAcl { inode, kind, acl, clear_sgid };
+        self.change_attributes(caller.request, inode, mutation).await.map(|_| ())
+    }
+
+    /// Returns the mode that results from an access ACL, if the ACL is equivalent to plain permission bits.
+    fn mode_by(&self, inode: InodeId, acl: &[u8], clear_sgid: bool) -> Option<u32> {
+        let list = PosixAcl::from_xattr(acl).ok().flatten().filter(PosixAcl::is_minimal)?;
+        let taken = if clear_sgid { SETGID } else { 0 };
+        Some(self.cache.try_attributes(inode)?.mode & !(0o777 | taken) | list.permission_bits())
+    }
+
+    /// Returns whether a change to an open file may clear the bit, according to the last known attributes. Those are
+    /// current under the exclusive lease, and just after a change that went to the server.
+    pub fn may_lose_setgid(&self, caller: Caller, inode: InodeId) -> bool {
+        if caller.keeps_suid_sgid {
+            return false;
+        }
+        let Some(file) = self.shared.files.get(inode) else { return false };
+        let inner = file.lock();
+        inner.known.is_some_and(|known| is_at_stake(caller, &inner.shown(known)))
+    }
+
+    /// Calls [`Self::clear_setgid`] if necessary, for an open file whose data the caller has just changed. This usually
+    /// needs no query.
+    pub async fn clear_setgid_after_change(
+        &self,
+        caller: Caller,
+        inode: InodeId,
+        groups: impl Future<Output = CallerGroups> + Send,
+    ) -> Result<(), ClientError> {
+        if self.may_lose_setgid(caller, inode) {
+            Box::pin(self.clear_setgid(caller, inode, groups)).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Clears the bit unless the caller may keep it. `groups` is awaited only if the decision depends on it.
+    pub async fn clear_setgid(
+        &self,
+        caller: Caller,
+        inode: InodeId,
+        groups: impl Future<Output = CallerGroups> + Send,
+    ) -> Result<(), ClientError> {
+        if caller.keeps_suid_sgid {
+            return Ok(());
+        }
+        let file = self.lookups.attributes(caller.request, inode).await?;
+        if !is_at_stake(caller, &file) {
+            return Ok(());
+        }
+        let groups = groups.await;
+        if groups.keeps_setgid || groups.supplementary.contains(&file.gid) {
+            return Ok(());
+        }
+        let changes = AttributeChanges { mode: Some(after_write(file.mode) & !SETGID), ..AttributeChanges::default() };
+        match self.change_attributes(caller.request, inode, Mutation::SetAttributes { inode, changes }).await {
+            // The client's grant may allow it to write a file but not to change its mode. The bit gives no rights, so
+            // the operation continues. An inode that is gone has no bit to clear.
+            Ok(_) | Err(ClientError::Refused { .. } | ClientError::Fs(FsError::Stale)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns whether the bit must be cleared unless the caller's supplementary groups or capabilities preserve it.
+fn is_at_stake(caller: Caller, file: &Attributes) -> bool {
+    file.kind != NodeKind::Directory && after_write(file.mode) & SETGID != 0 && file.gid != caller.gid
+}

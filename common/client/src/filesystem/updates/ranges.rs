@@ -1,0 +1,113 @@
+//! Implements fallocate(2) and copy_file_range(2). The metadata group applies these changes after all earlier writes,
+//! and no file data is transferred.
+
+use std::sync::Arc;
+
+use cairn_proto::ids::RequestId;
+use cairn_proto::limits::FILE_MAX_BYTES;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AllocateMode, Mutation, MutationResult};
+
+use super::Updates;
+use crate::backend::unexpected;
+use crate::cluster::ClientError;
+use crate::filesystem::Caller;
+use crate::open_files::{FileHandle, FileState};
+
+/// The size up to which a file is copied by reading and writing its data.
+const SMALL_BYTES: u64 = 256 << 10;
+
+impl Updates {
+    /// Allocates, zeroes or deallocates a range of a file. With `keep_size`, the file does not grow, and nothing is
+    /// allocated beyond its end.
+    ///
+    /// # Errors
+    /// Returns `FileTooBig` if the range exceeds the maximum file size, and `NoSpace` if it exceeds the cluster's free
+    /// space. No space is reserved, so a later write can still fail with `NoSpace`.
+    pub async fn allocate(
+        &self,
+        caller: Caller,
+        handle: &FileHandle,
+        (mut offset, mut length): (u64, u64),
+        mode: AllocateMode,
+        keep_size: bool,
+    ) -> Result<(), ClientError> {
+        if length == 0 {
+            return Err(FsError::Invalid.into());
+        }
+        if offset.checked_add(length).is_none_or(|end| end > FILE_MAX_BYTES) {
+            return Err(FsError::FileTooBig.into());
+        }
+        if mode != AllocateMode::Punch {
+            let free = self.lookups.statfs(caller).await?.free_bytes;
+            if length > free {
+                let reason = format!("cannot allocate {length} bytes because only {free} bytes are free");
+                return Err(ClientError::NoSpace { reason });
+            }
+        }
+        let (file, clear_suid_sgid) = (handle.file(), !caller.keeps_suid_sgid);
+        while length > 0 {
+            let inode = file.inode;
+            let mutation = Mutation::Allocate { inode, offset, length, mode, keep_size, clear_suid_sgid };
+            let done = self.change_range(caller.request, file, mutation).await?;
+            if done == 0 || done > length {
+                return Err(unexpected("an allocation"));
+            }
+            offset += done;
+            length -= done;
+        }
+        Ok(())
+    }
+
+    /// Copies a range to another file, or within one file, without transferring data. Returns the number of bytes
+    /// copied. That is less than requested at the end of the source, or if the range has very many extents.
+    ///
+    /// # Errors
+    /// Returns `Invalid` for overlapping ranges of one file, and `FileTooBig` if the result would exceed the maximum
+    /// file size.
+    pub async fn copy_range(
+        &self,
+        caller: Caller,
+        (source, source_offset): (&FileHandle, u64),
+        (to, offset): (&FileHandle, u64),
+        length: u64,
+    ) -> Result<u64, ClientError> {
+        self.is_read_by_copy(source).await;
+        let (source, file) = (source.file(), to.file());
+        self.writeback.flush_file(caller.request, source).await?;
+        let (source, inode, clear_suid_sgid) = (source.inode, file.inode, !caller.keeps_suid_sgid);
+        let mutation = Mutation::CopyRange { source, source_offset, inode, offset, length, clear_suid_sgid };
+        self.change_range(caller.request, file, mutation).await
+    }
+
+    /// Returns whether a copy is left to the kernel, which is faster for small files. The kernel has recently used
+    /// pages in its cache, and its writes can be buffered. Identical blocks are still stored only once.
+    pub async fn leaves_copy_to_kernel(&self, source: &FileHandle, to: &FileHandle) -> bool {
+        let (from, file) = (source.file(), to.file());
+        let is_small = self.cache.try_attributes_of(from).is_some_and(|shown| shown.size <= SMALL_BYTES);
+        let leaves = is_small && from.inode != file.inode && !to.synchronous;
+        if leaves {
+            self.is_read_by_copy(source).await;
+        }
+        leaves
+    }
+
+    /// Records a copy as a read of its source. The kernel sends no READ for the copy, or none for cached pages, so it
+    /// does not expect the access time to change.
+    async fn is_read_by_copy(&self, source: &FileHandle) {
+        self.access_times.handle_accessed(source);
+        self.shared.kernel().invalidate_attributes(source.file().inode).await;
+    }
+
+    async fn change_range(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        mutation: Mutation,
+    ) -> Result<u64, ClientError> {
+        match self.change_behind_writes(request, file, mutation).await? {
+            MutationResult::Ranged { done, .. } => Ok(done),
+            _ => Err(unexpected("a change of a range")),
+        }
+    }
+}

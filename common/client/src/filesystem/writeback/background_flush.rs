@@ -1,0 +1,132 @@
+//! Commits data that no application flushes: data that is older than the flush interval, and newer data when the space
+//! reservation runs low. Also starts to upload full blocks while the application is still writing.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cairn_proto::ids::RequestId;
+use cairn_runtime::persistent;
+use tokio::time::Instant;
+
+use super::Writeback;
+use crate::blocks::upload::Upload;
+use crate::cluster::ClientError;
+use crate::open_files::FileState;
+
+/// The interval at which the age of dirty data is checked.
+const TICK: Duration = Duration::from_millis(100);
+/// The minimum interval between two scans of the dirty files.
+const PAUSE: Duration = Duration::from_millis(2);
+/// The ratio of the interval between scans to the duration of a scan. It limits the CPU time when thousands of files
+/// are dirty.
+const PAUSE_FOR_LOOK: u32 = 30;
+
+/// Runs the background flush until the file system is dropped.
+pub(crate) async fn run(writeback: Weak<Writeback>) {
+    persistent::run("the flusher", || look_at_ages(writeback.clone())).await;
+}
+
+async fn look_at_ages(writeback: Weak<Writeback>) {
+    loop {
+        let began = {
+            let Some(writeback) = writeback.upgrade() else { return };
+            let pressed = tokio::time::timeout(TICK, writeback.grant.pressure()).await.is_ok();
+            let began = Instant::now();
+            let interval = writeback.shared.settings.flush_interval;
+            for file in writeback.shared.files.dirty_files() {
+                let (old, stored) = {
+                    let inner = file.lock();
+                    if inner.flushing {
+                        continue;
+                    }
+                    let old = inner.dirty_since.is_some_and(|since| since.elapsed() >= interval);
+                    (old, inner.dirty.stored_prefix_bytes())
+                };
+                if old {
+                    writeback.flush_in_background(file, Scope::Old);
+                } else if stored >= writeback.shared.settings.commit_batch_bytes || (pressed && stored > 0) {
+                    writeback.flush_in_background(file, Scope::Stored);
+                } else if pressed && writeback.grant.is_pressed() && no_upload_under_way(&file) {
+                    writeback.flush_in_background(file, Scope::All);
+                }
+            }
+            began
+        };
+        tokio::time::sleep((began.elapsed() * PAUSE_FOR_LOOK).clamp(PAUSE, TICK)).await;
+    }
+}
+
+fn no_upload_under_way(file: &FileState) -> bool {
+    file.lock().dirty.uploads().iter().all(|upload| upload.is_stored())
+}
+
+/// The data that a background flush commits.
+pub(crate) enum Scope {
+    /// All dirty data.
+    All,
+    /// All dirty data, except for a last block that is younger than the flush interval.
+    Old,
+    /// The data that is already durable on chunk servers.
+    Stored,
+}
+
+/// Marks a file as having a background flush. Once this guard is dropped, even by a panic, another flush may start.
+struct Flushing(Arc<FileState>);
+
+impl Drop for Flushing {
+    fn drop(&mut self) {
+        self.0.lock().flushing = false;
+    }
+}
+
+impl Writeback {
+    /// Starts a background flush of a file, unless one is already running.
+    pub(crate) fn flush_in_background(self: &Arc<Self>, file: Arc<FileState>, scope: Scope) {
+        if std::mem::replace(&mut file.lock().flushing, true) {
+            return;
+        }
+        let writeback = self.clone();
+        let flushing = Flushing(file);
+        self.shared.runtime.spawn(async move {
+            let (file, request) = (&flushing.0, RequestId::random());
+            let result = {
+                let _ordering = file.ordering.lock().await;
+                let _changing = file.changing.lock().await;
+                match scope {
+                    Scope::All => writeback.flush_locked(request, file).await,
+                    Scope::Old => {
+                        writeback.flush_sparing(request, file, writeback.shared.settings.flush_interval).await
+                    }
+                    Scope::Stored => writeback.commit_stored(request, file).await,
+                }
+            };
+            if let Err(error @ (ClientError::TimedOut { .. } | ClientError::NoSpace { .. })) = result {
+                tracing::warn!(
+                    %request, inode = %file.inode, %error,
+                    "cannot commit written data yet; keeping it and retrying"
+                );
+            }
+        });
+    }
+
+    /// Starts to upload a full block while the application continues.
+    pub(crate) fn upload_in_background(
+        self: &Arc<Self>,
+        request: RequestId,
+        file: Arc<FileState>,
+        upload: Arc<Upload>,
+    ) {
+        let writeback = self.clone();
+        self.shared.runtime.spawn(async move {
+            if let Err(error) = writeback.store(request, &file, &upload).await {
+                // The next flush of the file retries the upload and reports any error.
+                tracing::debug!(%request, inode = %file.inode, %error, "early upload failed");
+                return;
+            }
+            let stored = file.lock().dirty.stored_prefix_bytes();
+            if stored >= writeback.shared.settings.commit_batch_bytes || (stored > 0 && writeback.grant.is_pressed()) {
+                writeback.flush_in_background(file, Scope::Stored);
+            }
+        });
+    }
+}

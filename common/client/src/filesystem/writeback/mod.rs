@@ -1,0 +1,364 @@
+//! Flushes one file. A flush freezes the dirty data, makes it durable on a write quorum, and commits it to the metadata
+//! group. When [`Writeback::flush_file`] returns `Ok`, every earlier write is on stable storage in both places (P2).
+
+pub(super) mod background_flush;
+pub(super) mod discard;
+pub(super) mod lost;
+mod synced_writes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_proto::extent::{Extent, NewExtent};
+use cairn_proto::ids::{DataVersion, Generation, InodeId, PoolId, RequestId};
+use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
+use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult};
+use cairn_proto::tunables::tunables;
+use futures::future::try_join_all;
+use tokio::time::Instant;
+
+use self::lost::Lost;
+use super::access_times::AccessTimes;
+use super::delegations::Delegations;
+use super::router::Router;
+use super::shared::Shared;
+use crate::backend::unexpected;
+use crate::blocks::block_reader::BlockReader;
+use crate::blocks::discards::Discards;
+use crate::blocks::upload::{Refusal, Upload};
+use crate::blocks::upload_slots::UploadSlots;
+use crate::cluster::{ClientError, WriteGrant};
+use crate::open_files::dirty_map::Committing;
+use crate::open_files::{FileInner, FileState};
+
+pub use synced_writes::SyncScope;
+
+/// The time for which the client caches the pool that the leader has chosen for a file's new blocks.
+const POOL_TTL: Duration = Duration::from_secs(2);
+
+/// The largest written block that is added to the read cache. An application that streams data rarely reads it back
+/// soon.
+const REMEMBERED_BLOCK_BYTES: usize = 256 << 10;
+
+/// A commit that this client has made.
+struct Named {
+    attributes: Attributes,
+    /// The data version that the client knew before the commit.
+    base: Option<DataVersion>,
+    written: Vec<Extent>,
+}
+
+/// Uploads and commits the changes that files have buffered.
+pub struct Writeback {
+    shared: Arc<Shared>,
+    delegations: Arc<Delegations>,
+    router: Arc<Router>,
+    access_times: Arc<AccessTimes>,
+    blocks: Arc<BlockReader>,
+    grant: Arc<WriteGrant>,
+    uploads: UploadSlots,
+    discards: Arc<Discards>,
+}
+
+impl Writeback {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        delegations: &Arc<Delegations>,
+        router: &Arc<Router>,
+        access_times: &Arc<AccessTimes>,
+        blocks: &Arc<BlockReader>,
+    ) -> Arc<Self> {
+        let grant = shared.backend.write_grant();
+        let uploads = UploadSlots::new(shared.settings.uploads_at_once, shared.settings.dirty_limit_bytes);
+        grant.set_limit(uploads.buffered_bytes_max());
+        Arc::new(Self {
+            shared: shared.clone(),
+            delegations: delegations.clone(),
+            router: router.clone(),
+            access_times: access_times.clone(),
+            blocks: blocks.clone(),
+            grant,
+            uploads,
+            discards: Arc::default(),
+        })
+    }
+
+    /// Commits all buffered changes of a file.
+    pub(super) async fn flush_file(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
+        if !file.is_dirty() {
+            return Ok(());
+        }
+        let _ordering = self.delegations.hurry(&file.ordering).await;
+        self.flush_for_other(request, file).await
+    }
+
+    /// Flushes a file for another client that is waiting. A change of size that is in progress does not delay this
+    /// flush.
+    pub(super) async fn flush_for_other(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
+        if !file.is_dirty() {
+            return Ok(());
+        }
+        let _changing = self.delegations.hurry(&file.changing).await;
+        self.flush_locked(request, file).await
+    }
+
+    /// Flushes a file. The caller holds the file's `changing` lock.
+    pub(super) async fn flush_locked(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
+        self.flush_sparing(request, file, Duration::ZERO).await
+    }
+
+    /// Like [`Self::flush_locked`], but keeps a partly filled last block while it is younger than `spared`. A block
+    /// that is cut off at an arbitrary time could not be deduplicated against another copy of the file.
+    async fn flush_sparing(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        spared: Duration,
+    ) -> Result<(), ClientError> {
+        if file.lock().is_clean() {
+            return Ok(());
+        }
+        // Yield so that CPU-intensive work runs on the runtime instead of on the thread that read the request.
+        tokio::task::yield_now().await;
+        let (uploads, owed) = {
+            let mut inner = file.lock();
+            let inline = inner.size() <= tunables().inline_bytes as u64;
+            let is_filled = inner.pending.is_none() && inner.dirty.is_frozen_but_for_last_window();
+            inner.dirty_since = inner.last_block_since.filter(|since| is_filled && since.elapsed() < spared);
+            if inner.dirty_since.is_none() {
+                inner.dirty.freeze_all(inline);
+            }
+            (inner.dirty.uploads(), inner.dirty.frozen())
+        };
+        let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
+        let result = match stored {
+            // Commit everything that was frozen, including bytes that were overwritten during the upload. The newer
+            // bytes are only in memory, and this flush must make the older ones durable.
+            Ok(_) => match self.commit_parts(request, file, &owed).await {
+                Ok(()) => self.send_pending(request, file).await,
+                Err(error) => Err(error),
+            },
+            // Attribute changes need no chunk server. They must also be stored before another client's changes, which
+            // proceed despite this error.
+            Err(error) => self.send_pending(request, file).await.and(Err(error)),
+        };
+        if let Err(error) = &result {
+            self.flush_failed(file, error);
+        }
+        result
+    }
+
+    /// Handles a failed flush. Keeps the data if the flush can be retried, and discards it otherwise.
+    fn flush_failed(&self, file: &Arc<FileState>, error: &ClientError) {
+        match error {
+            ClientError::TimedOut { .. } | ClientError::NoSpace { .. } => {
+                // Nothing is lost, because the data stays buffered for the next attempt.
+                if matches!(error, ClientError::NoSpace { .. }) {
+                    self.grant.mark_full(self.shared.leases.time().now);
+                }
+                let mut inner = file.lock();
+                inner.dirty.flush_failed();
+                inner.dirty_since.get_or_insert_with(Instant::now);
+            }
+            error => self.give_up(file, error),
+        }
+    }
+
+    /// Commits the data that is already stored, starting at the file's first dirty byte, and leaves the rest. If that
+    /// would put later writes ahead of earlier ones, it commits everything.
+    async fn commit_stored(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
+        loop {
+            let parts = {
+                let inner = file.lock();
+                inner.dirty.is_ascending().then(|| inner.dirty.committable(tunables().extents_per_message).1)
+            };
+            match parts {
+                None => return self.flush_locked(request, file).await,
+                Some(parts) if parts.is_empty() => return Ok(()),
+                Some(parts) => self.commit_parts(request, file, &parts).await?,
+            }
+        }
+    }
+
+    /// Commits ranges whose blocks are durable. One mutation suffices, because the dirty map never holds more than fits
+    /// into one.
+    async fn commit_parts(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        parts: &[Committing],
+    ) -> Result<(), ClientError> {
+        let named = loop {
+            let (extents, generations): (Vec<NewExtent>, Vec<Generation>) =
+                parts.iter().filter_map(Committing::extent).unzip();
+            if extents.is_empty() {
+                return Ok(());
+            }
+            let answer = self.name_extents(request, file, extents, generations).await;
+            // The loop ends because each retry uses a newer partition table, newer replicas, or the default pool.
+            match answer.as_ref().err().and_then(Refusal::of) {
+                Some(refusal) => {
+                    parts.iter().for_each(|part| part.upload.put_again(refusal));
+                    try_join_all(parts.iter().map(|part| self.store(request, file, &part.upload))).await?;
+                }
+                None => break answer?,
+            }
+        };
+        parts.iter().for_each(|part| part.upload.committed());
+        {
+            let mut inner = file.lock();
+            inner.dirty.committed(parts);
+            self.learn(&mut inner, named.base, named.written, named.attributes);
+        }
+        self.shared.files.unmark_if_clean(file);
+        Ok(())
+    }
+
+    /// Commits extents to the metadata group. Their data must be durable or inline.
+    async fn name_extents(
+        &self,
+        request: RequestId,
+        file: &FileState,
+        extents: Vec<NewExtent>,
+        generations: Vec<Generation>,
+    ) -> Result<Named, ClientError> {
+        let written: Vec<Extent> = extents.iter().map(|new| new.extent.clone()).collect();
+        let minimum_size = written.last().map_or(0, Extent::end);
+        let (base, mtime, clear_suid_sgid) = {
+            let inner = file.lock();
+            // The version is read before the commit, because the response updates it before this function resumes.
+            (inner.version(), inner.local_mtime, inner.clear_suid_sgid)
+        };
+        let (inode, append) = (file.inode, false);
+        let commit =
+            Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid };
+        match self.router.submit(request, commit).await? {
+            MutationResult::Committed { attributes, .. } => Ok(Named { attributes, base, written }),
+            _ => Err(unexpected("a commit")),
+        }
+    }
+
+    /// Updates a file's cached state after this client has committed these extents. `base` is the data version that the
+    /// client knew before the commit.
+    pub(super) fn learn(
+        &self,
+        inner: &mut FileInner,
+        base: Option<DataVersion>,
+        written: Vec<Extent>,
+        attributes: Attributes,
+    ) {
+        let after = attributes.data_version;
+        // Versions are consecutive, so this shows that no other change came between the known version and the commit.
+        if let Some(base) = base.filter(|base| base.0 + 1 == after.0) {
+            inner.extents.committed(base, after, written);
+            let all = inner.extents.all(after, tunables().cached_extents);
+            self.shared.leases.lock().wrote(attributes.inode, base, after, all);
+        }
+        inner.merge(attributes);
+    }
+
+    /// Sends the buffered attribute changes. They must follow the data, because a commit also sets some attributes.
+    async fn send_pending(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
+        let Some(pending) = file.lock().pending else { return Ok(()) };
+        if pending.atime.is_some() {
+            self.access_times.access_time_is_set(file.inode).await;
+        }
+        let mutation = Mutation::SetAttributes { inode: file.inode, changes: pending.to_send() };
+        match self.router.submit(request, mutation).await? {
+            MutationResult::Attributes(attributes) => {
+                let mut inner = file.lock();
+                inner.merge(attributes);
+                if inner.pending != Some(pending) {
+                    inner.dirty_since.get_or_insert_with(Instant::now);
+                } else {
+                    inner.pending = None;
+                    // Any remaining dirty bytes predate the new mode, because a later write would have changed
+                    // `pending`.
+                    inner.clear_suid_sgid &= !pending.sets_mode();
+                    // Bytes written after this flush began but before the mtime was set are committed later, and must
+                    // not overwrite it.
+                    inner.local_mtime = inner.local_mtime.filter(|_| pending.mtime.is_none());
+                }
+            }
+            _ => return Err(unexpected("a change of attributes")),
+        }
+        self.shared.files.unmark_if_clean(file);
+        Ok(())
+    }
+
+    pub(super) async fn store(
+        &self,
+        request: RequestId,
+        file: &FileState,
+        upload: &Arc<Upload>,
+    ) -> Result<(), ClientError> {
+        if !upload.is_stored() {
+            let pool = self.pool_of(request, file).await;
+            upload.store(&*self.shared.backend, &self.uploads, &self.discards, request, pool).await?;
+        }
+        // Caching small blocks lets the client read back new data without a chunk server.
+        if let Some((block, bytes)) = upload.block().filter(|(_, bytes)| bytes.len() <= REMEMBERED_BLOCK_BYTES) {
+            self.blocks.remember(block, &bytes);
+        }
+        Ok(())
+    }
+
+    /// Discards a file's uncommitted changes after a permanent failure. Every open handle reports the loss once.
+    fn give_up(&self, file: &Arc<FileState>, error: &ClientError) {
+        let lost = {
+            let mut inner = file.lock();
+            let lost = Lost::of(&inner);
+            inner.dirty.clear();
+            inner.pending = None;
+            inner.dirty_since = None;
+            if lost != Lost::Nothing {
+                inner.record_failure(error.clone());
+                self.shared.leases.lock().lost_bytes(file.inode);
+            }
+            lost
+        };
+        self.shared.files.unmark_if_clean(file);
+        lost.report(file.inode, error);
+    }
+
+    /// Returns the pool for new blocks of a file. This needs no lease, because a block in the wrong pool is converted
+    /// or rejected.
+    async fn pool_of(&self, request: RequestId, file: &FileState) -> PoolId {
+        if !self.shared.backend.has_folder_pools() {
+            return PoolId::DEFAULT;
+        }
+        let mut known = file.pool.lock().await;
+        if let Some((pool, _)) = known.filter(|(_, since)| since.elapsed() < POOL_TTL) {
+            return pool;
+        }
+        // The cluster may not know the file or its directory yet, so the request also lists the ancestors.
+        let (mut inodes, made_in) = (vec![file.inode], file.lock().made_in);
+        if let Some(directory) = made_in {
+            inodes.extend(self.shared.leases.lock().ancestors(directory).take(MAX_POOL_OF_INODES - 1));
+        }
+        known.insert((self.shared.backend.pool_of(request, inodes).await, Instant::now())).0
+    }
+
+    /// Flushes a file if this client has buffered changes for it.
+    pub(super) async fn flush_inode(&self, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
+        match self.shared.files.get(inode) {
+            Some(file) => self.flush_file(request, &file).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Flushes all of this client's pending changes.
+    pub(super) async fn flush_all(&self, request: RequestId) -> Result<(), ClientError> {
+        let files = self.shared.files.dirty_files();
+        self.store_log_behind(files.iter().map(|file| self.flush_file(request, file))).await
+    }
+
+    /// Stores files concurrently, and then stores the whole log even if some of the files failed.
+    async fn store_log_behind(
+        &self,
+        files: impl Iterator<Item = impl Future<Output = Result<(), ClientError>>>,
+    ) -> Result<(), ClientError> {
+        let stored: Result<(), ClientError> = futures::future::join_all(files).await.into_iter().collect();
+        self.delegations.store_whole_log().await.and(stored)
+    }
+}

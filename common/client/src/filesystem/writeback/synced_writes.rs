@@ -1,0 +1,162 @@
+//! Implements the flushes that applications wait for: close, fsync, and the flush before a rename or link.
+//!
+//! Databases and logs constantly sync small amounts of data. Such data is stored inline in the metadata, which takes
+//! one round trip instead of two. The next flush of the file combines many such writes into a block.
+
+use std::sync::Arc;
+
+use cairn_proto::extent::NewExtent;
+use cairn_proto::ids::{Generation, RequestId};
+use cairn_proto::tunables::tunables;
+use tokio::sync::oneshot;
+
+use super::Writeback;
+use crate::cluster::ClientError;
+use crate::filesystem::Caller;
+use crate::filesystem::delegations::signal_when_logged;
+use crate::open_files::{FileHandle, FileState};
+
+/// The changes that an application needs on stable storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SyncScope {
+    /// The data and the size that makes it readable, as for fdatasync.
+    Bytes,
+    /// The data and all attributes, including the mode, owner and times, as for fsync.
+    Everything,
+}
+
+impl Writeback {
+    /// Implements close(2) of one descriptor. Reports earlier failures, and commits the dirty data unless the client
+    /// holds the exclusive lease. In that case no commit is needed, because any other client that reads the file
+    /// recalls the lease.
+    pub async fn flush(&self, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
+        if !handle.writable {
+            return Ok(());
+        }
+        if handle.file().lock().exclusive_lease.may_buffer(&self.shared.leases.time()) {
+            return handle.unreported_failure().map_or(Ok(()), Err);
+        }
+        self.sync(request, handle).await
+    }
+
+    /// Implements fsync(2). When it returns, all earlier writes are on stable storage (P2).
+    pub async fn sync(&self, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
+        self.sync_as_wanted(request, handle, SyncScope::Everything).await
+    }
+
+    /// Implements fsync(2) or fdatasync(2), depending on `wanted`.
+    pub async fn sync_as_wanted(
+        &self,
+        request: RequestId,
+        handle: &FileHandle,
+        wanted: SyncScope,
+    ) -> Result<(), ClientError> {
+        let result = self.sync_file(request, handle.file(), wanted).await;
+        let failure = handle.unreported_failure();
+        result?;
+        failure.map_or(Ok(()), Err)?;
+        // If the file had no dirty bytes, its creation, names and mode may still be in the operation log.
+        self.delegations.store_log_of(handle.file().inode).await
+    }
+
+    /// Implements fsync(2) on a directory. It stores all of this client's pending changes, because the kernel does not
+    /// forward sync(2).
+    pub async fn sync_directory(&self, caller: Caller) -> Result<(), ClientError> {
+        self.sync_all(caller.request).await
+    }
+
+    /// Flushes a file before a rename or link, so that the new name is never stored ahead of the data. A small amount
+    /// of data only has to be in the log. Blocks must be committed first, because they may have to be uploaded again.
+    pub(crate) async fn flush_ahead(
+        self: &Arc<Self>,
+        request: RequestId,
+        file: &Arc<FileState>,
+    ) -> Result<(), ClientError> {
+        let is_small = {
+            let inner = file.lock();
+            inner.dirty.owed_bytes() <= tunables().synced_inline_bytes && inner.exclusive_lease.owns_memory()
+        };
+        if !file.is_dirty() || !is_small || !self.delegations.makes_changes_itself() {
+            return self.flush_file(request, file).await;
+        }
+        let (logged_to, logged) = oneshot::channel();
+        let (writeback, file) = (self.clone(), file.clone());
+        let flush = async move { writeback.sync_file(request, &file, SyncScope::Everything).await };
+        let flushing = tokio::spawn(signal_when_logged(logged_to, flush));
+        match logged.await {
+            Ok(()) => Ok(()),
+            // The flush had nothing to log, or it failed.
+            Err(_) => flushing.await.unwrap_or_else(|_| Err(self.shared.session_is_over())),
+        }
+    }
+
+    /// Puts all earlier writes to a file on stable storage (P2).
+    async fn sync_file(&self, request: RequestId, file: &Arc<FileState>, wanted: SyncScope) -> Result<(), ClientError> {
+        {
+            let inner = file.lock();
+            if inner.dirty.owed_bytes() == 0 && (wanted == SyncScope::Bytes || inner.pending.is_none()) {
+                return Ok(());
+            }
+        }
+        let _ordering = self.delegations.hurry(&file.ordering).await;
+        let _changing = file.changing.lock().await;
+        match self.sync_inline(request, file, wanted).await {
+            Some(result) => result,
+            None => self.flush_locked(request, file).await,
+        }
+    }
+
+    /// Puts all of this client's pending changes on stable storage.
+    async fn sync_all(&self, request: RequestId) -> Result<(), ClientError> {
+        let files = self.shared.files.dirty_files();
+        self.store_log_behind(files.iter().map(|file| self.sync_file(request, file, SyncScope::Everything))).await
+    }
+
+    /// Stores a file's unsynced data inline. Returns `None` if a normal flush is needed instead, for example because
+    /// there is too much data or the exclusive lease is not held. The caller holds the file's `changing` lock.
+    async fn sync_inline(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        wanted: SyncScope,
+    ) -> Option<Result<(), ClientError>> {
+        let extents = {
+            let mut inner = file.lock();
+            // A normal flush stores a small file inline anyway.
+            let is_large = inner.size() > tunables().inline_bytes as u64;
+            if !is_large || !inner.exclusive_lease.may_buffer(&self.shared.leases.time()) {
+                return None;
+            }
+            inner.dirty.sync_inline()?
+        };
+        let named = match extents.is_empty() {
+            true => Ok(()),
+            false => self.name_inline(request, file, extents).await,
+        };
+        let result = match named {
+            Ok(()) if wanted == SyncScope::Everything => self.send_pending(request, file).await,
+            result => result,
+        };
+        if let Err(error) = &result {
+            self.flush_failed(file, error);
+        }
+        Some(result)
+    }
+
+    async fn name_inline(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        extents: Vec<(NewExtent, Generation)>,
+    ) -> Result<(), ClientError> {
+        let (extents, generations) = extents.into_iter().unzip();
+        let named = self.name_extents(request, file, extents, generations).await;
+        let mut inner = file.lock();
+        inner.dirty.synced(named.is_ok());
+        named.map(|named| {
+            // Later writes set the flag again if they need it.
+            inner.clear_suid_sgid &= inner.dirty.owed_bytes() > 0;
+            self.learn(&mut inner, named.base, named.written, named.attributes);
+        })
+    }
+}

@@ -1,0 +1,45 @@
+//! The rules for the names of extended attributes.
+
+use cairn_proto::limits::XATTR_NAME_MAX_BYTES;
+use cairn_proto::posix_acl::AclKind;
+use cairn_proto::protocol::FsError;
+
+/// The supported namespaces of extended attributes. "system." is omitted because it contains only access control lists.
+const NAMESPACES: [&[u8]; 3] = [b"user.", TRUSTED, b"security."];
+/// The namespace that only privileged users can list.
+pub(super) const TRUSTED: &[u8] = b"trusted.";
+
+/// Checks that a name has a known namespace and is not empty after it. Linux checks this for other file systems, but
+/// not for FUSE. The kernel itself checks whether the caller may use the name.
+pub(super) fn check_name(name: &[u8]) -> Result<(), FsError> {
+    if name.is_empty() || name.len() > XATTR_NAME_MAX_BYTES {
+        return Err(FsError::Range);
+    }
+    if AclKind::of_xattr(name).is_some() {
+        return Ok(());
+    }
+    let rest = NAMESPACES.iter().find_map(|namespace| name.strip_prefix(*namespace));
+    match rest {
+        None => Err(FsError::NotSupported),
+        Some([]) => Err(FsError::Invalid),
+        Some(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_checked_as_linux_does_it() {
+        for name in ["user.a", "trusted.a", "security.a.b", "system.posix_acl_access", "system.posix_acl_default"] {
+            assert_eq!(check_name(name.as_bytes()), Ok(()), "{name}");
+        }
+        for name in ["bad.a", "user", "system.posix_acl", "system.a", ".user.a"] {
+            assert_eq!(check_name(name.as_bytes()), Err(FsError::NotSupported), "{name}");
+        }
+        assert_eq!(check_name(b"user."), Err(FsError::Invalid));
+        assert_eq!(check_name(b""), Err(FsError::Range));
+        assert_eq!(check_name(format!("user.{}", "a".repeat(251)).as_bytes()), Err(FsError::Range));
+    }
+}

@@ -17,7 +17,7 @@ const ENDS: &str = "ends\n";
 /// The text that follows if everything was stored.
 const STORED: &str = "stored";
 /// The interval at which `umount` checks whether the client has exited.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time within which the client must notice the unmount. Otherwise it is assumed to still serve another mount
 /// point, such as a bind mount or a mount in another namespace.
 const SEEN: Duration = Duration::from_secs(2);
@@ -144,7 +144,7 @@ impl Server {
             if begun.elapsed() >= bound {
                 return Ended::Stores;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         match self.said().trim_start_matches(ENDS) {
             STORED => Ended::Stored,
@@ -173,15 +173,15 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (mut lifetime, server) = pair(&folder);
         lifetime.ends();
-        assert_eq!(server.wait(LOOK), Ended::Stores);
+        assert_eq!(server.wait(POLL_INTERVAL), Ended::Stores);
         lifetime.say("3 bytes are lost");
         drop(lifetime);
-        assert_eq!(server.wait(LOOK), Ended::Lost("3 bytes are lost".to_owned()));
+        assert_eq!(server.wait(POLL_INTERVAL), Ended::Lost("3 bytes are lost".to_owned()));
 
         let folder = tempfile::tempdir().unwrap();
         let (lifetime, server) = pair(&folder);
         drop(lifetime);
-        assert!(matches!(server.wait(LOOK), Ended::Lost(why) if why.contains("exited before")));
+        assert!(matches!(server.wait(POLL_INTERVAL), Ended::Lost(why) if why.contains("exited before")));
     }
 
     #[test]

@@ -255,7 +255,7 @@ async fn end_mount(mounted: Mounted, end: End) -> Option<String> {
             None
         }
         End::Kernel => {
-            let why = tokio::task::spawn_blocking(move || mounted.why_it_ended()).await;
+            let why = tokio::task::spawn_blocking(move || mounted.exit_reason()).await;
             why.unwrap_or_else(|panic| Err(panic.to_string())).err()
         }
     }

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 tokio::task_local! {
     /// Whether the current call has timed out for the application, and the length of its timeout.
-    static WAITS: (Arc<AtomicBool>, Duration);
+    static DEADLINE: (Arc<AtomicBool>, Duration);
 }
 
 /// The timeout of an application's call. Time in which file data is being transferred to or from the cluster does not
@@ -65,12 +65,12 @@ pub async fn answer_within<T, U: Future<Output = ()>>(
     answer: impl FnOnce(Result<T, ClientError>) -> Result<(), Result<T, ClientError>>,
     undo: impl FnOnce(T) -> U,
 ) {
-    let (bound, has_given_up) = (bound.into(), Arc::new(AtomicBool::new(false)));
-    let mut call = pin!(WAITS.scope((has_given_up.clone(), bound.limit), call));
+    let (bound, has_timed_out) = (bound.into(), Arc::new(AtomicBool::new(false)));
+    let mut call = pin!(DEADLINE.scope((has_timed_out.clone(), bound.limit), call));
     let late = match bound.wait(&mut call).await {
         Some(result) => answer(result).err(),
         None => {
-            has_given_up.store(true, Ordering::SeqCst);
+            has_timed_out.store(true, Ordering::SeqCst);
             // A caller that is gone does not need the error.
             let _ = answer(Err(timed_out(what, bound.limit)));
             Some(call.await)
@@ -119,7 +119,7 @@ pub fn spawn_eagerly(what: &'static str, task: impl Future<Output = ()> + Send +
 /// # Errors
 /// Returns `TimedOut` if the call has timed out for the application.
 pub fn check_deadline(what: &'static str) -> Result<(), ClientError> {
-    let waited = WAITS.try_with(|(has_given_up, limit)| has_given_up.load(Ordering::SeqCst).then_some(*limit));
+    let waited = DEADLINE.try_with(|(has_timed_out, limit)| has_timed_out.load(Ordering::SeqCst).then_some(*limit));
     match waited {
         Ok(Some(limit)) => Err(timed_out(what, limit)),
         // This includes calls that no application has made.

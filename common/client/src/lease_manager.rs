@@ -31,22 +31,22 @@ pub struct InFlightQuery<'a> {
 /// Exclusive leases that are being released. The client ignores any new lease on these inodes until this guard is
 /// dropped. Dropping it takes the lock of the [`LeaseManager`].
 #[must_use = "to be kept until the cluster has answered"]
-pub struct GivingUp<'a> {
+pub struct LeaseRelease<'a> {
     manager: &'a LeaseManager,
     inodes: Vec<InodeId>,
 }
 
-impl GivingUp<'_> {
+impl LeaseRelease<'_> {
     /// Returns the inodes whose leases are being released.
     pub fn inodes(&self) -> &[InodeId] {
         &self.inodes
     }
 }
 
-impl Drop for GivingUp<'_> {
+impl Drop for LeaseRelease<'_> {
     fn drop(&mut self) {
         let mut cache = self.manager.lock();
-        self.inodes.iter().for_each(|inode| cache.end_giving_up(*inode));
+        self.inodes.iter().for_each(|inode| cache.end_lease_release(*inode));
     }
 }
 
@@ -103,11 +103,11 @@ impl LeaseManager {
     }
 
     /// Starts to release exclusive leases. `choose` selects them under the lock, so no new lease can arrive in between.
-    pub fn begin_giving_up(&self, choose: impl FnOnce() -> Vec<InodeId>) -> GivingUp<'_> {
+    pub fn begin_lease_release(&self, choose: impl FnOnce() -> Vec<InodeId>) -> LeaseRelease<'_> {
         let mut cache = self.lock();
         let inodes = choose();
-        inodes.iter().for_each(|inode| cache.begin_giving_up(*inode));
-        GivingUp { manager: self, inodes }
+        inodes.iter().for_each(|inode| cache.begin_lease_release(*inode));
+        LeaseRelease { manager: self, inodes }
     }
 }
 

@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use crate::filesystem::Filesystem;
 
 /// The interval at which a waiting call checks whether it can continue.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The core that currently serves requests.
 pub struct Serving(RwLock<Arc<Filesystem>>);
@@ -33,7 +33,7 @@ impl Serving {
             if !core.may_have_lost_its_session() {
                 return core;
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

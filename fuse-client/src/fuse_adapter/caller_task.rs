@@ -13,15 +13,15 @@ use std::time::Duration;
 use cairn_runtime::blocking;
 
 /// The initial and the maximum pause between checks of a task that is still running on a CPU.
-const FIRST_PAUSE: Duration = Duration::from_micros(100);
-const LONGEST_PAUSE: Duration = Duration::from_millis(5);
+const FIRST_POLL_INTERVAL: Duration = Duration::from_micros(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A task that is not seen sleeping within this time is assumed not to be waiting for the client.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The intervals between checks for signals, for the first `FIRST_LOOKS` checks and afterwards. The later interval is
+const SLEEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The intervals between checks for signals, for the first `FIRST_CHECKS` checks and afterwards. The later interval is
 /// longer because many callers may wait for a long time.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 const LATER_SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
-const FIRST_LOOKS: u32 = 100;
+const FIRST_CHECKS: u32 = 100;
 /// The system call numbers of flock, fcntl and fcntl64 for 32-bit applications on x86 and ARM. No native system call
 /// with these numbers acquires a lock.
 const FLOCK_32: i64 = 143;
@@ -78,8 +78,8 @@ impl CallerTask {
         if let Ok(Seen::Call(call)) = line.as_deref().map(lock_call_of) {
             return call;
         }
-        let (mut pause, mut waited) = (FIRST_PAUSE, Duration::ZERO);
-        while waited < PATIENCE {
+        let (mut pause, mut waited) = (FIRST_POLL_INTERVAL, Duration::ZERO);
+        while waited < SLEEP_TIMEOUT {
             match self.read("syscall").await.as_deref().map(lock_call_of) {
                 Some(Seen::Call(call)) => return call,
                 Some(Seen::Running) => {}
@@ -87,7 +87,7 @@ impl CallerTask {
             }
             tokio::time::sleep(pause).await;
             waited += pause;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            pause = (pause * 2).min(MAX_POLL_INTERVAL);
         }
         LockCall::Unseen
     }
@@ -97,7 +97,7 @@ impl CallerTask {
     pub(super) async fn interrupted(self) {
         let mut looks = 0_u32;
         loop {
-            let pause = if looks < FIRST_LOOKS { SIGNAL_INTERVAL } else { LATER_SIGNAL_INTERVAL };
+            let pause = if looks < FIRST_CHECKS { SIGNAL_INTERVAL } else { LATER_SIGNAL_INTERVAL };
             tokio::time::sleep(pause).await;
             looks = looks.saturating_add(1);
             let task = self;

@@ -15,7 +15,7 @@ use cairn_client::errno::errno;
 impl FuseAdapter {
     /// Runs `work` to completion. `reply` receives its result, or ETIMEDOUT if the timeout expires first. `work` starts
     /// on this thread and continues on the runtime if it has to wait. It must not compute for long before its first
-    /// wait, because that would delay other requests (see [`Self::run_apart`]).
+    /// wait, because that would delay other requests (see [`Self::run_on_runtime`]).
     pub(super) fn run<T: Send + 'static>(
         &self,
         operation: &'static str,
@@ -54,7 +54,7 @@ impl FuseAdapter {
     }
 
     /// Like `run`, for work that computes before it waits. All of it runs on the runtime.
-    pub(super) fn run_apart<T: Send + 'static>(
+    pub(super) fn run_on_runtime<T: Send + 'static>(
         &self,
         operation: &'static str,
         request: RequestId,

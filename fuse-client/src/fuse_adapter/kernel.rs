@@ -25,9 +25,9 @@ pub(super) const LONGEST_TTL: Duration = Duration::from_secs(1);
 /// The pauses after which a notification is repeated if the kernel does not know the inode. By then, the kernel has
 /// processed any in-flight response that it would cache. If a response was sent very recently, the last pause is
 /// repeated for as long as that response may take to have an effect ([`RecentReplies`]).
-const AGAIN_AFTER: [Duration; 3] = [Duration::from_millis(1), Duration::from_millis(4), Duration::from_millis(15)];
+const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(1), Duration::from_millis(4), Duration::from_millis(15)];
 /// The maximum time between reading the leases and recording a response in `recent_replies`. It must be less than the
-/// sum of `AGAIN_AFTER`.
+/// sum of `RETRY_DELAYS`.
 const NOTED_WITHIN: Duration = Duration::from_millis(15);
 
 /// The client's record of what the kernel caches for a mount.
@@ -198,7 +198,7 @@ impl Kernel {
     }
 
     async fn try_invalidate_attributes(&self, notifier: &Notifier, inode: InodeId) -> io::Result<()> {
-        let mut pauses = AGAIN_AFTER.into_iter();
+        let mut pauses = RETRY_DELAYS.into_iter();
         let mut until = None;
         loop {
             let begun = Instant::now();
@@ -208,7 +208,7 @@ impl Kernel {
             }
             let pause = pauses.next().or_else(|| {
                 let until = *until.get_or_insert_with(|| Instant::now() + self.recent_replies.left(inode));
-                (Instant::now() < until).then_some(AGAIN_AFTER[AGAIN_AFTER.len() - 1])
+                (Instant::now() < until).then_some(RETRY_DELAYS[RETRY_DELAYS.len() - 1])
             });
             let Some(pause) = pause else { return Ok(()) };
             tokio::time::sleep(pause).await;

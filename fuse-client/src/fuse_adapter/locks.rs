@@ -119,7 +119,7 @@ impl FuseAdapter {
             let lock = asked.lock(asked.task.lock_call().await, kind == libc::F_WRLCK);
             filesystem.lock_in_the_way(request, lock).await
         };
-        self.run_apart("getlk", request, work, move |result| match result {
+        self.run_on_runtime("getlk", request, work, move |result| match result {
             Ok(None) => reply.locked(asked.range.start, asked.range.end, libc::F_UNLCK, 0),
             Ok(Some((held, is_ours))) => {
                 let kind = if held.write { libc::F_WRLCK } else { libc::F_RDLCK };

@@ -59,9 +59,9 @@ impl Mounted {
         self.device.as_deref()
     }
 
-    /// Returns whether the mount has ended or cannot continue. [`Self::why_it_ended`] gives the reason.
+    /// Returns whether the mount has ended or cannot continue. [`Self::exit_reason`] gives the reason.
     pub fn has_ended(&self) -> bool {
-        self.is_over() || self.readers.lack_one()
+        self.is_over() || self.readers.has_lost_thread()
     }
 
     fn is_over(&self) -> bool {
@@ -71,7 +71,7 @@ impl Mounted {
     /// Returns why the mount ended without a request from the client. `Ok` means that another process unmounted it.
     /// After an error, the mount stays in place and every call on it fails. Otherwise applications would write into the
     /// underlying directory.
-    pub fn why_it_ended(mut self) -> Result<(), String> {
+    pub fn exit_reason(mut self) -> Result<(), String> {
         if !self.is_over() {
             self.abandon();
             return Err("a thread that handles FUSE requests has exited".to_owned());

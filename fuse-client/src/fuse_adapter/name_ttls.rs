@@ -26,7 +26,7 @@ use super::recent_replies::TAKES_EFFECT_WITHIN;
 /// The time for which a directory's entries get no TTL after a GETATTR has timed out waiting for their invalidation.
 const DISTRUST: Duration = Duration::from_secs(60);
 /// The minimum size at which a map of entries or directories is swept for expired items.
-const TIDY_AT: usize = 1024;
+const PRUNE_AT: usize = 1024;
 
 /// The context in which the kernel processes a response that contains a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,16 +122,16 @@ impl NameTtls {
         }
         let now = Instant::now();
         let mut directories = self.directories.lock();
-        tidy(&mut directories, |_, directory| directory.is_of_use(now));
+        prune(&mut directories, |_, directory| directory.is_needed(now));
         let directory = directories.entry(directory).or_default();
-        if !directory.may_be_told(now) || self.moment() != moment {
+        if !directory.may_be_cached(now) || self.moment() != moment {
             return Duration::ZERO;
         }
         if let Reader::Thread(thread) = reader {
-            tidy(&mut directory.readers, |_, answered| now < *answered + TAKES_EFFECT_WITHIN);
+            prune(&mut directory.readers, |_, answered| now < *answered + TAKES_EFFECT_WITHIN);
             directory.readers.insert(thread, now);
         }
-        tidy(&mut directory.names, |_, cached| now < cached.until);
+        prune(&mut directory.names, |_, cached| now < cached.until);
         directory.names.insert(name.clone(), NameTtl { stands_for, until: now + ttl + TAKES_EFFECT_WITHIN });
         ttl
     }
@@ -227,7 +227,7 @@ impl NameTtls {
     pub(super) fn put(&self, moment: Moment, (directory, name): (InodeId, &Name), cached: NameTtl) -> bool {
         let mut directories = self.directories.lock();
         let directory = directories.entry(directory).or_default();
-        let may = directory.may_be_told(Instant::now()) && self.moment() == moment;
+        let may = directory.may_be_cached(Instant::now()) && self.moment() == moment;
         if may {
             directory.names.insert(name.clone(), cached);
         }
@@ -236,12 +236,12 @@ impl NameTtls {
 }
 
 impl Directory {
-    fn may_be_told(&mut self, now: Instant) -> bool {
+    fn may_be_cached(&mut self, now: Instant) -> bool {
         self.distrusted_until = self.distrusted_until.filter(|until| *until > now);
         self.at_work == 0 && self.distrusted_until.is_none()
     }
 
-    fn is_of_use(&self, now: Instant) -> bool {
+    fn is_needed(&self, now: Instant) -> bool {
         self.at_work > 0
             || self.distrusted_until.is_some_and(|until| until > now)
             || self.names.values().any(|cached| cached.until > now)
@@ -258,11 +258,11 @@ fn is_seen(reader: Reader) -> bool {
 }
 
 /// Removes the items that are no longer needed whenever the map is full.
-fn tidy<K: Eq + Hash, V>(map: &mut HashMap<K, V>, is_of_use: impl Fn(&K, &mut V) -> bool) {
-    if map.len() >= TIDY_AT && map.len() == map.capacity() {
-        map.retain(is_of_use);
+fn prune<K: Eq + Hash, V>(map: &mut HashMap<K, V>, is_needed: impl Fn(&K, &mut V) -> bool) {
+    if map.len() >= PRUNE_AT && map.len() == map.capacity() {
+        map.retain(is_needed);
         // Reserve enough capacity to amortize the cost of the next sweep.
-        map.reserve(map.len().max(TIDY_AT));
+        map.reserve(map.len().max(PRUNE_AT));
     }
 }
 

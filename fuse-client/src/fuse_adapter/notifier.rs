@@ -56,7 +56,7 @@ const WRITE_THREADS: usize = 4;
 /// directory's lock until the servers respond.
 const DIRECTORY_THREADS: usize = 8;
 /// The interval between checks of another thread's state.
-const LOOK_AGAIN: Duration = Duration::from_micros(500);
+const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
 /// A placeholder for the ID of the notifying thread, which means that the notification has not started.
 const NOBODY: u32 = 0;
@@ -177,7 +177,7 @@ impl Notifier {
                 thread if thread_waits(thread) => return,
                 _ => {}
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -226,10 +226,10 @@ fn expire(directory: InodeId, name: &Name) -> Vec<u8> {
 /// Waits until a thread has processed its response, which it does as soon as it runs. The function waits, for a limited
 /// time, only while the thread is runnable but has not been scheduled.
 fn wait_until_read(thread: u32) {
-    let Some(stuck) = Pid::from_raw(thread.cast_signed()).and_then(Stuck::look) else { return };
+    let Some(stuck) = Pid::from_raw(thread.cast_signed()).and_then(Stuck::observe) else { return };
     let begun = Instant::now();
     while begun.elapsed() < TAKES_EFFECT_WITHIN && stuck.is_still() {
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

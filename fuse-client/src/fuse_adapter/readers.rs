@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 /// When a mount ends normally, all its threads exit within this time of each other.
 const TOGETHER: Duration = Duration::from_secs(1);
 /// The interval between checks of whether a thread has made progress.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 thread_local! {
     /// The registration of this thread. A thread reads requests for only one mount.
@@ -111,13 +111,13 @@ impl Readers {
     pub(super) async fn answer(&self) {
         for (thread, then) in self.snapshot() {
             while then % 2 == 1 && thread.steps() == then {
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
 
     /// Returns whether a thread exited so long ago that the others should also have exited.
-    pub(super) fn lack_one(&self) -> bool {
+    pub(super) fn has_lost_thread(&self) -> bool {
         self.ended.lock().is_some_and(|since| since.elapsed() >= TOGETHER)
     }
 
@@ -151,9 +151,9 @@ mod tests {
         assert!(readers.ended.lock().is_some_and(|ended| ended >= begun));
         // The elapsed time since an instant in the future is zero, however slow the machine is.
         *readers.ended.lock() = Some(Instant::now() + Duration::from_secs(3600));
-        assert!(!readers.lack_one(), "the others may end, too");
+        assert!(!readers.has_lost_thread(), "the others may end, too");
         *readers.ended.lock() = Instant::now().checked_sub(TOGETHER);
-        assert!(readers.lack_one());
+        assert!(readers.has_lost_thread());
     }
 
     #[tokio::test]
@@ -169,7 +169,7 @@ mod tests {
             });
         });
         wait_for_begin.recv().unwrap();
-        assert!(tokio::time::timeout(LOOK_INTERVAL * 4, readers.answer()).await.is_err());
+        assert!(tokio::time::timeout(POLL_INTERVAL * 4, readers.answer()).await.is_err());
         go_on.send(()).unwrap();
         readers.answer().await;
         thread.join().unwrap();

@@ -15,7 +15,7 @@ use super::readers::Readers;
 /// The timeout of the wait. A lock whose RELEASE has not arrived by then counts as held.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks.
-const PAUSE: Duration = Duration::from_micros(200);
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// The assumed maximum length of the kernel's queue. A busy queue may never become empty, but it is served in order,
 /// and each application thread has at most one request in it.
 const LONGEST_QUEUE: u64 = 4096;
@@ -72,7 +72,7 @@ impl ReleaseBarrier {
             drain(device, readers).await;
             let arrived = self.reads.lock().next;
             while self.may_hold_back(handles, arrived) {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             drain(device, readers).await;
         };
@@ -93,9 +93,9 @@ impl ReleaseBarrier {
 async fn drain(device: &OwnedFd, readers: &Readers) {
     let enough = readers.requests() + LONGEST_QUEUE;
     while has_requests(device) && readers.requests() < enough {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    readers.dispatched(PAUSE).await;
+    readers.dispatched(POLL_INTERVAL).await;
 }
 
 fn has_requests(device: &OwnedFd) -> bool {

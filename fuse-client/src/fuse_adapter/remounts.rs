@@ -14,7 +14,7 @@ use crate::mount_table;
 use cairn_client::serving::Serving;
 
 /// The minimum pause between two reads of the mount table, which is long on machines that mount and unmount frequently.
-const PAUSE: Duration = Duration::from_millis(50);
+const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Applies the access-time options of the mount at this path, until it is unmounted.
 pub async fn follow(path: PathBuf, serving: Arc<Serving>) {
@@ -40,7 +40,7 @@ async fn try_to_follow(path: &Path, serving: &Serving) -> io::Result<()> {
             core.send_accesses(Duration::ZERO).await;
         }
         drop(core);
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(MIN_READ_INTERVAL).await;
         table.ready(Interest::PRIORITY).await?.clear_ready();
     }
     Ok(())

@@ -36,7 +36,7 @@ impl FuseAdapter {
                 Ok(uncovered) if !uncovered.is_empty() => {
                     tokio::spawn(async move {
                         for name in uncovered {
-                            name.until_harmless(ttls.core(), caller).await;
+                            name.wait_until_safe(ttls.core(), caller).await;
                         }
                         reply.ok();
                     });
@@ -71,7 +71,7 @@ impl Uncovered {
     /// Waits until the entry is known to be correct, or has expired. Calls that start later wait for the invalidation.
     /// Calls that have already entered the directory, however, find the entry as soon as the rename returns, before any
     /// notification can take effect.
-    async fn until_harmless(self, core: Arc<Filesystem>, caller: Caller) {
+    async fn wait_until_safe(self, core: Arc<Filesystem>, caller: Caller) {
         let Self { place: (directory, name), cached } = self;
         let until = cached.until.into();
         // The lookup runs in its own task, because it may send the operation log, which must not be canceled halfway.

@@ -466,9 +466,9 @@ impl fuser::Filesystem for FuseAdapter {
         let work = async move {
             let filesystem = serving.ready().await;
             let handle = filesystem.handle(fh.0)?;
-            filesystem.sync_as_wanted(request, &handle, wanted).await
+            filesystem.sync_with_scope(request, &handle, wanted).await
         };
-        self.run_apart("fsync", request, work, |result| reply_empty(reply, result));
+        self.run_on_runtime("fsync", request, work, |result| reply_empty(reply, result));
     }
 
     fn release(
@@ -542,7 +542,7 @@ impl fuser::Filesystem for FuseAdapter {
     fn fsyncdir(&self, req: &Request, _ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let (serving, caller) = (self.serving.clone(), caller(req));
         let work = async move { serving.ready().await.sync_directory(caller).await };
-        self.run_apart("fsyncdir", caller.request, work, |result| reply_empty(reply, result));
+        self.run_on_runtime("fsyncdir", caller.request, work, |result| reply_empty(reply, result));
     }
 
     fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {

@@ -25,7 +25,7 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::shutdown::STORE_TIMEOUT;
 
 /// The timeout of a request about the mount point from a process that is unmounting it.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The process names of unmount commands. The kernel truncates a name to 15 bytes.
 const PROGRAMS: [&str; 6] = ["umount", "fusermount3", "fusermount", "umount.fuse", "umount.fuse.cai", "umount.cairn"];
 /// The interval between checks of whether a process has exited, if the kernel cannot report the exit.
@@ -59,7 +59,7 @@ impl UnmountGuard {
     pub(super) async fn store(self: &Arc<Self>, core: &Arc<Filesystem>, pid: u32) -> Result<(), ClientError> {
         if core.has_unstored() {
             // One unmount sends several requests, and only the first gets the long timeout.
-            let timeout = if self.is_holding() { PATIENCE } else { STORE_TIMEOUT };
+            let timeout = if self.is_holding() { UNMOUNT_TIMEOUT } else { STORE_TIMEOUT };
             if let Err(error) = self.hold(pid) {
                 tracing::warn!(%error, "cannot keep the mount busy until all changes are stored");
             }
@@ -105,11 +105,11 @@ pub(super) async fn bounded_for_unmount<T>(
     work: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
     tokio::pin!(work);
-    match tokio::time::timeout(PATIENCE, &mut work).await {
+    match tokio::time::timeout(UNMOUNT_TIMEOUT, &mut work).await {
         Ok(result) => result,
         Err(_) if unmounts(pid) => {
             let tried = "the shorter timeout for an unmount has expired".to_owned();
-            Err(ClientError::TimedOut { what, waited: PATIENCE, tried })
+            Err(ClientError::TimedOut { what, waited: UNMOUNT_TIMEOUT, tried })
         }
         Err(_) => work.await,
     }
@@ -150,7 +150,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_program_that_unmounts_is_answered_early() {
         let late = || async {
-            tokio::time::sleep(PATIENCE + Duration::from_millis(300)).await;
+            tokio::time::sleep(UNMOUNT_TIMEOUT + Duration::from_millis(300)).await;
             Ok(7)
         };
         assert_eq!(bounded_for_unmount(std::process::id(), "x", late()).await, Ok(7));

@@ -84,7 +84,7 @@ async fn run(seed: Seed) -> usize {
         let owner = LockOwner { kind: LockKind::Posix, id: 1 };
         let lock = LockRequest { inode: *inode, owner, range: LockRange { start: 0, end: 0 }, write: true, pid: 1 };
         change(&mut model, client, lock, false).await;
-        until("the client may grant locks", || client.filesystem.makes_changes_itself()).await;
+        until("the client may grant locks", || client.filesystem.performs_mutations_locally()).await;
     }
     let mut at_limit = 0;
     for _ in 0..STEPS {

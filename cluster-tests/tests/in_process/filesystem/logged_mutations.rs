@@ -26,7 +26,7 @@ const TOGETHER: Duration = Duration::from_secs(1);
 /// A directory in which the mount makes changes by itself.
 async fn own_directory(mount: &Mount, text: &str) -> InodeId {
     let made = mount.filesystem.make_node(caller(), InodeId::ROOT, name(text), NewNode::Directory, 0o755).await;
-    until("inode numbers are reserved", || mount.filesystem.makes_changes_itself()).await;
+    until("inode numbers are reserved", || mount.filesystem.performs_mutations_locally()).await;
     made.expect("mkdir").inode
 }
 

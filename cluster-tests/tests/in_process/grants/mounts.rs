@@ -154,7 +154,7 @@ async fn only_an_allowed_request_makes_another_client_send_its_log() {
     let settings = MountSettings { flush_interval: Duration::from_secs(3600), ..impatient(true) };
     let maker = mount_as(&cluster, settings).await.filesystem;
     let outside = directory(&maker, ROOT, "outside", 0o755).await;
-    until("the log is on", || maker.makes_changes_itself()).await;
+    until("the log is on", || maker.performs_mutations_locally()).await;
     let unsent = directory(&maker, outside, "unsent", 0o755).await;
     let mut reader = Client::open(&cluster, "reader").await;
     assert_eq!(reader.query(Query::Attributes { inode: unsent }).await, Err(Failure::Fs(FsError::Stale)));
@@ -172,7 +172,7 @@ async fn a_mount_of_a_folder_logs_changes_of_what_it_has_just_created() {
     let (cluster, _, _, guest) = team(ALL_USERS).await;
     let guest = guest.filesystem;
     let top = directory(&guest, ROOT, "top", 0o755).await;
-    until("the log is on", || guest.makes_changes_itself()).await;
+    until("the log is on", || guest.performs_mutations_locally()).await;
     let inner = directory(&guest, top, "inner", 0o755).await;
     let (made, handle) = guest.create(caller(), inner, name("file"), 0o644, read_write()).await.expect("create");
     write(&guest, handle, 0, b"data").await;

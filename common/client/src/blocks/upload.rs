@@ -26,7 +26,7 @@ use crate::backend::Backend;
 const HASH_INLINE_BYTES: usize = 256 << 10;
 
 /// The interval at which a disconnected client checks whether its session has been renewed.
-const CUT_OFF_TICK: Duration = Duration::from_millis(50);
+const RENEWAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Immutable bytes that are being stored in the cluster.
 #[derive(Debug)]
@@ -263,7 +263,7 @@ async fn until_renewed(backend: &dyn Backend) -> Result<(), ClientError> {
             let tried = "the disks are full, and no leader has renewed the session".into();
             return Err(ClientError::TimedOut { what: "put a block", waited, tried });
         }
-        tokio::time::sleep(CUT_OFF_TICK).await;
+        tokio::time::sleep(RENEWAL_POLL_INTERVAL).await;
     }
     Ok(())
 }

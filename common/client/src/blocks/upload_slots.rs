@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The time within which all buffered data should be stored.
-const DRAINS_WITHIN: Duration = Duration::from_secs(3);
+const DRAIN_TIME: Duration = Duration::from_secs(3);
 /// The buffer limit in bytes until the throughput has been measured.
 const FIRST_BYTES: u64 = 16 << 20;
 /// The lowest buffer limit in bytes, which covers one block and its memory overhead.
@@ -40,7 +40,7 @@ impl UploadSlots {
 
     /// Returns the number of bytes that may be buffered.
     pub fn buffered_bytes_max(&self) -> u64 {
-        let drained = self.rate.lock().map(|rate| (rate * DRAINS_WITHIN.as_secs_f64()) as u64);
+        let drained = self.rate.lock().map(|rate| (rate * DRAIN_TIME.as_secs_f64()) as u64);
         drained.map_or(FIRST_BYTES, |drained| drained.max(LEAST_BYTES)).min(self.most_bytes)
     }
 

@@ -18,16 +18,16 @@ use super::shared::Shared;
 use crate::open_files::{AccessIsSent, FileHandle};
 
 /// The interval at which the client checks for access times to send.
-const TICK: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends access times to the cluster until the file system is dropped.
 pub(super) async fn run(access_times: Weak<AccessTimes>) {
-    persistent::run("access times", || send_now_and_then(access_times.clone())).await;
+    persistent::run("access times", || send_periodically(access_times.clone())).await;
 }
 
-async fn send_now_and_then(access_times: Weak<AccessTimes>) {
+async fn send_periodically(access_times: Weak<AccessTimes>) {
     loop {
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(access_times) = access_times.upgrade() else { return };
         access_times.send_accesses(access_times.shared.settings.access_time_delay).await;
     }
@@ -89,8 +89,8 @@ impl AccessTimes {
 
     /// Sends access times to the cluster if there are many, or if some have waited for `delay`.
     pub async fn send_accesses(&self, delay: Duration) {
-        let untold = self.shared.leases.lock().accesses().len();
-        if !self.is_due(untold, delay) {
+        let unsent = self.shared.leases.lock().accesses().len();
+        if !self.is_due(unsent, delay) {
             return;
         }
         let _sending = self.sending.lock().await;

@@ -104,7 +104,7 @@ impl Handles {
                 self.registrations.make_and_open(request, parent, mutation.clone(), options.mode()).await?;
             let shown = reference.file().observe(attributes);
             if is_new {
-                self.policy.has_made_name(request, parent).await;
+                self.policy.record_create(request, parent).await;
                 return Ok((shown, self.add_handle(reference, options, None)?.0));
             }
             if attributes.kind != NodeKind::File || uid != 0 {

@@ -89,13 +89,13 @@ impl KernelWrites {
         write: &KernelWrite,
         data: &[u8],
     ) -> Option<Result<u32, ClientError>> {
-        if self.is_of_the_past(write) {
+        if self.has_inherited_pages(write) {
             return Some(Err(self.shared.session_is_over()));
         }
         if !write.past_pages {
             self.cache.pages().fills_pages(write.inode);
         }
-        if write.must_sync() || (write.past_pages && self.cache.pages().was_read_lately(write.inode)) {
+        if write.must_sync() || (write.past_pages && self.cache.pages().was_read_recently(write.inode)) {
             return None;
         }
         let is_at_end = || self.cache.try_attributes(write.inode).is_some_and(|shown| shown.size == write.offset);
@@ -109,18 +109,18 @@ impl KernelWrites {
             .writer
             .try_write_to(caller, handle.file(), Place::new(write.offset, write.append), data)
             .filter(Result::is_ok);
-        if written.is_some() && write.past_pages && self.cache.pages().was_read_lately(write.inode) {
+        if written.is_some() && write.past_pages && self.cache.pages().was_read_recently(write.inode) {
             // A concurrent READ may have filled pages with older data.
             self.cache.pages().fills_unleased(write.inode);
             let (this, inode) = (self.clone(), write.inode);
-            self.shared.runtime.spawn(async move { this.cache.pages().drop_pages_beside_write(inode).await });
+            self.shared.runtime.spawn(async move { this.cache.pages().drop_pages_after_write(inode).await });
         }
         written
     }
 
     /// Handles a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
     pub async fn write_for_kernel(&self, caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32, ClientError> {
-        if self.is_of_the_past(&write) {
+        if self.has_inherited_pages(&write) {
             return Err(self.shared.session_is_over());
         }
         let waiting = self.cache.pages().write_waits(write.inode);
@@ -134,7 +134,7 @@ impl KernelWrites {
             self.cache.pages().fills_unleased(write.inode);
         }
         drop(waiting);
-        self.cache.pages().drop_pages_beside_write(write.inode).await;
+        self.cache.pages().drop_pages_after_write(write.inode).await;
         written
     }
 
@@ -153,7 +153,7 @@ impl KernelWrites {
 
     /// Returns whether a WRITE contains pages from an earlier session, which would overwrite other clients' newer
     /// writes.
-    fn is_of_the_past(&self, write: &KernelWrite) -> bool {
+    fn has_inherited_pages(&self, write: &KernelWrite) -> bool {
         write.stores_mapping && self.cache.pages().has_inherited(write.inode)
     }
 }

@@ -258,7 +258,7 @@ forward! { cache: MetadataCache {
 }}
 
 forward! { delegations: Delegations {
-    fn makes_changes_itself() -> bool;
+    fn performs_mutations_locally() -> bool;
     fn log_position() -> LogPosition;
     fn unsent_operations() -> u64;
 }}
@@ -291,7 +291,7 @@ forward! { writeback: Writeback {
     async fn sync_directory(caller: Caller) -> Result<()>;
     async fn flush(request: RequestId, handle: &FileHandle) -> Result<()>;
     async fn sync(request: RequestId, handle: &FileHandle) -> Result<()>;
-    async fn sync_as_wanted(request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Result<()>;
+    async fn sync_with_scope(request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Result<()>;
 }}
 
 forward! { updates: Updates {

@@ -78,7 +78,7 @@ impl Names {
         self.policy.directory_answered(in_flight, held).await;
         match made? {
             MutationResult::Node { attributes, .. } => {
-                self.policy.has_made_name(request, parent).await;
+                self.policy.record_create(request, parent).await;
                 Ok(self.cache.observe(attributes))
             }
             _ => Err(unexpected("a create request")),

@@ -27,7 +27,7 @@ use crate::open_files::{FileHandle, OpenReference};
 /// The number of files that are recovered concurrently.
 const FILES_AT_ONCE: usize = 64;
 /// The delay before the recovery of a file is retried.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The entries that the kernel may still have cached from the previous core.
 #[derive(Debug)]
@@ -62,8 +62,8 @@ impl Filesystem {
         for (number, directory) in lost.directories.table().all() {
             self.directories.table().insert_as(number, directory);
         }
-        self.handles.table().continue_behind(&lost.handles.table());
-        self.directories.table().continue_behind(&lost.directories.table());
+        self.handles.table().continue_after(&lost.handles.table());
+        self.directories.table().continue_after(&lost.directories.table());
         for file in lost.shared.files.dirty_files() {
             let was_lost = Lost::of(&file.lock());
             was_lost.report(file.inode, &"the cluster has ended the session");
@@ -80,7 +80,7 @@ impl Filesystem {
     async fn first_leases(&self) {
         let has_some = async {
             while !self.shared.leases.time().shared_valid() && !self.has_lost_its_session() {
-                tokio::time::sleep(PAUSE / 10).await;
+                tokio::time::sleep(RETRY_DELAY / 10).await;
             }
         };
         // Recovery continues even if the cluster issues no leases in time.
@@ -134,7 +134,7 @@ impl Filesystem {
                 Err(error) if self.has_lost_its_session() => return Err(error),
                 Err(error) => tracing::warn!(%error, "cannot reopen a file in the new session yet; retrying"),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 

@@ -112,7 +112,7 @@ impl Writer {
             return None;
         }
         let charge = self.grant.try_charge(DirtyMap::cost(data.len()))?;
-        self.take_in(caller, file, place, data, charge)
+        self.buffer(caller, file, place, data, charge)
     }
 
     /// Buffers a write, waiting for buffer space if necessary, or commits it directly.
@@ -148,12 +148,12 @@ impl Writer {
         let leased = file.lock().exclusive_lease.may_buffer(&self.shared.leases.time())
             || (!waited && self.registrations.acquire_exclusive(request, file).await?);
         if leased {
-            self.updates.take_capability(caller, file).await?;
-            self.make_room(request, file, data.len()).await?;
+            self.updates.remove_capability(caller, file).await?;
+            self.ensure_capacity(request, file, data.len()).await?;
         }
         if leased
             && let Some(charge) = self.charge(data.len()).await?
-            && let Some(result) = self.take_in(caller, file, place, &data, charge)
+            && let Some(result) = self.buffer(caller, file, place, &data, charge)
         {
             return result;
         }
@@ -161,7 +161,12 @@ impl Writer {
     }
 
     /// Makes a file able to buffer a write, by waiting for its in-flight changes and then flushing it if necessary.
-    async fn make_room(&self, request: RequestId, file: &Arc<FileState>, bytes: usize) -> Result<(), ClientError> {
+    async fn ensure_capacity(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        bytes: usize,
+    ) -> Result<(), ClientError> {
         if file.lock().has_room(bytes) {
             return Ok(());
         }
@@ -181,7 +186,7 @@ impl Writer {
     }
 
     /// Buffers the data if that is allowed.
-    fn take_in(
+    fn buffer(
         &self,
         caller: Caller,
         file: &Arc<FileState>,
@@ -337,8 +342,8 @@ fn pieces(file: &FileState, place: Place, mut data: Bytes) -> Vec<Piece> {
     };
     let mut pieces = Vec::new();
     while !data.is_empty() {
-        let room = (tunables().block_bytes - offset % tunables().block_bytes) as usize;
-        let piece = data.split_to(room.min(data.len()));
+        let left = (tunables().block_bytes - offset % tunables().block_bytes) as usize;
+        let piece = data.split_to(left.min(data.len()));
         let length = piece.len() as u64;
         pieces.push((offset, Upload::new(piece, inline, Charge::default())));
         offset += length;

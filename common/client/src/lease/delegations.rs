@@ -62,13 +62,13 @@ impl DelegatedInodes {
     }
 
     /// Removes all delegations and leased files, and returns their inodes.
-    pub fn give_up_all(&mut self) -> Vec<InodeId> {
+    pub fn release_all(&mut self) -> Vec<InodeId> {
         let Self { directories, leased, .. } = std::mem::take(self);
         directories.into_iter().chain(leased).collect()
     }
 
     /// Removes a directory's delegation. Returns whether the directory was delegated.
-    pub fn give_up(&mut self, directory: InodeId) -> bool {
+    pub fn release(&mut self, directory: InodeId) -> bool {
         let was_held = self.directories.remove(&directory);
         if was_held {
             self.unseen.retain(|_, place| *place != directory);
@@ -77,19 +77,19 @@ impl DelegatedInodes {
     }
 
     /// If the limit has been reached, removes and returns the oldest inodes until half of the limit remains.
-    pub fn give_up_surplus(&mut self) -> Vec<InodeId> {
+    pub fn release_surplus(&mut self) -> Vec<InodeId> {
         if self.directories.len() + self.leased.len() < tunables().held_inodes {
             return Vec::new();
         }
-        let mut given_up = BTreeSet::new();
+        let mut released = BTreeSet::new();
         while self.directories.len() + self.leased.len() > tunables().held_inodes / 2 {
             let Some(oldest) = self.in_order.pop_front() else { break };
             if self.directories.remove(&oldest) || self.leased.remove(&oldest) {
-                given_up.insert(oldest);
+                released.insert(oldest);
             }
         }
-        self.unseen.retain(|inode, directory| !given_up.contains(directory) && !given_up.contains(inode));
-        given_up.into_iter().collect()
+        self.unseen.retain(|inode, directory| !released.contains(directory) && !released.contains(inode));
+        released.into_iter().collect()
     }
 
     /// Returns whether no other client can know about the inode, and all of its names are in `directory`.

@@ -7,7 +7,7 @@ use crate::cluster::LeaseTime;
 
 /// The delay before a refused lease is requested again. A refusal means that several clients are taking turns on the
 /// file.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A file's exclusive lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,7 +31,7 @@ enum State {
     None,
     Held,
     /// The lease is about to be released. Dirty data is being flushed, and new writes wait.
-    GivingUp,
+    LeaseRelease,
 }
 
 /// The state of the lease after the response to a request for it.
@@ -54,7 +54,7 @@ impl ExclusiveLease {
 
     /// Returns whether requests may be served from memory.
     pub fn may_answer(&self, time: &LeaseTime) -> bool {
-        matches!(self.state, State::Held | State::GivingUp) && time.exclusive_valid()
+        matches!(self.state, State::Held | State::LeaseRelease) && time.exclusive_valid()
     }
 
     /// Returns whether the dirty data was written under this lease, even if the client may not serve it at the moment.
@@ -92,7 +92,7 @@ impl ExclusiveLease {
 
     /// Returns whether the lease is being released. New writes wait until the release is complete.
     pub fn is_ending(&self) -> bool {
-        self.state == State::GivingUp || self.leaving > 0
+        self.state == State::LeaseRelease || self.leaving > 0
     }
 
     /// Returns whether the lease may be requested.
@@ -117,7 +117,7 @@ impl ExclusiveLease {
                 Grant::Held
             }
             (false, _) => {
-                self.not_before = now + PAUSE;
+                self.not_before = now + RETRY_DELAY;
                 Grant::None
             }
         }
@@ -127,9 +127,9 @@ impl ExclusiveLease {
     pub fn recalled(&mut self) -> bool {
         self.unseen = false;
         if self.state == State::Held {
-            self.state = State::GivingUp;
+            self.state = State::LeaseRelease;
         }
-        self.state == State::GivingUp
+        self.state == State::LeaseRelease
     }
 
     /// Records that the message that releases the lease is about to be sent.

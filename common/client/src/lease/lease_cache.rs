@@ -38,7 +38,7 @@ fn kernel_ttl(time: &LeaseTime) -> Duration {
 }
 
 /// The maximum number of inodes that eviction examines after one response.
-const EVICTION_LOOKS: usize = 256;
+const EVICTION_SCAN_LIMIT: usize = 256;
 
 /// The size limits of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -525,13 +525,13 @@ impl LeaseCache {
     }
 
     /// Records that a message that releases an exclusive lease will be sent. That message may overtake any request, so
-    /// the client ignores new leases on the inode until [`Self::end_giving_up`].
-    pub fn begin_giving_up(&mut self, inode: InodeId) {
+    /// the client ignores new leases on the inode until [`Self::end_lease_release`].
+    pub fn begin_lease_release(&mut self, inode: InodeId) {
         self.giving_up.begin(&inode);
     }
 
-    /// Records that the cluster has acknowledged the release that [`Self::begin_giving_up`] announced.
-    pub fn end_giving_up(&mut self, inode: InodeId) {
+    /// Records that the cluster has acknowledged the release that [`Self::begin_lease_release`] announced.
+    pub fn end_lease_release(&mut self, inode: InodeId) {
         self.giving_up.end(&inode);
         self.gave_up(inode);
     }
@@ -620,7 +620,7 @@ impl LeaseCache {
             || self.inline_bytes > tunables().cached_inline_bytes
         {
             // The scan continues after the next response.
-            if looked_at == EVICTION_LOOKS {
+            if looked_at == EVICTION_SCAN_LIMIT {
                 return;
             }
             looked_at += 1;

@@ -21,7 +21,7 @@ pub(super) enum Keeper {
     Asked,
     Mount,
     /// This client has managed the locks and is reporting them to the cluster. No lock changes in the meantime.
-    Telling,
+    Reporting,
 }
 
 impl Keeper {
@@ -29,7 +29,7 @@ impl Keeper {
     fn defers(self) -> Option<Decision> {
         match self {
             Self::Cluster | Self::Asked => Some(Decision::ByCluster),
-            Self::Telling => Some(Decision::Wait),
+            Self::Reporting => Some(Decision::Wait),
             Self::Mount => None,
         }
     }
@@ -45,24 +45,24 @@ pub enum Decision {
     /// The request must be sent to the cluster.
     ByCluster,
     /// The file's existing locks must be reported to the cluster first.
-    TellFirst,
+    ReportFirst,
     /// The file's locks are being reported to the cluster. The caller must retry when that is complete.
     Wait,
 }
 
 /// The locks of a file that must be reported to the cluster.
-pub enum ToTell {
+pub enum ToReport {
     /// The cluster already knows all locks.
     Nothing,
     /// Another task is reporting the locks.
     Wait,
     /// The caller must report these locks.
-    Locks(Telling),
+    Locks(LockReport),
 }
 
 /// A report of a file's locks that is in progress. If it is dropped before [`Self::over`] is called, the locks count as
 /// not reported.
-pub struct Telling {
+pub struct LockReport {
     table: Arc<LockTable>,
     inode: InodeId,
     /// The party that manages the locks after this guard is dropped.
@@ -74,22 +74,22 @@ pub struct Telling {
 impl LockTable {
     /// Returns a future that completes when a report of locks ends. The caller must create it before checking what
     /// there is to report.
-    pub fn told(&self) -> Notified<'_> {
-        self.told.notified()
+    pub fn report_ended(&self) -> Notified<'_> {
+        self.report_ended.notified()
     }
 
     /// Starts to hand over a file's locks to the cluster, which manages them once it knows them.
-    pub fn begin_telling(self: &Arc<Self>, inode: InodeId) -> ToTell {
+    pub fn begin_report(self: &Arc<Self>, inode: InodeId) -> ToReport {
         let mut files = self.files.lock();
-        let Some(file) = files.get_mut(&inode) else { return ToTell::Nothing };
+        let Some(file) = files.get_mut(&inode) else { return ToReport::Nothing };
         match file.keeper {
-            Keeper::Telling => return ToTell::Wait,
+            Keeper::Reporting => return ToReport::Wait,
             Keeper::Cluster | Keeper::Asked => file.keeper = Keeper::Cluster,
             Keeper::Mount => {
                 let locks = file.all(inode);
                 if !locks.is_empty() {
-                    file.keeper = Keeper::Telling;
-                    return ToTell::Locks(Telling { table: self.clone(), inode, keeper: Keeper::Mount, locks });
+                    file.keeper = Keeper::Reporting;
+                    return ToReport::Locks(LockReport { table: self.clone(), inode, keeper: Keeper::Mount, locks });
                 }
                 file.keeper = Keeper::Cluster;
             }
@@ -97,7 +97,7 @@ impl LockTable {
         if file.is_over() {
             files.remove(&inode);
         }
-        ToTell::Nothing
+        ToReport::Nothing
     }
 
     /// Returns whether this client has locks on a file that the cluster does not know about.
@@ -117,29 +117,29 @@ impl LockTable {
         }
     }
 
-    fn end_telling(&self, inode: InodeId, keeper: Keeper) {
+    fn end_report(&self, inode: InodeId, keeper: Keeper) {
         let mut files = self.files.lock();
-        if let Some(file) = files.get_mut(&inode).filter(|file| file.keeper == Keeper::Telling) {
+        if let Some(file) = files.get_mut(&inode).filter(|file| file.keeper == Keeper::Reporting) {
             file.keeper = keeper;
             if file.is_over() {
                 files.remove(&inode);
             }
         }
         drop(files);
-        self.told.notify_waiters();
+        self.report_ended.notify_waiters();
     }
 }
 
-impl Telling {
+impl LockReport {
     /// Records that the cluster now knows all locks on the file.
     pub fn over(mut self) {
         self.keeper = Keeper::Cluster;
     }
 }
 
-impl Drop for Telling {
+impl Drop for LockReport {
     fn drop(&mut self) {
-        self.table.end_telling(self.inode, self.keeper);
+        self.table.end_report(self.inode, self.keeper);
     }
 }
 
@@ -192,7 +192,7 @@ impl Using {
 
     /// Locks a range if this client manages the file's locks. `waits` means that the application will wait if another
     /// lock conflicts.
-    pub fn lock_here(&self, lock: &LockRequest, handle: u64, waits: bool) -> Decision {
+    pub fn lock_locally(&self, lock: &LockRequest, handle: u64, waits: bool) -> Decision {
         let files = self.table.files.lock();
         let Some(file) = files.get(&self.inode) else { return Decision::ByCluster };
         if let Some(deferred) = file.keeper.defers() {
@@ -207,7 +207,7 @@ impl Using {
         };
         if all.iter().any(|other| as_held(other).blocks(session, lock)) {
             if waits {
-                return Decision::TellFirst;
+                return Decision::ReportFirst;
             }
             if lock.owner.kind == LockKind::Flock {
                 self.gone(LockRange::WHOLE);
@@ -215,21 +215,21 @@ impl Using {
             return Decision::Refused;
         }
         if all.len() + self.growth(lock.range, Some((lock.write, lock.pid))) > tunables().local_locks_per_file {
-            return Decision::TellFirst;
+            return Decision::ReportFirst;
         }
         self.given(lock, handle);
         Decision::Made
     }
 
     /// Unlocks a range if this client manages the file's locks.
-    pub fn unlock_here(&self, range: LockRange) -> Decision {
+    pub fn unlock_locally(&self, range: LockRange) -> Decision {
         let files = self.table.files.lock();
         let Some(file) = files.get(&self.inode) else { return Decision::ByCluster };
         file.keeper.defers().unwrap_or_else(|| {
             // Unlocking the middle of a range splits it in two.
             let growth = self.growth(range, None);
             if growth > 0 && file.all(self.inode).len() + growth > tunables().local_locks_per_file {
-                return Decision::TellFirst;
+                return Decision::ReportFirst;
             }
             self.gone(range);
             Decision::Made
@@ -257,7 +257,7 @@ mod tests {
     fn kept() -> Arc<LockTable> {
         let table = Arc::new(LockTable::default());
         let using = table.enter(FILE, owner(1));
-        assert_eq!(using.lock_here(&lock(1, 0, 9), 5, false), Decision::ByCluster);
+        assert_eq!(using.lock_locally(&lock(1, 0, 9), 5, false), Decision::ByCluster);
         assert!(using.begin_asking());
         using.asked(true);
         drop(using);
@@ -268,29 +268,33 @@ mod tests {
     fn locks_exclude_each_other_as_in_the_cluster() {
         let table = kept();
         let (one, two) = (table.enter(FILE, owner(1)), table.enter(FILE, owner(2)));
-        assert_eq!(one.lock_here(&lock(1, 0, 9), 5, false), Decision::Made);
-        assert_eq!(two.lock_here(&lock(2, 9, 20), 6, false), Decision::Refused);
-        assert_eq!(two.lock_here(&lock(2, 9, 20), 6, true), Decision::TellFirst, "the cluster sees who waits for whom");
-        assert_eq!(two.lock_here(&lock(2, 10, 20), 6, false), Decision::Made);
-        assert_eq!(one.unlock_here(LockRange::WHOLE), Decision::Made);
-        assert_eq!(two.lock_here(&lock(2, 0, 9), 6, false), Decision::Made);
+        assert_eq!(one.lock_locally(&lock(1, 0, 9), 5, false), Decision::Made);
+        assert_eq!(two.lock_locally(&lock(2, 9, 20), 6, false), Decision::Refused);
+        assert_eq!(
+            two.lock_locally(&lock(2, 9, 20), 6, true),
+            Decision::ReportFirst,
+            "the cluster sees who waits for whom"
+        );
+        assert_eq!(two.lock_locally(&lock(2, 10, 20), 6, false), Decision::Made);
+        assert_eq!(one.unlock_locally(LockRange::WHOLE), Decision::Made);
+        assert_eq!(two.lock_locally(&lock(2, 0, 9), 6, false), Decision::Made);
     }
 
     #[test]
     fn the_cluster_is_told_of_all_and_decides_from_then_on() {
         let table = kept();
         let one = table.enter(FILE, owner(1));
-        assert_eq!(one.lock_here(&lock(1, 0, 9), 5, false), Decision::Made);
+        assert_eq!(one.lock_locally(&lock(1, 0, 9), 5, false), Decision::Made);
         assert!(table.keeps_any(FILE) && !table.end_keeping(FILE));
-        let ToTell::Locks(telling) = table.begin_telling(FILE) else { panic!("there is a lock") };
-        assert_eq!(telling.locks, [lock(1, 0, 9)]);
-        assert_eq!(one.unlock_here(LockRange::WHOLE), Decision::Wait);
-        assert!(matches!(table.begin_telling(FILE), ToTell::Wait));
-        drop(telling);
-        let ToTell::Locks(telling) = table.begin_telling(FILE) else { panic!("it was not told") };
-        telling.over();
-        assert_eq!(one.unlock_here(LockRange::WHOLE), Decision::ByCluster);
-        assert!(matches!(table.begin_telling(FILE), ToTell::Nothing));
+        let ToReport::Locks(report) = table.begin_report(FILE) else { panic!("there is a lock") };
+        assert_eq!(report.locks, [lock(1, 0, 9)]);
+        assert_eq!(one.unlock_locally(LockRange::WHOLE), Decision::Wait);
+        assert!(matches!(table.begin_report(FILE), ToReport::Wait));
+        drop(report);
+        let ToReport::Locks(report) = table.begin_report(FILE) else { panic!("it was not told") };
+        report.over();
+        assert_eq!(one.unlock_locally(LockRange::WHOLE), Decision::ByCluster);
+        assert!(matches!(table.begin_report(FILE), ToReport::Nothing));
     }
 
     #[test]
@@ -298,14 +302,14 @@ mod tests {
         let table = Arc::new(LockTable::default());
         let using = table.enter(FILE, owner(1));
         assert!(using.begin_asking());
-        assert!(matches!(table.begin_telling(FILE), ToTell::Nothing));
+        assert!(matches!(table.begin_report(FILE), ToReport::Nothing));
         using.asked(true);
-        assert_eq!(using.lock_here(&lock(1, 0, 9), 5, false), Decision::ByCluster);
+        assert_eq!(using.lock_locally(&lock(1, 0, 9), 5, false), Decision::ByCluster);
         assert!(using.begin_asking());
         let second = table.enter(FILE, owner(2));
         using.asked(true);
         assert_eq!(
-            second.lock_here(&lock(2, 0, 9), 5, false),
+            second.lock_locally(&lock(2, 0, 9), 5, false),
             Decision::ByCluster,
             "it may have asked the cluster already"
         );
@@ -318,10 +322,10 @@ mod tests {
         let table = kept();
         let one = table.enter(FILE, owner(1));
         let limit = tunables().local_locks_per_file;
-        let decisions = (0..=limit as u64).map(|at| one.lock_here(&lock(1, 4 * at, 4 * at + 2), 5, false));
+        let decisions = (0..=limit as u64).map(|at| one.lock_locally(&lock(1, 4 * at, 4 * at + 2), 5, false));
         assert_eq!(decisions.take_while(|decision| *decision == Decision::Made).count(), limit);
-        assert_eq!(one.unlock_here(LockRange { start: 1, end: 1 }), Decision::TellFirst, "it would split a range");
-        assert_eq!(one.unlock_here(LockRange { start: 0, end: 1 }), Decision::Made);
+        assert_eq!(one.unlock_locally(LockRange { start: 1, end: 1 }), Decision::ReportFirst, "it would split a range");
+        assert_eq!(one.unlock_locally(LockRange { start: 0, end: 1 }), Decision::Made);
         assert!(table.end_keeping(InodeId(8)));
     }
 }

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 
 use self::kept::Keeper;
-pub use self::kept::{Decision, Telling, ToTell};
+pub use self::kept::{Decision, LockReport, ToReport};
 
 /// All locks that are held through this client.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub struct LockTable {
     /// The number of locked ranges in all files, plus those that in-flight changes may add. It is never less than the
     /// server's count would be if the server knew all locally granted locks.
     spans: AtomicUsize,
-    told: Notify,
+    report_ended: Notify,
 }
 
 /// The locks on one file.
@@ -106,7 +106,7 @@ impl LockTable {
     pub fn forget_all(&self) {
         self.files.lock().clear();
         self.spans.store(0, Ordering::Relaxed);
-        self.told.notify_waiters();
+        self.report_ended.notify_waiters();
     }
 
     /// Returns whether the owner holds or is requesting a lock on the file.

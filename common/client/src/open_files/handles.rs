@@ -136,7 +136,7 @@ impl<T> HandleTable<T> {
     }
 
     /// Ensures that this table assigns no number that `other` has already assigned.
-    pub fn continue_behind(&self, other: &Self) {
+    pub fn continue_after(&self, other: &Self) {
         self.next.fetch_max(other.next.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 

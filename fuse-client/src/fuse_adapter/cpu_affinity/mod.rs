@@ -148,23 +148,23 @@ impl CpuAffinity {
         self.take();
         loop {
             let (begun, yields) = (Instant::now(), placement.can_yield() && yielding.is_due(Instant::now()));
-            self.go_to(thread, yields, placement, &mut at);
+            self.pin_beside(thread, yields, placement, &mut at);
             if let Some(next) = self.wait_beside(thread, begun + INTERVAL) {
                 thread = next;
-                self.go_to(thread, yields, placement, &mut at);
+                self.pin_beside(thread, yields, placement, &mut at);
                 // Sleep until the end of the interval, even if the sender changes again.
                 std::thread::sleep(INTERVAL.saturating_sub(begun.elapsed()));
             }
             let seen = self.take();
             if yields {
                 if seen.requests >= MANY {
-                    yielding.went_well();
+                    yielding.record_success();
                 } else if !seen.is_busy() {
-                    self.look_for_starved(thread, yielding);
+                    self.check_starvation(thread, yielding);
                 }
             }
             if seen.is_mixed() {
-                self.let_go(placement);
+                self.unpin(placement);
                 std::thread::sleep(REST);
                 break;
             }
@@ -172,16 +172,16 @@ impl CpuAffinity {
                 break;
             }
         }
-        self.let_go(placement);
+        self.unpin(placement);
         self.streak.store(0, Ordering::Relaxed);
     }
 
     /// Pins the FUSE threads to the CPU on which `thread` runs. If that thread has exited, they stay where they are.
-    fn go_to(&self, thread: u32, yields: bool, placement: &Placement, at: &mut Option<(usize, bool)>) {
+    fn pin_beside(&self, thread: u32, yields: bool, placement: &Placement, at: &mut Option<(usize, bool)>) {
         let Some(processor) = ThreadState::of(thread).map(|state| state.processor) else { return };
         if at.replace((processor, yields)) != Some((processor, yields)) {
             for answering in self.answering.lock().iter() {
-                placement.keep_on(processor, yields, *answering);
+                placement.pin(processor, yields, *answering);
             }
         }
     }
@@ -200,7 +200,7 @@ impl CpuAffinity {
         }
     }
 
-    fn let_go(&self, placement: &Placement) {
+    fn unpin(&self, placement: &Placement) {
         for answering in self.answering.lock().iter() {
             placement.roam(Some(*answering));
         }
@@ -208,10 +208,10 @@ impl CpuAffinity {
 
     /// Checks whether `thread` is waiting for a response because the yielding FUSE threads get no CPU time. If so, they
     /// stop yielding for a while.
-    fn look_for_starved(&self, thread: u32, yielding: &mut Yielding) {
+    fn check_starvation(&self, thread: u32, yielding: &mut Yielding) {
         let waits = || ThreadState::of(thread).is_some_and(|state| state.waits);
         let answering = self.answering.lock().clone();
-        let stuck = answering.into_iter().filter_map(Stuck::look).collect::<Vec<_>>();
+        let stuck = answering.into_iter().filter_map(Stuck::observe).collect::<Vec<_>>();
         if stuck.is_empty() || !waits() {
             return;
         }
@@ -240,7 +240,7 @@ fn wait_and_follow(cpu_affinity: &Weak<CpuAffinity>, placement: Placement) {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn the_only_sender_is_followed_if_it_is_answered_at_once() {
@@ -280,12 +280,12 @@ mod tests {
             let me = gettid().as_raw_nonzero().get() as u32;
             let begun = Instant::now();
             while Placement::of_this_thread().has_choice() {
-                assert!(begun.elapsed() < PATIENCE, "it is not followed");
+                assert!(begun.elapsed() < TIMEOUT, "it is not followed");
                 cpu_affinity.count_request(me);
                 std::thread::sleep(Duration::from_micros(20));
             }
             while Placement::of_this_thread() != before {
-                assert!(begun.elapsed() < PATIENCE, "it is not let go");
+                assert!(begun.elapsed() < TIMEOUT, "it is not let go");
                 std::thread::sleep(Duration::from_millis(1));
             }
         });

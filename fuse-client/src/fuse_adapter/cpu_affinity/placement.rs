@@ -44,7 +44,7 @@ impl Placement {
     }
 
     /// Pins a thread to one CPU. If `yields` is true, the thread runs only while no other thread needs that CPU.
-    pub(super) fn keep_on(&self, processor: usize, yields: bool, thread: Pid) {
+    pub(super) fn pin(&self, processor: usize, yields: bool, thread: Pid) {
         if !self.processors.is_set(processor) {
             return self.roam(Some(thread));
         }
@@ -119,7 +119,7 @@ pub(in crate::fuse_adapter) struct Stuck {
 
 impl Stuck {
     /// Observes a thread. Returns None if it is not runnable.
-    pub(in crate::fuse_adapter) fn look(thread: Pid) -> Option<Self> {
+    pub(in crate::fuse_adapter) fn observe(thread: Pid) -> Option<Self> {
         let number = thread.as_raw_nonzero().get();
         // The file contains the CPU time, the run-queue time and the number of time slices. None of them changes while
         // the thread waits for a CPU.
@@ -129,7 +129,7 @@ impl Stuck {
 
     /// Returns whether the thread is still runnable and has not run since it was observed.
     pub(in crate::fuse_adapter) fn is_still(&self) -> bool {
-        Self::look(self.thread).is_some_and(|now| now.ran == self.ran)
+        Self::observe(self.thread).is_some_and(|now| now.ran == self.ran)
     }
 }
 
@@ -155,7 +155,7 @@ mod tests {
         let all = Placement::of_this_thread();
         let kept = std::thread::spawn(move || {
             let me = rustix::thread::gettid();
-            all.keep_on(ThreadState::of(me.as_raw_nonzero().get().cast_unsigned()).unwrap().processor, true, me);
+            all.pin(ThreadState::of(me.as_raw_nonzero().get().cast_unsigned()).unwrap().processor, true, me);
             let started = std::thread::spawn(move || {
                 let inherited = (!is_ordinary(), sched_getaffinity(None).unwrap().count());
                 all.roam(None);

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 /// The time for which the threads do not yield after they were starved once.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// The maximum pause, which is reached after repeated starvation.
-const LONGEST_PAUSE: Duration = Duration::from_secs(64);
+const MAX_BACKOFF: Duration = Duration::from_secs(64);
 /// The number of successful intervals after which the pause is reset.
 const ENOUGH: u32 = 25;
 
@@ -22,7 +22,7 @@ pub(super) struct Yielding {
 
 impl Default for Yielding {
     fn default() -> Self {
-        Self { due: None, pause: FIRST_PAUSE, well: 0 }
+        Self { due: None, pause: FIRST_BACKOFF, well: 0 }
     }
 }
 
@@ -33,7 +33,7 @@ impl Yielding {
     }
 
     /// Records that requests were served during an interval in which the threads yielded.
-    pub(super) fn went_well(&mut self) {
+    pub(super) fn record_success(&mut self) {
         self.well += 1;
         if self.well >= ENOUGH {
             *self = Self::default();
@@ -47,7 +47,7 @@ impl Yielding {
 
     /// Records that the threads got no CPU time while they yielded.
     pub(super) fn starved(&mut self, now: Instant) {
-        *self = Self { due: Some(now + self.pause), pause: (self.pause * 2).min(LONGEST_PAUSE), well: 0 };
+        *self = Self { due: Some(now + self.pause), pause: (self.pause * 2).min(MAX_BACKOFF), well: 0 };
     }
 }
 
@@ -74,23 +74,23 @@ mod tests {
         let (mut yielding, now) = (Yielding::default(), Instant::now());
         yielding.starved(now);
         yielding.starved(now);
-        assert!(!yielding.is_due(now + FIRST_PAUSE));
-        assert!(yielding.is_due(now + FIRST_PAUSE * 2));
-        (1..ENOUGH).for_each(|_| yielding.went_well());
+        assert!(!yielding.is_due(now + FIRST_BACKOFF));
+        assert!(yielding.is_due(now + FIRST_BACKOFF * 2));
+        (1..ENOUGH).for_each(|_| yielding.record_success());
         yielding.starved(now);
-        assert!(!yielding.is_due(now + FIRST_PAUSE * 3), "not for long enough");
-        (0..ENOUGH).for_each(|_| yielding.went_well());
+        assert!(!yielding.is_due(now + FIRST_BACKOFF * 3), "not for long enough");
+        (0..ENOUGH).for_each(|_| yielding.record_success());
         yielding.starved(now);
-        assert!(yielding.is_due(now + FIRST_PAUSE));
+        assert!(yielding.is_due(now + FIRST_BACKOFF));
     }
 
     #[test]
     fn a_rest_is_as_long_as_it_is_and_counts_for_nothing() {
         let (mut yielding, now) = (Yielding::default(), Instant::now());
         yielding.starved(now);
-        yielding.rest(now + FIRST_PAUSE / 2);
-        assert!(!yielding.is_due(now) && yielding.is_due(now + FIRST_PAUSE / 2));
+        yielding.rest(now + FIRST_BACKOFF / 2);
+        assert!(!yielding.is_due(now) && yielding.is_due(now + FIRST_BACKOFF / 2));
         yielding.starved(now);
-        assert!(!yielding.is_due(now + FIRST_PAUSE), "the second time");
+        assert!(!yielding.is_due(now + FIRST_BACKOFF), "the second time");
     }
 }

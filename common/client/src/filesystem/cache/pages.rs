@@ -14,11 +14,11 @@ use tokio::time::Instant;
 use crate::filesystem::shared::Shared;
 
 /// The time after a READ for which the pages that it filled count as possibly new.
-const READ_LATELY: Duration = Duration::from_secs(60);
+const RECENT_READ: Duration = Duration::from_secs(60);
 /// The number of tracked files at which expired entries are removed from `read_at`.
 const FILES_READ: usize = 1024;
 /// The time for which a write that bypasses the page cache waits for the affected pages to be dropped.
-const PATIENCE: Duration = Duration::from_secs(1);
+const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The client's knowledge of the kernel's pages, per file.
 pub(crate) struct PageCache {
@@ -50,7 +50,7 @@ struct Unleased {
     /// The number of the request that filled the most recent of these pages.
     newest: u64,
     /// Whether a reply has told the kernel to drop the pages. The kernel may have discarded that reply.
-    told: bool,
+    is_notified: bool,
 }
 
 /// Counts a WRITE as waiting for the cluster until this guard is dropped.
@@ -102,7 +102,7 @@ impl PageCache {
     /// no TTL.
     pub(crate) fn fills_unleased(&self, inode: InodeId) {
         let newest = self.fills.fetch_add(1, Ordering::Relaxed);
-        self.unleased.lock().insert(inode, Unleased { newest, told: false });
+        self.unleased.lock().insert(inode, Unleased { newest, is_notified: false });
     }
 
     /// Returns the number of the request that filled the most recent unleased page, if there are any.
@@ -123,15 +123,15 @@ impl PageCache {
         let now = Instant::now();
         let mut read_at = self.read_at.lock();
         if read_at.len() >= FILES_READ && read_at.len() == read_at.capacity() {
-            read_at.retain(|_, at| now < *at + READ_LATELY);
+            read_at.retain(|_, at| now < *at + RECENT_READ);
             read_at.reserve(FILES_READ);
         }
         read_at.insert(inode, now);
     }
 
     /// Returns whether a READ has recently filled pages of the file.
-    pub(crate) fn was_read_lately(&self, inode: InodeId) -> bool {
-        self.read_at.lock().get(&inode).is_some_and(|at| at.elapsed() < READ_LATELY)
+    pub(crate) fn was_read_recently(&self, inode: InodeId) -> bool {
+        self.read_at.lock().get(&inode).is_some_and(|at| at.elapsed() < RECENT_READ)
     }
 
     /// Records that the kernel has pages of a file from an earlier session.
@@ -192,7 +192,7 @@ impl PageCache {
     pub(crate) fn answer_drops_pages(&self, inode: InodeId) -> bool {
         let mut unleased = self.unleased.lock();
         let Some(pages) = unleased.get_mut(&inode) else { return false };
-        if std::mem::replace(&mut pages.told, true) {
+        if std::mem::replace(&mut pages.is_notified, true) {
             // The kernel discards at most one such reply, so the second one is enough.
             unleased.remove(&inode);
         }
@@ -203,7 +203,7 @@ impl PageCache {
     /// request. The invalidation starts before the reply to the WRITE. The application's next call may be the first to
     /// request a length that another client has changed, and a later notification would make the kernel discard that
     /// reply.
-    pub(crate) async fn drop_pages_beside_write(self: &Arc<Self>, inode: InodeId) {
+    pub(crate) async fn drop_pages_after_write(self: &Arc<Self>, inode: InodeId) {
         let Some(newest) = self.newest_unleased(inode) else { return };
         // The invalidation would block on the pages of other WRITEs that are waiting for the cluster, so the last WRITE
         // starts it.
@@ -253,11 +253,11 @@ impl PageCache {
     /// waits for the write. Pages that were read during an asynchronous write would otherwise stay cached.
     pub(crate) async fn written_past_pages(&self, inode: InodeId, (offset, length): (u64, u64)) {
         // Any read that starts from now on returns the new data.
-        if !self.was_read_lately(inode) {
+        if !self.was_read_recently(inode) {
             return;
         }
         let kernel = self.shared.kernel();
-        let dropped = tokio::time::timeout(PATIENCE, kernel.invalidate_range(inode, offset, length)).await;
+        let dropped = tokio::time::timeout(INVALIDATION_TIMEOUT, kernel.invalidate_range(inode, offset, length)).await;
         if dropped != Ok(true) {
             // The pages are instead dropped before the kernel serves them to an application.
             self.fills_unleased(inode);

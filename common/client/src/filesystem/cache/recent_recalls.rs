@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 /// The time for which a recall counts as recent.
 const RECENT: Duration = Duration::from_secs(3);
 /// The number of entries at which expired entries are removed.
-const TIDY_AT: usize = 1024;
+const PRUNE_AT: usize = 1024;
 
 /// The time of each inode's last recall, on the lease clock.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ impl RecentRecalls {
     /// Records a recall.
     pub(crate) fn note(&self, inode: InodeId, now: Duration) {
         let mut at = self.at.lock();
-        if at.len() >= TIDY_AT {
+        if at.len() >= PRUNE_AT {
             at.retain(|_, recalled| now.saturating_sub(*recalled) < RECENT);
         }
         at.insert(inode, now);
@@ -44,7 +44,7 @@ mod tests {
         recalls.note(InodeId(1), second(10));
         assert!(recalls.contains(InodeId(1), second(12)) && !recalls.contains(InodeId(2), second(12)));
         assert!(!recalls.contains(InodeId(1), second(13)));
-        (0..2 * TIDY_AT as u64).for_each(|inode| recalls.note(InodeId(inode), second(20 + inode / 100)));
-        assert!(recalls.at.lock().len() <= TIDY_AT + 300);
+        (0..2 * PRUNE_AT as u64).for_each(|inode| recalls.note(InodeId(inode), second(20 + inode / 100)));
+        assert!(recalls.at.lock().len() <= PRUNE_AT + 300);
     }
 }

@@ -13,20 +13,20 @@ use super::DelegationPolicy;
 use crate::cluster::ClientError;
 
 /// The interval at which the age of the log is checked.
-const TICK: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before a retry after the cluster has refused to reserve inode numbers. An upgrade may add that feature.
-const ASK_AGAIN: Duration = Duration::from_secs(60);
+const RESERVE_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Stores the log in the background until the file system is dropped.
 pub(crate) async fn run(policy: Weak<DelegationPolicy>) {
-    persistent::run("the operation log", || keep_up(policy.clone())).await;
+    persistent::run("the operation log", || store_periodically(policy.clone())).await;
 }
 
-async fn keep_up(policy: Weak<DelegationPolicy>) {
+async fn store_periodically(policy: Weak<DelegationPolicy>) {
     loop {
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(policy) = policy.upgrade() else { return };
-        policy.router.give_exclusive_up(RequestId::random(), policy.delegations.begin_surplus_release()).await;
+        policy.router.release_exclusive(RequestId::random(), policy.delegations.begin_surplus_release()).await;
         if let Err(error) = policy.delegations.store_log_if_due().await {
             tracing::debug!(%error, "the operation log can no longer be stored; stopping its background task");
             return;
@@ -37,12 +37,12 @@ async fn keep_up(policy: Weak<DelegationPolicy>) {
 /// Reserves inode numbers whenever few are left. This starts when the client could first use a delegation or grant a
 /// lock locally.
 pub(crate) async fn reserve_numbers(policy: Weak<DelegationPolicy>) {
-    persistent::run("reserving inode numbers", || keep_numbers(policy.clone())).await;
+    persistent::run("reserving inode numbers", || replenish_numbers(policy.clone())).await;
 }
 
-async fn keep_numbers(policy: Weak<DelegationPolicy>) {
+async fn replenish_numbers(policy: Weak<DelegationPolicy>) {
     loop {
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(policy) = policy.upgrade() else { return };
         if !policy.delegations.needs_numbers() {
             continue;
@@ -58,7 +58,7 @@ async fn keep_numbers(policy: Weak<DelegationPolicy>) {
                     "cannot reserve inode numbers; sending namespace operations to the cluster individually"
                 );
                 drop(policy);
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(RESERVE_RETRY_DELAY).await;
             }
         }
     }

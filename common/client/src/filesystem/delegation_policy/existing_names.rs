@@ -17,7 +17,7 @@ use crate::filesystem::access_pattern::AccessPattern;
 use crate::lease::{DelegatedInodes, ListingEntry};
 
 /// If an attempt succeeded within this time, the client makes the next one immediately and may request more leases.
-const LATELY: Duration = Duration::from_secs(1);
+const RECENT_SUCCESS: Duration = Duration::from_secs(1);
 /// The number of inodes in the first request. It is small because other clients may need them, and grows to a full
 /// batch.
 const HELD_AT_FIRST: usize = 64;
@@ -93,8 +93,8 @@ impl ChangedNames {
         if changes.debt > 2 * tunables().held_inodes {
             return None;
         }
-        let lately = changes.held.filter(|(at, _)| at.elapsed() < LATELY);
-        if let Some((_, count)) = lately {
+        let recent = changes.held.filter(|(at, _)| at.elapsed() < RECENT_SUCCESS);
+        if let Some((_, count)) = recent {
             // The application may have left the tree that it was removing. The request then stays small, so that it
             // does not take unrelated inodes from other clients.
             return Some(if is_held { (count * 4).min(tunables().operations_per_batch) } else { HELD_AT_FIRST });
@@ -133,12 +133,12 @@ impl DelegationPolicy {
         expected_dentries: Vec<TakenFor>,
     ) -> Result<MutationResult, ClientError> {
         self.changed_names.count(&mutation);
-        self.router.route(request, &mutation, expected_dentries, self.take_existing(request, &mutation)).await
+        self.router.route(request, &mutation, expected_dentries, self.acquire_existing(request, &mutation)).await
     }
 
     /// Considers acquiring leases before a removal or rename is sent to the cluster, so that the client can perform it
     /// locally instead. Returns whether the caller should try that again.
-    async fn take_existing(&self, request: RequestId, mutation: &Mutation) -> bool {
+    async fn acquire_existing(&self, request: RequestId, mutation: &Mutation) -> bool {
         let (parent, name, to) = match mutation {
             Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => (*parent, name, None),
             Mutation::Rename { parent, name, new_parent, new_name, mode } if *mode != RenameMode::Exchange => {
@@ -252,7 +252,7 @@ impl DelegationPolicy {
         after: u64,
         found: &mut Candidates,
     ) -> Result<Level, ClientError> {
-        let (entries, next_page) = self.directories.entries_behind(request, directory, after).await?;
+        let (entries, next_page) = self.directories.entries_after(request, directory, after).await?;
         found.listed += entries.len();
         Ok(Level { directory, entries: entries.into_iter(), next_page })
     }

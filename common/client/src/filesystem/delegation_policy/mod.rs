@@ -54,7 +54,7 @@ impl DelegationPolicy {
 
     /// Records that an application has created an entry, and requests a delegation of the directory if that is
     /// worthwhile.
-    pub(super) async fn has_made_name(&self, request: RequestId, directory: InodeId) {
+    pub(super) async fn record_create(&self, request: RequestId, directory: InodeId) {
         let is_wanted = self.shared.settings.delays_names
             && self.delegations.may_request(directory)
             && self.creates.lock().record(directory).is_some_and(|burst| burst.is_attempt_due())
@@ -62,11 +62,11 @@ impl DelegationPolicy {
         if is_wanted
             && self.cache.try_attributes(directory).is_some_and(|known| known.size <= tunables().held_directory_entries)
         {
-            self.take_directory(request, directory).await;
+            self.acquire_directory(request, directory).await;
         }
     }
 
-    async fn take_directory(&self, request: RequestId, directory: InodeId) {
+    async fn acquire_directory(&self, request: RequestId, directory: InodeId) {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
         let answer = self.router.submit(request, Mutation::AcquireExclusive { inode: directory }).await;
         let is_given = matches!(answer, Ok(MutationResult::Opened { exclusive: true, .. }));
@@ -84,7 +84,7 @@ impl DelegationPolicy {
     /// Applies the response to a request for a delegation. `held` is the directory, if the cluster has delegated it.
     pub(super) async fn directory_answered(&self, in_flight: InFlightRequest, held: Option<InodeId>) {
         if let Some(recalled) = self.delegations.record_directory(in_flight, held) {
-            self.router.give_exclusive_up(RequestId::random(), recalled).await;
+            self.router.release_exclusive(RequestId::random(), recalled).await;
         }
     }
 }

@@ -13,7 +13,7 @@ struct Unsettled;
 
 impl Delegations {
     /// Performs a mutation locally if this client is allowed to. Returns `None` if the cluster must perform it.
-    pub(crate) async fn make_here(
+    pub(crate) async fn perform_locally(
         &self,
         mutation: &Mutation,
         expected: &[TakenFor],
@@ -29,7 +29,7 @@ impl Delegations {
             self.store_log(newest).await?;
         }
         let made = loop {
-            match self.try_make_here(mutation, expected) {
+            match self.try_perform_locally(mutation, expected) {
                 Ok(made) => break made,
                 Err(Unsettled) => tokio::task::yield_now().await,
             }
@@ -45,7 +45,7 @@ impl Delegations {
         Ok(Some(result))
     }
 
-    fn try_make_here(
+    fn try_perform_locally(
         &self,
         mutation: &Mutation,
         expected: &[TakenFor],

@@ -25,7 +25,7 @@ tokio::task_local! {
 }
 
 /// The timeout for closing a session that has become unusable.
-const CLOSE_WITHIN: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a flush, and signals `logged` as soon as the flush has put the file's data into the log.
 pub(crate) fn signal_when_logged<F: Future>(logged: oneshot::Sender<()>, flush: F) -> impl Future<Output = F::Output> {
@@ -104,7 +104,7 @@ impl Delegations {
     /// Removes from a listing the attributes of inodes that have unsent changes. A response that consists only of such
     /// attributes is useless. In that case this returns the operation up to which the log must be stored before the
     /// query is repeated.
-    pub(crate) fn take_out_unsent(&self, answer: &mut Result<QueryResult, FsError>) -> Option<u64> {
+    pub(crate) fn strip_unsent(&self, answer: &mut Result<QueryResult, FsError>) -> Option<u64> {
         let log = self.log.lock();
         match answer {
             Ok(QueryResult::Attributes(attributes)) => log.newest_of(attributes.inode),
@@ -195,7 +195,7 @@ impl Delegations {
                 "the cluster refused operations that this client had already performed locally; the client closes its \
                  session and opens a new one"
             );
-            if let Err(error) = self.shared.backend.close(CLOSE_WITHIN).await {
+            if let Err(error) = self.shared.backend.close(CLOSE_TIMEOUT).await {
                 tracing::warn!(%error, "cannot close the session");
             }
         }

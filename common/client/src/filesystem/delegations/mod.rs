@@ -17,7 +17,7 @@ use self::operation_log::{OperationLog, Settling};
 use super::cache::MetadataCache;
 use super::shared::Shared;
 use crate::lease::{DelegatedInodes, InFlightRequest};
-use crate::lease_manager::GivingUp;
+use crate::lease_manager::LeaseRelease;
 
 pub(super) use log_sender::signal_when_logged;
 pub use operation_log::LogPosition;
@@ -35,7 +35,7 @@ impl Delegations {
     }
 
     /// Returns whether the client performs namespace operations locally where it can.
-    pub fn makes_changes_itself(&self) -> bool {
+    pub fn performs_mutations_locally(&self) -> bool {
         self.log.lock().is_on()
     }
 
@@ -78,7 +78,11 @@ impl Delegations {
 
     /// Records the response to a request for a delegation. `held` is the directory, if the cluster has delegated it.
     /// Returns the delegation if it was recalled in the meantime, in which case the caller must release it.
-    pub(super) fn record_directory(&self, in_flight: InFlightRequest, held: Option<InodeId>) -> Option<GivingUp<'_>> {
+    pub(super) fn record_directory(
+        &self,
+        in_flight: InFlightRequest,
+        held: Option<InodeId>,
+    ) -> Option<LeaseRelease<'_>> {
         let was_recalled = {
             // Both updates happen under one lock, so a concurrent recall finds either the request or the delegation.
             let mut cache = self.shared.leases.lock();
@@ -89,9 +93,9 @@ impl Delegations {
             was_recalled
         };
         let directory = held.filter(|_| was_recalled)?;
-        Some(self.shared.leases.begin_giving_up(|| {
+        Some(self.shared.leases.begin_lease_release(|| {
             // Another request may have acquired the delegation since.
-            self.log.lock().held.give_up(directory);
+            self.log.lock().held.release(directory);
             vec![directory]
         }))
     }
@@ -126,7 +130,7 @@ impl Delegations {
 
     /// Marks inodes as visible to other clients if the cluster is renaming or linking them, because the new name may be
     /// in a shared directory.
-    pub(super) fn names_leave(&self, mutation: &Mutation, inodes: &[InodeId]) {
+    pub(super) fn mark_moved_as_seen(&self, mutation: &Mutation, inodes: &[InodeId]) {
         if matches!(mutation, Mutation::Rename { .. } | Mutation::Link { .. }) {
             let mut log = self.log.lock();
             inodes.iter().for_each(|inode| log.held.seen(*inode));
@@ -143,8 +147,8 @@ impl Delegations {
 
     /// Starts to release all delegations if the recalled inode is one of them, because a client that accesses one inode
     /// is likely to access those near it. From then on, this client makes no changes under those delegations.
-    pub(super) fn stop_logged_mutations(&self, recalled: InodeId) -> GivingUp<'_> {
-        self.shared.leases.begin_giving_up(|| {
+    pub(super) fn stop_logged_mutations(&self, recalled: InodeId) -> LeaseRelease<'_> {
+        self.shared.leases.begin_lease_release(|| {
             let mut log = self.log.lock();
             if !log.held.includes(recalled) {
                 return Vec::new();
@@ -152,20 +156,20 @@ impl Delegations {
             if let Some(directory) = log.held.place_of(recalled) {
                 self.cache.recent_recalls().note(directory, self.shared.leases.time().now);
             }
-            log.held.give_up_all()
+            log.held.release_all()
         })
     }
 
     /// Starts to release the delegation of a directory, if the client holds it.
-    pub(super) fn begin_release(&self, directory: InodeId) -> GivingUp<'_> {
+    pub(super) fn begin_release(&self, directory: InodeId) -> LeaseRelease<'_> {
         self.shared
             .leases
-            .begin_giving_up(|| Vec::from_iter(self.log.lock().held.give_up(directory).then_some(directory)))
+            .begin_lease_release(|| Vec::from_iter(self.log.lock().held.release(directory).then_some(directory)))
     }
 
     /// Starts to release the oldest delegations if the client holds too many.
-    pub(super) fn begin_surplus_release(&self) -> GivingUp<'_> {
-        self.shared.leases.begin_giving_up(|| self.log.lock().held.give_up_surplus())
+    pub(super) fn begin_surplus_release(&self) -> LeaseRelease<'_> {
+        self.shared.leases.begin_lease_release(|| self.log.lock().held.release_surplus())
     }
 
     /// See [`OperationLog::hurry`].

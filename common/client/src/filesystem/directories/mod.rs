@@ -41,7 +41,7 @@ struct Stream {
     /// The entries in cookie order: either one page from the server or the whole directory.
     entries: ListingEntries,
     /// The attributes that arrived with the entries, by index. Some may be missing.
-    came_along: Vec<Option<Attributes>>,
+    page_attributes: Vec<Option<Attributes>>,
     /// The index of the first entry that has not been returned yet.
     next: usize,
     /// Whether the entries are the whole directory and their cookies are name hashes.
@@ -54,18 +54,18 @@ struct Stream {
     up_to: u64,
     parent: Option<InodeId>,
     /// Whether attributes were requested for entries of this page. If so, the next page is fetched with attributes.
-    is_looked_at: bool,
+    wants_attributes: bool,
 }
 
 /// A part of a directory, in the server's order and with its cookies. A complete directory is a [`WholeListing`].
 pub(super) struct Page {
     entries: ListingEntries,
-    came_along: Vec<Option<Attributes>>,
+    page_attributes: Vec<Option<Attributes>>,
     /// The cookie after which the next page begins, or `None` if this is the last page.
     pub(super) next: Option<u64>,
     /// The largest cookie that an entry of the listing can have.
     up_to: u64,
-    /// Whether the attributes in `came_along` were just fetched.
+    /// Whether the attributes in `page_attributes` were just fetched.
     fresh: bool,
 }
 
@@ -167,7 +167,7 @@ impl Page {
     /// Returns a completely cached directory as a single page.
     fn cached(entries: ListingEntries) -> Self {
         let up_to = entries.last().map_or(DOT_DOT, |entry| entry.cookie);
-        Self { entries, came_along: Vec::new(), next: None, up_to, fresh: false }
+        Self { entries, page_attributes: Vec::new(), next: None, up_to, fresh: false }
     }
 }
 
@@ -175,7 +175,7 @@ impl Stream {
     /// Creates a listing in the server's order that begins with this page.
     fn by_cookie(first: Page) -> Self {
         let mut stream = Self { up_to: first.up_to, ..Self::default() };
-        stream.go_on(first);
+        stream.continue_with(first);
         stream
     }
 
@@ -192,15 +192,15 @@ impl Stream {
     }
 
     /// Returns the offset that follows an entry of this listing.
-    fn offset_behind(&self, entry: &ListingEntry) -> u64 {
+    fn offset_after(&self, entry: &ListingEntry) -> u64 {
         let place = if self.is_by_hash { DirectoryOffset::NameHash } else { DirectoryOffset::Cookie };
         place(entry.cookie).encode()
     }
 
     /// Continues the listing with those entries of the page that follow the current position.
-    fn go_on(&mut self, page: Page) {
+    fn continue_with(&mut self, page: Page) {
         self.next = page.entries.partition_point(|entry| entry.cookie <= self.position);
-        (self.entries, self.came_along, self.end) = (page.entries, page.came_along, page.next.is_none());
+        (self.entries, self.page_attributes, self.end) = (page.entries, page.page_attributes, page.next.is_none());
     }
 }
 
@@ -305,7 +305,7 @@ impl Directories {
         self.seek_listing(caller.request, inode, &mut stream, DirectoryOffset::decode(after)).await?;
         // The kernel always asks for attributes in the first request of a listing. In later requests it asks only if
         // the application has accessed entries.
-        stream.is_looked_at |= D::ATTRIBUTES && after > 0;
+        stream.wants_attributes |= D::ATTRIBUTES && after > 0;
         loop {
             while stream.next < stream.entries.len() {
                 let until = stream.entries.len().min(stream.next + LOOKED_UP_AT_ONCE);
@@ -313,15 +313,15 @@ impl Directories {
                 let replies = detail.replies(&self.cache, inode, &entries, stream.next..until);
                 for EntryReply { attributes, ttl } in replies {
                     let entry = &entries[stream.next];
-                    let came_along = || {
-                        let attributes = stream.came_along.get(stream.next).copied().flatten();
+                    let page_attributes = || {
+                        let attributes = stream.page_attributes.get(stream.next).copied().flatten();
                         attributes.filter(|_| fresh).map(|fresh| self.cache.observe(fresh))
                     };
-                    let attributes = if D::ATTRIBUTES { attributes.or_else(came_along) } else { None };
+                    let attributes = if D::ATTRIBUTES { attributes.or_else(page_attributes) } else { None };
                     if D::ATTRIBUTES && attributes.is_none() {
                         break;
                     }
-                    let (inode, cookie, kind) = (entry.inode, stream.offset_behind(entry), entry.kind);
+                    let (inode, cookie, kind) = (entry.inode, stream.offset_after(entry), entry.kind);
                     let name = entry.name.as_bytes();
                     if !take(&ListedEntry { inode, cookie, kind, name, attributes, ttl }) {
                         return Ok(());
@@ -345,10 +345,10 @@ impl Directories {
             }
             let (after, up_to) = (stream.position, stream.up_to);
             let up_to = if up_to == 0 { u64::MAX } else { up_to };
-            let plus = D::ATTRIBUTES || std::mem::take(&mut stream.is_looked_at);
+            let plus = D::ATTRIBUTES || std::mem::take(&mut stream.wants_attributes);
             let page = self.page(caller.request, inode, after, up_to, tunables().page_entries, plus).await?;
             fresh = page.fresh;
-            stream.go_on(page);
+            stream.continue_with(page);
         }
     }
 
@@ -406,9 +406,9 @@ impl Directories {
             let ListingEntry { inode, cookie, .. } = stream.entries[stream.next];
             match self.lookups.attributes(request, inode).await {
                 Ok(attributes) => {
-                    stream.came_along.resize(stream.entries.len(), None);
+                    stream.page_attributes.resize(stream.entries.len(), None);
                     let place = stream.next;
-                    stream.came_along[place] = Some(attributes);
+                    stream.page_attributes[place] = Some(attributes);
                 }
                 // The inode has been removed in the meantime.
                 Err(ClientError::Fs(FsError::Stale | FsError::NotFound)) => {
@@ -424,16 +424,16 @@ impl Directories {
         if !stream.is_by_hash {
             let up_to = if stream.up_to == 0 { u64::MAX } else { stream.up_to };
             let page = self.fetch_page(request, inode, stream.position, up_to, tunables().page_entries, true).await?;
-            stream.go_on(page);
+            stream.continue_with(page);
             return Ok(());
         }
         let (mut next, mut up_to, mut known) = (Some(0), u64::MAX, HashMap::new());
         while let Some(after) = next.filter(|_| known.len() <= 2 * stream.entries.len()) {
             let page = self.fetch_page(request, inode, after, up_to, tunables().page_entries, true).await?;
-            known.extend(page.came_along.into_iter().flatten().map(|attributes| (attributes.inode, attributes)));
+            known.extend(page.page_attributes.into_iter().flatten().map(|attributes| (attributes.inode, attributes)));
             (next, up_to) = (page.next, up_to.min(page.up_to));
         }
-        stream.came_along = stream.entries.iter().map(|entry| known.get(&entry.inode).copied()).collect();
+        stream.page_attributes = stream.entries.iter().map(|entry| known.get(&entry.inode).copied()).collect();
         Ok(())
     }
 
@@ -501,7 +501,7 @@ impl Directories {
 
     /// Returns the entries that follow `after`, and the cookie at which to continue unless they are the last. Entries
     /// that are fetched from the server are fetched with their attributes.
-    pub(super) async fn entries_behind(
+    pub(super) async fn entries_after(
         &self,
         request: RequestId,
         inode: InodeId,
@@ -532,9 +532,9 @@ impl Directories {
         match self.router.query(request, query).await? {
             QueryResult::Entries { entries, end, last_cookie } => {
                 let next = (!end).then(|| entries.last().map_or(after, |entry| entry.cookie));
-                let came_along = entries.iter().map(|entry| entry.attributes).collect();
+                let page_attributes = entries.iter().map(|entry| entry.attributes).collect();
                 let entries = Arc::new(entries.iter().map(ListingEntry::from).collect());
-                Ok(Page { entries, came_along, next, up_to: last_cookie, fresh: plus })
+                Ok(Page { entries, page_attributes, next, up_to: last_cookie, fresh: plus })
             }
             _ => Err(unexpected("a query for entries")),
         }

@@ -11,10 +11,10 @@ use futures::future::join_all;
 use super::Locks;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
-use crate::lock_table::{Decision, ToTell, Using};
+use crate::lock_table::{Decision, ToReport, Using};
 
 /// The timeout for closing the session after the server has refused locally granted locks.
-const CLOSE_WITHIN: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The way in which a lock is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Attempt {
 impl Locks {
     /// Locks a range locally, and returns whether that succeeded. Returns `None` if the request must go to the cluster,
     /// which then knows all locks on the file.
-    pub(super) async fn lock_here(
+    pub(super) async fn lock_locally(
         &self,
         request: RequestId,
         owned: &Using,
@@ -51,7 +51,7 @@ impl Locks {
     ) -> Result<Option<bool>, ClientError> {
         if matches!(attempt, Attempt::InTurn(_)) {
             // Local granting cannot resume in the meantime, because it starts only while no other owner uses the file.
-            self.tell_locks(request, lock.inode).await?;
+            self.report_locks(request, lock.inode).await?;
             return Ok(None);
         }
         if self.may_keep_locks(lock.inode) && owned.begin_asking() {
@@ -60,22 +60,22 @@ impl Locks {
             owned.asked(is_alone);
         }
         loop {
-            let told = self.shared.locks.told();
+            let report_ended = self.shared.locks.report_ended();
             if !self.may_keep_locks(lock.inode) {
-                self.tell_locks(request, lock.inode).await?;
+                self.report_locks(request, lock.inode).await?;
             }
-            match owned.lock_here(lock, handle, attempt != Attempt::Once) {
+            match owned.lock_locally(lock, handle, attempt != Attempt::Once) {
                 Decision::Made => return Ok(Some(true)),
                 Decision::Refused => return Ok(Some(false)),
                 Decision::ByCluster => return Ok(None),
-                Decision::TellFirst => self.tell_locks(request, lock.inode).await?,
-                Decision::Wait => told.await,
+                Decision::ReportFirst => self.report_locks(request, lock.inode).await?,
+                Decision::Wait => report_ended.await,
             }
         }
     }
 
     /// Unlocks a range locally. Returns false if the request must go to the cluster.
-    pub(super) async fn unlock_here(
+    pub(super) async fn unlock_locally(
         &self,
         request: RequestId,
         owned: &Using,
@@ -83,10 +83,10 @@ impl Locks {
         range: LockRange,
     ) -> Result<bool, ClientError> {
         loop {
-            let told = self.shared.locks.told();
-            match owned.unlock_here(range) {
-                Decision::Wait => told.await,
-                Decision::TellFirst => self.tell_locks(request, inode).await?,
+            let report_ended = self.shared.locks.report_ended();
+            match owned.unlock_locally(range) {
+                Decision::Wait => report_ended.await,
+                Decision::ReportFirst => self.report_locks(request, inode).await?,
                 decision => return Ok(decision == Decision::Made),
             }
         }
@@ -114,19 +114,19 @@ impl Locks {
     }
 
     /// Reports all locally granted locks on a file to the cluster, which manages the file's locks from then on.
-    pub(super) async fn tell_locks(&self, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
-        let telling = loop {
-            let told = self.shared.locks.told();
-            match self.shared.locks.begin_telling(inode) {
-                ToTell::Nothing => return Ok(()),
-                ToTell::Wait => told.await,
-                ToTell::Locks(telling) => break telling,
+    pub(super) async fn report_locks(&self, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
+        let report = loop {
+            let report_ended = self.shared.locks.report_ended();
+            match self.shared.locks.begin_report(inode) {
+                ToReport::Nothing => return Ok(()),
+                ToReport::Wait => report_ended.await,
+                ToReport::Locks(report) => break report,
             }
         };
         let submit = |lock: &LockRequest| {
             self.router.submit(request, Mutation::SetLock { lock: *lock, ticket: 0, behind: false })
         };
-        for result in join_all(telling.locks.iter().map(submit)).await {
+        for result in join_all(report.locks.iter().map(submit)).await {
             match result {
                 Ok(MutationResult::Done) => {}
                 Err(ClientError::Fs(FsError::Stale)) => tracing::debug!(
@@ -140,21 +140,21 @@ impl Locks {
                         %request, %inode, ?refusal,
                         "the server refused a lock that the client had granted locally; ending the session"
                     );
-                    if let Err(error) = self.shared.backend.close(CLOSE_WITHIN).await {
+                    if let Err(error) = self.shared.backend.close(CLOSE_TIMEOUT).await {
                         tracing::warn!(%error, "cannot close the session");
                     }
                     return Err(self.shared.session_is_over());
                 }
             }
         }
-        telling.over();
+        report.over();
         Ok(())
     }
 
     /// Reports a file's locks before its exclusive lease is released. Retries until that succeeds or the session has
     /// ended, which also ends all locks.
-    pub(crate) async fn tell_locks_for_good(&self, request: RequestId, inode: InodeId) {
-        while let Err(error @ ClientError::TimedOut { .. }) = self.tell_locks(request, inode).await {
+    pub(crate) async fn report_locks_until_done(&self, request: RequestId, inode: InodeId) {
+        while let Err(error @ ClientError::TimedOut { .. }) = self.report_locks(request, inode).await {
             tracing::warn!(
                 %request, %inode, %error,
                 "another client is waiting for locks that cannot be reported to the cluster yet"

@@ -25,7 +25,7 @@ use crate::lock_table::Using;
 
 /// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
 /// detects a failed leader.
-const POLL: Duration = Duration::from_millis(1000);
+const POLL_DURATION: Duration = Duration::from_millis(1000);
 
 /// The outcome of waiting for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl Locks {
         tokio::pin!(interrupted);
         loop {
             let turn = tokio::select! {
-                turn = self.shared.backend.await_lock(request, ticket, lock, POLL) => turn?,
+                turn = self.shared.backend.await_lock(request, ticket, lock, POLL_DURATION) => turn?,
                 () = &mut interrupted => return Ok(Locked::Interrupted),
             };
             match turn {
@@ -129,12 +129,12 @@ impl Locks {
         check(lock.range)?;
         let (locks, returning) = (self.clone(), self.clone());
         let call = async move { locks.request_lock(request, handle, lock, attempt).await };
-        let give_back = move |late: Option<GivenLock>| async move {
+        let undo_lock = move |late: Option<GivenLock>| async move {
             if let Some(given) = late {
-                returning.give_back(request, given, handle, &lock).await;
+                returning.undo_lock(request, given, handle, &lock).await;
             }
         };
-        let given = run_detached(self.shared.bound(), "lock", call, give_back).await?;
+        let given = run_detached(self.shared.bound(), "lock", call, undo_lock).await?;
         Ok(given.is_some())
     }
 
@@ -166,8 +166,8 @@ impl Locks {
         lock: LockRequest,
         attempt: Attempt,
     ) -> Result<bool, ClientError> {
-        let _room = owned.reserve(lock.range, Some((lock.write, lock.pid)))?;
-        if let Some(is_given) = self.lock_here(request, owned, handle, &lock, attempt).await? {
+        let _reserved = owned.reserve(lock.range, Some((lock.write, lock.pid)))?;
+        if let Some(is_given) = self.lock_locally(request, owned, handle, &lock, attempt).await? {
             return Ok(is_given);
         }
         match self.router.submit(request, Mutation::SetLock { lock, ticket: attempt.ticket(), behind: false }).await? {
@@ -187,7 +187,7 @@ impl Locks {
 
     /// Undoes a lock whose call has timed out. It restores the locks that the application held in the range before,
     /// because the application still relies on them.
-    async fn give_back(&self, request: RequestId, given: GivenLock, handle: u64, lock: &LockRequest) {
+    async fn undo_lock(&self, request: RequestId, given: GivenLock, handle: u64, lock: &LockRequest) {
         tracing::warn!(%request, inode = %lock.inode, "a lock was acquired after its call had timed out; releasing it");
         let mut added = vec![LockSpan { range: lock.range, write: lock.write, pid: lock.pid }];
         for &LockSpan { range, write, pid } in &given.replaced {
@@ -232,8 +232,8 @@ impl Locks {
         owner: LockOwner,
         range: LockRange,
     ) -> Result<(), ClientError> {
-        let _room = owned.reserve(range, None)?;
-        if self.unlock_here(request, owned, inode, range).await? {
+        let _reserved = owned.reserve(range, None)?;
+        if self.unlock_locally(request, owned, inode, range).await? {
             return Ok(());
         }
         let result = self.router.submit(request, Mutation::Unlock { inode, owners: vec![owner], range }).await;
@@ -249,7 +249,7 @@ impl Locks {
         lock: LockRequest,
     ) -> Result<Option<(HeldLock, bool)>, ClientError> {
         self.finish_releases(request, lock.inode, Some(&lock)).await;
-        self.tell_locks(request, lock.inode).await?;
+        self.report_locks(request, lock.inode).await?;
         let session = self.shared.backend.session();
         match self.router.query(request, Query::LockInTheWay { session, lock }).await? {
             QueryResult::Lock(held) => Ok(held.map(|held| (held, held.session == session))),

@@ -16,7 +16,7 @@ use crate::filesystem::access_pattern::AccessPattern;
 
 /// The directories in which lookups have recently missed the cache.
 #[derive(Debug, Default)]
-pub(super) struct Neighbours(Mutex<AccessPattern<Pages>>);
+pub(super) struct AttributePrefetch(Mutex<AccessPattern<Pages>>);
 
 /// The state of the prefetching in one directory.
 #[derive(Debug, Default)]
@@ -25,10 +25,10 @@ struct Pages {
     fetching: Arc<tokio::sync::Mutex<()>>,
     /// The cookie range of the page that was fetched last. Attributes that were missing from it belong to inodes that
     /// another client holds exclusively.
-    brought: Range<u64>,
+    fetched: Range<u64>,
 }
 
-impl Neighbours {
+impl AttributePrefetch {
     /// Counts a cache miss. Returns the directory's `fetching` lock if a page should be fetched.
     fn missed(&self, directory: InodeId) -> Option<Arc<tokio::sync::Mutex<()>>> {
         let mut directories = self.0.lock();
@@ -36,14 +36,14 @@ impl Neighbours {
         misses.is_sustained().then(|| misses.state.fetching.clone())
     }
 
-    fn has_brought(&self, directory: InodeId, cookie: u64) -> bool {
-        self.0.lock().get(directory).is_some_and(|misses| misses.state.brought.contains(&cookie))
+    fn has_fetched(&self, directory: InodeId, cookie: u64) -> bool {
+        self.0.lock().get(directory).is_some_and(|misses| misses.state.fetched.contains(&cookie))
     }
 
     /// Records a fetched page. `is_found` means that the name for which it was fetched is now cached.
-    fn brought(&self, directory: InodeId, cookies: Range<u64>, is_found: bool) {
+    fn fetched(&self, directory: InodeId, cookies: Range<u64>, is_found: bool) {
         if let Some(misses) = self.0.lock().get(directory) {
-            misses.state.brought = cookies;
+            misses.state.fetched = cookies;
             if !is_found {
                 // An application that looks up a few names in a large directory must not cause all of it to be read.
                 misses.restart();
@@ -54,16 +54,16 @@ impl Neighbours {
 
 impl Lookups {
     /// Prefetches a missing entry and the entries that follow it, if the directory has had enough recent misses.
-    pub(super) async fn bring_neighbours(&self, request: RequestId, directory: InodeId, name: &Name) {
+    pub(super) async fn prefetch_attributes(&self, request: RequestId, directory: InodeId, name: &Name) {
         // If other clients are changing the directory, the prefetched leases would be recalled one by one.
         if self.cache.recent_recalls().contains(directory, self.shared.leases.time().now) {
             return;
         }
-        let Some(fetching) = self.neighbours.missed(directory) else { return };
+        let Some(fetching) = self.prefetch.missed(directory) else { return };
         let _fetching = fetching.lock().await;
         let place = self.shared.leases.read_cached(|cache, time| Some(cache.place_of(directory, name, time)));
         let Some((after, cookie)) = place.flatten() else { return };
-        if self.neighbours.has_brought(directory, cookie) || self.cache.try_lookup(directory, name).is_some() {
+        if self.prefetch.has_fetched(directory, cookie) || self.cache.try_lookup(directory, name).is_some() {
             return;
         }
         let query = Query::ReadDirectory {
@@ -77,7 +77,7 @@ impl Lookups {
         if let Ok(QueryResult::Entries { entries, .. }) = self.router.query(request, query).await {
             let last = entries.last().map_or(after, |entry| entry.cookie);
             let is_found = self.cache.try_lookup(directory, name).is_some();
-            self.neighbours.brought(directory, after..last + 1, is_found);
+            self.prefetch.fetched(directory, after..last + 1, is_found);
         }
     }
 }
@@ -88,17 +88,17 @@ mod tests {
 
     #[test]
     fn a_page_is_worth_it_when_names_are_requested_one_after_another() {
-        let (neighbours, directory) = (Neighbours::default(), InodeId(7));
-        let worth = |count: u32| (0..count).map(|_| neighbours.missed(directory).is_some()).collect::<Vec<_>>();
+        let (prefetch, directory) = (AttributePrefetch::default(), InodeId(7));
+        let worth = |count: u32| (0..count).map(|_| prefetch.missed(directory).is_some()).collect::<Vec<_>>();
         assert_eq!(worth(4), [false, false, true, true]);
-        assert!(neighbours.missed(InodeId(8)).is_none(), "another directory");
-        neighbours.brought(directory, 5..9, true);
-        assert!(neighbours.has_brought(directory, 5) && !neighbours.has_brought(directory, 9));
+        assert!(prefetch.missed(InodeId(8)).is_none(), "another directory");
+        prefetch.fetched(directory, 5..9, true);
+        assert!(prefetch.has_fetched(directory, 5) && !prefetch.has_fetched(directory, 9));
         assert_eq!(worth(1), [true]);
-        neighbours.brought(directory, 9..20, false);
+        prefetch.fetched(directory, 9..20, false);
         assert_eq!(worth(3), [false, false, true], "it was not there");
-        neighbours.0.lock().let_time_pass(directory);
+        prefetch.0.lock().let_time_pass(directory);
         assert_eq!(worth(1), [false], "that was long ago");
-        assert!(!neighbours.has_brought(directory, 5));
+        assert!(!prefetch.has_fetched(directory, 5));
     }
 }

@@ -12,7 +12,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, Query, QueryResult, Statfs};
 
-use self::attribute_prefetch::Neighbours;
+use self::attribute_prefetch::AttributePrefetch;
 use super::Caller;
 use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
@@ -28,7 +28,7 @@ pub struct Lookups {
     cache: Arc<MetadataCache>,
     router: Arc<Router>,
     access_times: Arc<AccessTimes>,
-    neighbours: Neighbours,
+    prefetch: AttributePrefetch,
 }
 
 impl Lookups {
@@ -43,7 +43,7 @@ impl Lookups {
             cache: cache.clone(),
             router: router.clone(),
             access_times: access_times.clone(),
-            neighbours: Neighbours::default(),
+            prefetch: AttributePrefetch::default(),
         })
     }
 
@@ -52,7 +52,7 @@ impl Lookups {
         if let Some(answer) = self.cache.try_lookup(parent, &name) {
             return answer;
         }
-        self.bring_neighbours(caller.request, parent, &name).await;
+        self.prefetch_attributes(caller.request, parent, &name).await;
         if let Some(answer) = self.cache.try_lookup(parent, &name) {
             return answer;
         }

@@ -68,7 +68,7 @@ pub(crate) struct Recalls {
     /// The tickets of the recalls that are being handled.
     tickets: Mutex<BTreeSet<u64>>,
     /// Held while the client switches to a new lease epoch.
-    taking_over: tokio::sync::Mutex<()>,
+    switching_epoch: tokio::sync::Mutex<()>,
     newest_epoch: watch::Sender<LeaseGeneration>,
 }
 
@@ -91,7 +91,7 @@ impl Recalls {
             writeback: writeback.clone(),
             locks: locks.clone(),
             tickets: Mutex::default(),
-            taking_over: tokio::sync::Mutex::default(),
+            switching_epoch: tokio::sync::Mutex::default(),
             newest_epoch: watch::Sender::new(LeaseGeneration(0)),
         })
     }
@@ -105,7 +105,7 @@ impl Recalls {
         // From now on, responses to earlier requests are not cached, and replies to the kernel have no TTL.
         let now = self.shared.leases.time().now;
         self.cache.recent_recalls().note(inode, now);
-        let giving_up = exclusive.then(|| self.shared.leases.begin_giving_up(|| vec![inode]));
+        let release = exclusive.then(|| self.shared.leases.begin_lease_release(|| vec![inode]));
         let (before, cached) = {
             let mut leases = self.shared.leases.lock();
             (leases.remembered(inode), leases.recall(inode, exclusive, now))
@@ -123,11 +123,11 @@ impl Recalls {
         }
         self.cache.invalidate_kernel(inode, cached, exclusive).await;
         if let Some(held) = held {
-            self.router.give_exclusive_up(request, held).await;
+            self.router.release_exclusive(request, held).await;
         } else if exclusive {
-            self.give_lease_up(request, inode).await;
+            self.flush_and_release(request, inode).await;
         }
-        drop(giving_up);
+        drop(release);
         let open = self.is_open(inode, last_name);
         if let Err(error) = self.shared.backend.recall_done(ticket, open).await {
             tracing::warn!(%request, %inode, %error, "cannot respond to a recall");
@@ -138,7 +138,7 @@ impl Recalls {
     }
 
     /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.
-    async fn give_lease_up(&self, request: RequestId, inode: InodeId) {
+    async fn flush_and_release(&self, request: RequestId, inode: InodeId) {
         // This runs even if the client does not know about the lease, because the response that includes it may be in
         // flight. The reference creates the file's state if there is none. A concurrent open must see there that the
         // lease is ending, because the cluster may process the release after it has given that open a new lease.
@@ -146,20 +146,20 @@ impl Recalls {
         let file = reference.file();
         file.lock().exclusive_lease.recalled();
         let store = async {
-            self.flush_for_good(request, file).await;
-            self.locks.tell_locks_for_good(request, inode).await;
+            self.flush_until_done(request, file).await;
+            self.locks.report_locks_until_done(request, inode).await;
         };
         tokio::select! {
             () = store => {}
-            never = self.tell_of_progress() => match never {},
+            never = self.report_progress() => match never {},
         }
         file.lock().exclusive_lease.leave();
-        self.registrations.report_given_up(request, file).await;
+        self.registrations.send_lease_release(request, file).await;
     }
 
     /// Reports progress to the leader while file data is being transferred, so that a slow client is not considered
     /// dead.
-    async fn tell_of_progress(&self) -> Infallible {
+    async fn report_progress(&self) -> Infallible {
         let Some(transport) = self.shared.backend.transport() else { return std::future::pending().await };
         let mut moved = transport.moving(None);
         loop {
@@ -175,7 +175,7 @@ impl Recalls {
 
     /// Flushes a file, and retries after timeouts, until it is clean or the flush fails with another error. The flush
     /// itself reports any lost data.
-    async fn flush_for_good(&self, request: RequestId, file: &Arc<FileState>) {
+    async fn flush_until_done(&self, request: RequestId, file: &Arc<FileState>) {
         while file.is_dirty() {
             match self.writeback.flush_for_other(request, file).await {
                 Ok(()) => {}

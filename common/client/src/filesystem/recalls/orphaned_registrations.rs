@@ -18,7 +18,7 @@ use crate::cluster::ClientError;
 use crate::open_files::OpenReference;
 
 /// The interval at which the client checks whether the leader has renewed its leases.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One page of the files that the cluster keeps open for this client's readers. The server may return fewer than were
 /// requested, so only an empty response shows that there are no more.
@@ -37,7 +37,7 @@ impl Recalls {
             if *self.newest_epoch.borrow() != generation || self.shared.backend.is_fenced() {
                 return;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         match self.find_orphaned_registrations().await {
             Ok(0) => {}

@@ -17,7 +17,7 @@ use crate::cluster::{ClientError, ClientEvent};
 use crate::open_files::FileState;
 
 /// The delay before a failed reclaim is retried.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Handles events until the session ends or the file system is dropped.
 pub(crate) async fn run(recalls: Weak<Recalls>, mut events: UnboundedReceiver<ClientEvent>) {
@@ -39,7 +39,7 @@ pub(crate) async fn run(recalls: Weak<Recalls>, mut events: UnboundedReceiver<Cl
                 // The task is restarted after a panic, because the client gets no leases unless it completes.
                 tokio::spawn(persistent::run("reclaiming leases in a new lease epoch", move || {
                     let recalls = recalls.clone();
-                    async move { recalls.take_over(generation).await }
+                    async move { recalls.switch_epoch(generation).await }
                 }));
             }
         }
@@ -66,8 +66,8 @@ impl Recalls {
         }
     }
 
-    async fn take_over(self: &Arc<Self>, generation: LeaseGeneration) {
-        let _one_at_a_time = self.taking_over.lock().await;
+    async fn switch_epoch(self: &Arc<Self>, generation: LeaseGeneration) {
+        let _one_at_a_time = self.switching_epoch.lock().await;
         let is_newest = || *self.newest_epoch.borrow() == generation;
         if !is_newest() {
             return;
@@ -88,7 +88,7 @@ impl Recalls {
                 if !is_newest() || matches!(error, ClientError::SessionFenced { .. }) {
                     return;
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
         let reclaimed = begun.elapsed();

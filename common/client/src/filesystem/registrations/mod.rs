@@ -187,21 +187,21 @@ impl Registrations {
                 inner.exclusive_lease.leave();
                 let (registrations, file) = (self.clone(), file.clone());
                 tokio::spawn(async move {
-                    registrations.report_given_up(RequestId::random(), &file).await;
+                    registrations.send_lease_release(RequestId::random(), &file).await;
                 });
             }
         }
     }
 
     /// Sends the release of a file's exclusive lease to the cluster. The client has already stopped using the lease.
-    pub(super) async fn report_given_up(&self, request: RequestId, file: &FileState) {
+    pub(super) async fn send_lease_release(&self, request: RequestId, file: &FileState) {
         let inode = file.inode;
-        let giving_up = self.shared.leases.begin_giving_up(|| vec![inode]);
-        let given_up = self.router.submit(request, Mutation::GiveUpExclusive { inodes: vec![inode] }).await;
-        if let Err(error) = given_up {
+        let lease_release = self.shared.leases.begin_lease_release(|| vec![inode]);
+        let released = self.router.submit(request, Mutation::GiveUpExclusive { inodes: vec![inode] }).await;
+        if let Err(error) = released {
             tracing::warn!(%request, %inode, %error, "cannot release an exclusive lease");
         }
-        drop(giving_up);
+        drop(lease_release);
         file.lock().exclusive_lease.ended();
         file.exclusive_ended.notify_waiters();
     }

@@ -17,22 +17,22 @@ use crate::cluster::ClientError;
 use crate::open_files::{FileInner, FileState};
 
 /// The minimum interval between two scans of the idle registrations.
-const TICK: Duration = Duration::from_millis(25);
+const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(25);
 /// The ratio of the interval between scans to the duration of a scan, and the maximum interval. The ratio limits the
 /// CPU time when thousands of registrations are idle.
-const PAUSE_FOR_LOOK: (u32, Duration) = (30, Duration::from_millis(250));
+const SCAN_INTERVAL_RATIO: (u32, Duration) = (30, Duration::from_millis(250));
 
 type Candidate = (Arc<FileState>, OpenMode, OwnedMutexGuard<()>);
 
 /// Releases idle registrations until the file system is dropped.
 pub(crate) async fn run(registrations: Weak<Registrations>) {
-    persistent::run("releasing idle files", || look_for_idle(registrations.clone())).await;
+    persistent::run("releasing idle files", || release_periodically(registrations.clone())).await;
 }
 
-async fn look_for_idle(registrations: Weak<Registrations>) {
+async fn release_periodically(registrations: Weak<Registrations>) {
     let mut took = Duration::ZERO;
     loop {
-        tokio::time::sleep((took * PAUSE_FOR_LOOK.0).clamp(TICK, PAUSE_FOR_LOOK.1)).await;
+        tokio::time::sleep((took * SCAN_INTERVAL_RATIO.0).clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL_RATIO.1)).await;
         let Some(registrations) = registrations.upgrade() else { return };
         let began = Instant::now();
         release_idle(&registrations, false).await;

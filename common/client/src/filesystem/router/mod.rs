@@ -19,7 +19,7 @@ use super::shared::Shared;
 use crate::cluster::{Changed, ClientError};
 use crate::detached_call::check_deadline;
 use crate::lease::{DelegatedInodes, LocalMutation, NameEffect};
-use crate::lease_manager::{GivingUp, LeaseManager};
+use crate::lease_manager::{LeaseManager, LeaseRelease};
 
 /// Decides how each query and mutation is carried out.
 pub(super) struct Router {
@@ -41,7 +41,7 @@ impl Router {
             let in_flight = self.shared.leases.begin_query();
             let mut answer = self.shared.backend.query(request, query.clone(), lease).await?;
             // The response may include inodes other than the queried one, and those may have unsent changes.
-            match self.delegations.take_out_unsent(&mut answer.result) {
+            match self.delegations.strip_unsent(&mut answer.result) {
                 Some(newest) => self.delegations.store_log(newest).await?,
                 None => {
                     in_flight.answered(&query, &answer);
@@ -81,17 +81,17 @@ impl Router {
             check_deadline("change")?;
         }
         if properties.shortcut == Shortcut::Local {
-            if let Some(result) = self.delegations.make_here(mutation, &expected_dentries).await? {
+            if let Some(result) = self.delegations.perform_locally(mutation, &expected_dentries).await? {
                 return Ok(result);
             }
             if acquire.await
-                && let Some(result) = self.delegations.make_here(mutation, &expected_dentries).await?
+                && let Some(result) = self.delegations.perform_locally(mutation, &expected_dentries).await?
             {
                 return Ok(result);
             }
         }
         let removed = self.stop_changes_in_removed(request, mutation, &expected_dentries).await;
-        let shows_others = match properties.visible {
+        let is_visible_at_once = match properties.visible {
             Visible::AtOnce => true,
             Visible::UnlessLeased(inode) => !self.has_exclusive_lease(inode),
             Visible::Never => false,
@@ -101,14 +101,19 @@ impl Router {
             WritesBack::Changes(inode) => self.has_buffered_changes(inode),
             WritesBack::Locks(inode) => self.shared.locks.keeps_any(inode),
         };
-        let suspended =
-            Arc::new(SuspendedEntries::begin(&self.shared, mutation, shows_others, is_write_back, expected_dentries));
-        self.delegations.names_leave(mutation, &suspended.inodes());
+        let suspended = Arc::new(SuspendedEntries::begin(
+            &self.shared,
+            mutation,
+            is_visible_at_once,
+            is_write_back,
+            expected_dentries,
+        ));
+        self.delegations.mark_moved_as_seen(mutation, &suspended.inodes());
         suspended.invalidate_kernel(&suspended.inodes()).await;
         let mut settling = None;
         let outcome = match (&suspended.inodes()[..], properties.shortcut) {
             (&[inode], Shortcut::Log(file))
-                if self.delegations.makes_changes_itself() && self.has_exclusive_lease(file) =>
+                if self.delegations.performs_mutations_locally() && self.has_exclusive_lease(file) =>
             {
                 settling = Some(self.delegations.settling(inode));
                 self.delegations.send_with_log(inode, mutation.clone()).await
@@ -121,7 +126,7 @@ impl Router {
         if let Ok(changed) = &outcome {
             // This happens while the entries are still suspended, so no caller can get the old attributes.
             self.cache.update_open_files(&changed.effects);
-            self.delegations.names_leave(mutation, &changed.effects.changed);
+            self.delegations.mark_moved_as_seen(mutation, &changed.effects.changed);
         }
         if let Some((change, before)) = suspended.take_change() {
             settle(&self.shared.leases, change, mutation, before, &outcome);
@@ -137,7 +142,7 @@ impl Router {
         suspended.register_readers(&*self.shared.backend, &outcome).await;
         let result = outcome.and_then(|changed| Ok(changed.result?));
         if let Some(directory) = removed.filter(|_| result.is_err()) {
-            Box::pin(self.give_exclusive_up(request, directory)).await;
+            Box::pin(self.release_exclusive(request, directory)).await;
         }
         result
     }
@@ -173,7 +178,7 @@ impl Router {
         request: RequestId,
         mutation: &Mutation,
         expected: &[TakenFor],
-    ) -> Option<GivingUp<'_>> {
+    ) -> Option<LeaseRelease<'_>> {
         let (parent, name) = match mutation {
             Mutation::RemoveDirectory { parent, name } => (*parent, name),
             Mutation::Rename { parent, name, new_parent, new_name, mode: RenameMode::Replace }
@@ -209,10 +214,10 @@ impl Router {
     }
 
     /// Stores the whole operation log, and then releases these exclusive leases on directories and their contents.
-    pub(super) async fn give_exclusive_up(&self, request: RequestId, leases: GivingUp<'_>) {
+    pub(super) async fn release_exclusive(&self, request: RequestId, leases: LeaseRelease<'_>) {
         for inodes in leases.inodes().chunks(tunables().leases_per_message) {
-            let given_up = self.submit(request, Mutation::GiveUpExclusive { inodes: inodes.to_vec() });
-            if let Err(error) = given_up.await {
+            let released = self.submit(request, Mutation::GiveUpExclusive { inodes: inodes.to_vec() });
+            if let Err(error) = released.await {
                 tracing::warn!(%request, %error, "cannot release directory delegations");
             }
         }

@@ -24,7 +24,7 @@ pub(super) struct SuspendedEntries {
     files: Arc<OpenFiles>,
     kernel: Arc<dyn KernelCaches>,
     /// Whether other clients can see the mutation's effects as soon as the leader has applied it.
-    shows_others: bool,
+    is_visible_at_once: bool,
     /// See [`SenderMemory::is_write_back`].
     is_write_back: bool,
     /// Whether the mutation may remove the last name of a file.
@@ -51,7 +51,7 @@ impl SuspendedEntries {
     pub(super) fn begin(
         shared: &Shared,
         mutation: &Mutation,
-        shows_others: bool,
+        is_visible_at_once: bool,
         is_write_back: bool,
         expected_dentries: Vec<TakenFor>,
     ) -> Self {
@@ -67,7 +67,7 @@ impl SuspendedEntries {
             leases: leases.clone(),
             files: files.clone(),
             kernel,
-            shows_others,
+            is_visible_at_once,
             is_write_back,
             removes: matches!(mutation, Mutation::Unlink { .. } | Mutation::Rename { .. }),
             expected_dentries,
@@ -91,7 +91,7 @@ impl SuspendedEntries {
 
     /// Invalidates the attributes that the kernel may have cached of these inodes.
     pub(super) async fn invalidate_kernel(&self, inodes: &[InodeId]) {
-        if !self.shows_others {
+        if !self.is_visible_at_once {
             return;
         }
         let cached = self.leases.lock().kernel_cached_among(inodes, self.leases.time().now);

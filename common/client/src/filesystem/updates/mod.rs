@@ -102,12 +102,12 @@ impl Updates {
             let result = self.router.submit(request, mutation).await?;
             return attributes_of(result).map(|fresh| self.cache.observe(fresh));
         };
-        let fresh = attributes_of(self.change_behind_writes(request, &file, mutation).await?)?;
+        let fresh = attributes_of(self.change_after_writes(request, &file, mutation).await?)?;
         Ok(file.observe(fresh))
     }
 
     /// Submits a change to a file's data or length, after all earlier writes.
-    async fn change_behind_writes(
+    async fn change_after_writes(
         &self,
         request: RequestId,
         file: &Arc<FileState>,
@@ -191,7 +191,7 @@ impl Updates {
     /// Removes a file's capabilities, which must happen before a write may be buffered. Linux does this itself for
     /// writes through the page cache, but it queries the capabilities only once, and another client may have set them
     /// since.
-    pub(super) async fn take_capability(&self, caller: Caller, file: &FileState) -> Result<(), ClientError> {
+    pub(super) async fn remove_capability(&self, caller: Caller, file: &FileState) -> Result<(), ClientError> {
         let generation = {
             let mut inner = file.lock();
             if inner.is_without_capability() {

@@ -105,7 +105,7 @@ impl Updates {
         file: &Arc<FileState>,
         mutation: Mutation,
     ) -> Result<u64, ClientError> {
-        match self.change_behind_writes(request, file, mutation).await? {
+        match self.change_after_writes(request, file, mutation).await? {
             MutationResult::Ranged { done, .. } => Ok(done),
             _ => Err(unexpected("a change of a range")),
         }

@@ -14,23 +14,23 @@ use crate::cluster::ClientError;
 use crate::open_files::FileState;
 
 /// The interval at which the age of dirty data is checked.
-const TICK: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum interval between two scans of the dirty files.
-const PAUSE: Duration = Duration::from_millis(2);
+const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(2);
 /// The ratio of the interval between scans to the duration of a scan. It limits the CPU time when thousands of files
 /// are dirty.
-const PAUSE_FOR_LOOK: u32 = 30;
+const SCAN_INTERVAL_RATIO: u32 = 30;
 
 /// Runs the background flush until the file system is dropped.
 pub(crate) async fn run(writeback: Weak<Writeback>) {
-    persistent::run("the flusher", || look_at_ages(writeback.clone())).await;
+    persistent::run("the flusher", || flush_due_files(writeback.clone())).await;
 }
 
-async fn look_at_ages(writeback: Weak<Writeback>) {
+async fn flush_due_files(writeback: Weak<Writeback>) {
     loop {
         let began = {
             let Some(writeback) = writeback.upgrade() else { return };
-            let pressed = tokio::time::timeout(TICK, writeback.grant.pressure()).await.is_ok();
+            let pressed = tokio::time::timeout(CHECK_INTERVAL, writeback.grant.pressure()).await.is_ok();
             let began = Instant::now();
             let interval = writeback.shared.settings.flush_interval;
             for file in writeback.shared.files.dirty_files() {
@@ -52,7 +52,7 @@ async fn look_at_ages(writeback: Weak<Writeback>) {
             }
             began
         };
-        tokio::time::sleep((began.elapsed() * PAUSE_FOR_LOOK).clamp(PAUSE, TICK)).await;
+        tokio::time::sleep((began.elapsed() * SCAN_INTERVAL_RATIO).clamp(MIN_SCAN_INTERVAL, CHECK_INTERVAL)).await;
     }
 }
 

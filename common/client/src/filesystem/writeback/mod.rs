@@ -41,7 +41,7 @@ const POOL_TTL: Duration = Duration::from_secs(2);
 const REMEMBERED_BLOCK_BYTES: usize = 256 << 10;
 
 /// A commit that this client has made.
-struct Named {
+struct Committed {
     attributes: Attributes,
     /// The data version that the client knew before the commit.
     base: Option<DataVersion>,
@@ -160,7 +160,7 @@ impl Writeback {
                 inner.dirty.flush_failed();
                 inner.dirty_since.get_or_insert_with(Instant::now);
             }
-            error => self.give_up(file, error),
+            error => self.discard_changes(file, error),
         }
     }
 
@@ -188,13 +188,13 @@ impl Writeback {
         file: &Arc<FileState>,
         parts: &[Committing],
     ) -> Result<(), ClientError> {
-        let named = loop {
+        let committed = loop {
             let (extents, generations): (Vec<NewExtent>, Vec<Generation>) =
                 parts.iter().filter_map(Committing::extent).unzip();
             if extents.is_empty() {
                 return Ok(());
             }
-            let answer = self.name_extents(request, file, extents, generations).await;
+            let answer = self.commit_extents(request, file, extents, generations).await;
             // The loop ends because each retry uses a newer partition table, newer replicas, or the default pool.
             match answer.as_ref().err().and_then(Refusal::of) {
                 Some(refusal) => {
@@ -208,20 +208,20 @@ impl Writeback {
         {
             let mut inner = file.lock();
             inner.dirty.committed(parts);
-            self.learn(&mut inner, named.base, named.written, named.attributes);
+            self.learn(&mut inner, committed.base, committed.written, committed.attributes);
         }
         self.shared.files.unmark_if_clean(file);
         Ok(())
     }
 
     /// Commits extents to the metadata group. Their data must be durable or inline.
-    async fn name_extents(
+    async fn commit_extents(
         &self,
         request: RequestId,
         file: &FileState,
         extents: Vec<NewExtent>,
         generations: Vec<Generation>,
-    ) -> Result<Named, ClientError> {
+    ) -> Result<Committed, ClientError> {
         let written: Vec<Extent> = extents.iter().map(|new| new.extent.clone()).collect();
         let minimum_size = written.last().map_or(0, Extent::end);
         let (base, mtime, clear_suid_sgid) = {
@@ -233,7 +233,7 @@ impl Writeback {
         let commit =
             Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid };
         match self.router.submit(request, commit).await? {
-            MutationResult::Committed { attributes, .. } => Ok(Named { attributes, base, written }),
+            MutationResult::Committed { attributes, .. } => Ok(Committed { attributes, base, written }),
             _ => Err(unexpected("a commit")),
         }
     }
@@ -304,7 +304,7 @@ impl Writeback {
     }
 
     /// Discards a file's uncommitted changes after a permanent failure. Every open handle reports the loss once.
-    fn give_up(&self, file: &Arc<FileState>, error: &ClientError) {
+    fn discard_changes(&self, file: &Arc<FileState>, error: &ClientError) {
         let lost = {
             let mut inner = file.lock();
             let lost = Lost::of(&inner);
@@ -350,11 +350,11 @@ impl Writeback {
     /// Flushes all of this client's pending changes.
     pub(super) async fn flush_all(&self, request: RequestId) -> Result<(), ClientError> {
         let files = self.shared.files.dirty_files();
-        self.store_log_behind(files.iter().map(|file| self.flush_file(request, file))).await
+        self.store_log_after(files.iter().map(|file| self.flush_file(request, file))).await
     }
 
     /// Stores files concurrently, and then stores the whole log even if some of the files failed.
-    async fn store_log_behind(
+    async fn store_log_after(
         &self,
         files: impl Iterator<Item = impl Future<Output = Result<(), ClientError>>>,
     ) -> Result<(), ClientError> {

@@ -41,11 +41,11 @@ impl Writeback {
 
     /// Implements fsync(2). When it returns, all earlier writes are on stable storage (P2).
     pub async fn sync(&self, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
-        self.sync_as_wanted(request, handle, SyncScope::Everything).await
+        self.sync_with_scope(request, handle, SyncScope::Everything).await
     }
 
     /// Implements fsync(2) or fdatasync(2), depending on `wanted`.
-    pub async fn sync_as_wanted(
+    pub async fn sync_with_scope(
         &self,
         request: RequestId,
         handle: &FileHandle,
@@ -76,7 +76,7 @@ impl Writeback {
             let inner = file.lock();
             inner.dirty.owed_bytes() <= tunables().synced_inline_bytes && inner.exclusive_lease.owns_memory()
         };
-        if !file.is_dirty() || !is_small || !self.delegations.makes_changes_itself() {
+        if !file.is_dirty() || !is_small || !self.delegations.performs_mutations_locally() {
             return self.flush_file(request, file).await;
         }
         let (logged_to, logged) = oneshot::channel();
@@ -109,7 +109,7 @@ impl Writeback {
     /// Puts all of this client's pending changes on stable storage.
     async fn sync_all(&self, request: RequestId) -> Result<(), ClientError> {
         let files = self.shared.files.dirty_files();
-        self.store_log_behind(files.iter().map(|file| self.sync_file(request, file, SyncScope::Everything))).await
+        self.store_log_after(files.iter().map(|file| self.sync_file(request, file, SyncScope::Everything))).await
     }
 
     /// Stores a file's unsynced data inline. Returns `None` if a normal flush is needed instead, for example because
@@ -129,11 +129,11 @@ impl Writeback {
             }
             inner.dirty.sync_inline()?
         };
-        let named = match extents.is_empty() {
+        let committed = match extents.is_empty() {
             true => Ok(()),
-            false => self.name_inline(request, file, extents).await,
+            false => self.commit_inline(request, file, extents).await,
         };
-        let result = match named {
+        let result = match committed {
             Ok(()) if wanted == SyncScope::Everything => self.send_pending(request, file).await,
             result => result,
         };
@@ -143,20 +143,20 @@ impl Writeback {
         Some(result)
     }
 
-    async fn name_inline(
+    async fn commit_inline(
         &self,
         request: RequestId,
         file: &Arc<FileState>,
         extents: Vec<(NewExtent, Generation)>,
     ) -> Result<(), ClientError> {
         let (extents, generations) = extents.into_iter().unzip();
-        let named = self.name_extents(request, file, extents, generations).await;
+        let committed = self.commit_extents(request, file, extents, generations).await;
         let mut inner = file.lock();
-        inner.dirty.synced(named.is_ok());
-        named.map(|named| {
+        inner.dirty.synced(committed.is_ok());
+        committed.map(|committed| {
             // Later writes set the flag again if they need it.
             inner.clear_suid_sgid &= inner.dirty.owed_bytes() > 0;
-            self.learn(&mut inner, named.base, named.written, named.attributes);
+            self.learn(&mut inner, committed.base, committed.written, committed.attributes);
         })
     }
 }

@@ -29,7 +29,7 @@ use crate::namespace::command::Action;
 use crate::write_reserve::Ledger;
 
 /// The delay before a retry after a possibly temporary error.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Starts and stops the workers whenever this server gains or loses the leadership. Runs until the server stops.
 pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<CurrentLeader>) {
@@ -61,7 +61,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
             Ok(leader) => break leader,
             Err(error) => {
                 tracing::warn!(term, %error, "cannot take over as the leader yet; retrying");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     };

@@ -13,7 +13,7 @@ use cairn_proto::protocol::ServiceError;
 use super::access::audit_trail::AuditTrail;
 use super::access::joining_authority::JoiningAuthority;
 use super::access::list_cache::AccessLists;
-use super::cluster::data_directory::DataFolder;
+use super::cluster::data_directory::DataDirectory;
 use super::options::ServiceOptions;
 use super::replication::table_cache::TableCache;
 use crate::namespace::command::{Action, Outcome};
@@ -34,7 +34,7 @@ pub(crate) struct Context {
     /// The audit log, if one is configured.
     pub(crate) audit: OnceLock<AuditTrail>,
     /// The data directory, whose free space is reported to administrators. A simulated server has none.
-    pub(crate) data: OnceLock<DataFolder>,
+    pub(crate) data: OnceLock<DataDirectory>,
     /// The joining CA, if one is configured.
     pub(crate) joining: OnceLock<JoiningAuthority>,
 }

@@ -15,10 +15,10 @@ use super::context::{Context, broken};
 use super::gc::collection::Collection;
 use super::replication::chunk_server_registry::ChunkServerRegistry;
 use super::replication::conversion_progress::ConversionProgress;
-use super::replication::redundancy::CopyCounter;
+use super::replication::redundancy::ReplicaCounter;
 use super::replication::repair_tasks::RepairTasks;
 use super::sessions::activity::SessionActivity;
-use super::sessions::client_releases::MountPrograms;
+use super::sessions::client_releases::ClientReleases;
 use super::sessions::leases::Leases;
 use super::sessions::lock_waits::LockWaits;
 use super::sessions::release_checks::ReleaseChecks;
@@ -44,7 +44,7 @@ pub(crate) struct Leader {
     /// Serializes the changes to the access list.
     pub(crate) keys: KeyChanges,
     /// The release that each client runs.
-    pub(crate) mount_programs: MountPrograms,
+    pub(crate) client_releases: ClientReleases,
     /// The time of each session's last request.
     pub(crate) sessions: SessionActivity,
     /// The clients' leases and the outstanding recalls.
@@ -66,7 +66,7 @@ pub(crate) struct Leader {
     /// The progress of moving blocks to the pools of their directories.
     pub(crate) conversion: ConversionProgress,
     /// Counts the replicas of blocks.
-    pub(crate) copies: CopyCounter,
+    pub(crate) replica_counter: ReplicaCounter,
     /// A task holds this lock while it changes rows of the partition table, or needs them to stay unchanged.
     pub(crate) table_changes: Mutex<()>,
     /// Wakes the placement worker when the set of disks may have changed.
@@ -83,7 +83,7 @@ impl Leader {
         Self {
             access: Access::default(),
             keys: KeyChanges::default(),
-            mount_programs: MountPrograms::default(),
+            client_releases: ClientReleases::default(),
             sessions: SessionActivity::default(),
             leases: Leases::new(leases),
             reserve: WriteReserve::new(reserve),
@@ -94,7 +94,7 @@ impl Leader {
             collection: Collection::default(),
             backups: Backups::default(),
             conversion: ConversionProgress::default(),
-            copies: CopyCounter::new(cluster.replicas),
+            replica_counter: ReplicaCounter::new(cluster.replicas),
             cluster,
             table_changes: Mutex::new(()),
             disks_changed: Notify::new(),

@@ -126,7 +126,7 @@ impl LeaseTable {
             }
             let exclusive = !own && need.exclusive == Some(session);
             let Some(known) = self.sessions.get_mut(&session) else { continue };
-            let ticket = known.recalls.fitting(need.inode, exclusive, need.last_name).unwrap_or_else(|| {
+            let ticket = known.recalls.covering(need.inode, exclusive, need.last_name).unwrap_or_else(|| {
                 conflict |= !own;
                 let ticket = self.next_ticket;
                 self.next_ticket += 1;
@@ -191,7 +191,7 @@ impl LeaseTable {
         if now < known.expiry {
             return Some(Some(known.expiry));
         }
-        self.give_up(session);
+        self.revoke_shared(session);
         None
     }
 

@@ -37,7 +37,7 @@ impl Recalls {
     }
 
     /// Returns the ticket of an existing recall of the inode that requests at least as much as the arguments.
-    pub(super) fn fitting(&self, inode: InodeId, exclusive: bool, last_name: bool) -> Option<u64> {
+    pub(super) fn covering(&self, inode: InodeId, exclusive: bool, last_name: bool) -> Option<u64> {
         let suffices = |recall: &Recall| recall.exclusive >= exclusive && recall.last_name >= last_name;
         let of_inode = self.open.range((inode, 0)..=(inode, u64::MAX));
         of_inode.filter(|(_, recall)| suffices(recall)).map(|((_, ticket), _)| *ticket).next()

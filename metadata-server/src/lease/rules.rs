@@ -17,7 +17,7 @@ pub struct LeaseRules {
     pub sending: Duration,
     /// If a client does not acknowledge a shared recall within this time, the leader stops renewing its leases. They
     /// then expire even though the client still sends keep-alives.
-    pub patience: Duration,
+    pub recall_timeout: Duration,
     /// The interval at which an unacknowledged recall is sent again.
     pub redeliver: Duration,
     /// The number of recalls within `hot_window` that makes an inode contended.
@@ -25,7 +25,7 @@ pub struct LeaseRules {
     /// The window in which recalls are counted. An inode stops being contended after this much time without a conflict.
     pub hot_window: Duration,
     /// The maximum number of leases per session.
-    pub most_leases: usize,
+    pub max_leases: usize,
 }
 
 impl Default for LeaseRules {
@@ -34,11 +34,11 @@ impl Default for LeaseRules {
             shared: SHARED_LEASE,
             exclusive: EXCLUSIVE_LEASE,
             sending: 10 * EXCLUSIVE_LEASE,
-            patience: SHARED_LEASE / 3,
+            recall_timeout: SHARED_LEASE / 3,
             redeliver: SHARED_LEASE / 4,
             hot_recalls: 4,
             hot_window: Duration::from_millis(100),
-            most_leases: tunables().leases_per_session,
+            max_leases: tunables().leases_per_session,
         }
     }
 }

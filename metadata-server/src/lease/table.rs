@@ -161,12 +161,12 @@ impl LeaseTable {
         if current != epoch {
             return Renewal::Changed { epoch: current };
         }
-        let overdue = known.recalls.oldest(false).is_some_and(|issued| issued + self.rules.patience <= received);
+        let overdue = known.recalls.oldest(false).is_some_and(|issued| issued + self.rules.recall_timeout <= received);
         if overdue && now < known.expiry {
             return Renewal::Overdue { until: known.expiry };
         }
         if overdue {
-            self.give_up(session);
+            self.revoke_shared(session);
             return Renewal::Changed { epoch: self.epoch(session).unwrap_or_default() };
         }
         let exclusive = known.renew(received, &self.rules);
@@ -182,7 +182,7 @@ impl LeaseTable {
     }
 
     /// Revokes the session's shared leases. They have expired, so the client no longer uses them.
-    pub(super) fn give_up(&mut self, session: SessionId) {
+    pub(super) fn revoke_shared(&mut self, session: SessionId) {
         let Some(known) = self.sessions.get_mut(&session) else { return };
         known.next_epoch();
         self.unchecked.insert(session);
@@ -220,17 +220,17 @@ impl LeaseTable {
     /// inodes that are not granted. An inode is not granted if it has a mutation fence, is contended or is being
     /// recalled from this session, or if the session has too many leases.
     pub fn grant(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) -> Vec<InodeId> {
-        let refused = |inode: &&InodeId| !self.try_grant(session, **inode, now);
-        inodes.iter().filter(refused).copied().collect()
+        let is_rejected = |inode: &&InodeId| !self.try_grant(session, **inode, now);
+        inodes.iter().filter(is_rejected).copied().collect()
     }
 
     pub(super) fn try_grant(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
         self.contention.access(inode, session, false, now, &self.rules);
         let may_hold = self.sessions.get(&session).is_some_and(Session::may_hold);
         let holding = self.holders.of(session, inode);
-        let room = holding.leased || self.holders.count(session) < self.rules.most_leases;
+        let is_within_limit = holding.leased || self.holders.count(session) < self.rules.max_leases;
         let free = !self.mutation_fences.contains_key(&inode) && !self.contention.is_contended(inode, now);
-        let granted = may_hold && room && free && holding.recalls == 0;
+        let granted = may_hold && is_within_limit && free && holding.recalls == 0;
         if granted {
             self.holders.change(session, inode, |holding| (holding.leased, holding.open) = (true, false));
         }
@@ -244,12 +244,12 @@ impl LeaseTable {
         let Some(known) = self.sessions.get_mut(&session) else { return };
         if known.epoch(term) == epoch && known.returned < number {
             known.returned = number;
-            self.give_back(session, inodes);
+            self.release(session, inodes);
         }
     }
 
     /// Removes leases that the session has returned, or that were granted but will never be reported to the client.
-    pub fn give_back(&mut self, session: SessionId, inodes: &[InodeId]) {
+    pub fn release(&mut self, session: SessionId, inodes: &[InodeId]) {
         for inode in inodes {
             self.holders.change(session, *inode, |holding| (holding.leased, holding.open) = (false, false));
         }

@@ -16,7 +16,7 @@ const MAX_OWNERS: usize = 256;
 type Owner = (SessionId, LockOwner);
 
 /// Returns whether the holders of conflicting locks wait, directly or indirectly, for the owner that requests `lock`.
-pub(super) fn closes_circle(
+pub(super) fn would_deadlock(
     queue: &LockQueue,
     session: SessionId,
     lock: &LockRequest,
@@ -26,7 +26,7 @@ pub(super) fn closes_circle(
         return Ok(false);
     }
     let mut seen: BTreeSet<Owner> = BTreeSet::new();
-    let mut open: Vec<Owner> = in_the_way(&locks(lock.inode)?, session, lock);
+    let mut open: Vec<Owner> = conflicting_owners(&locks(lock.inode)?, session, lock);
     while let Some(owner) = open.pop() {
         if owner == (session, lock.owner) {
             return Ok(true);
@@ -35,13 +35,13 @@ pub(super) fn closes_circle(
             continue;
         }
         for waited in queue.waits_of(owner.0).filter(|waited| waited.owner == owner.1) {
-            open.extend(in_the_way(&locks(waited.inode)?, owner.0, waited));
+            open.extend(conflicting_owners(&locks(waited.inode)?, owner.0, waited));
         }
     }
     Ok(false)
 }
 
-fn in_the_way(held: &[HeldLock], session: SessionId, lock: &LockRequest) -> Vec<Owner> {
+fn conflicting_owners(held: &[HeldLock], session: SessionId, lock: &LockRequest) -> Vec<Owner> {
     let others = held.iter().filter(|other| other.owner.kind == LockKind::Posix && other.blocks(session, lock));
     others.map(|other| (other.session, other.owner)).collect()
 }

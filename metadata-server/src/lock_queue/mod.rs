@@ -20,10 +20,10 @@ use crate::storage::StorageError;
 
 /// The time for which a waiter has priority once its turn has come. A client requests the lock as soon as it is
 /// notified.
-pub const TURN: Duration = Duration::from_secs(2);
+pub const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A wait expires if the client does not poll within this time, because the client has then disconnected or stopped
 /// waiting.
-pub const SILENCE: Duration = Duration::from_secs(5);
+pub const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Identifies a wait by its session and the number that the client assigned to it.
 pub type Ticket = (SessionId, u64);
@@ -81,7 +81,7 @@ impl LockQueue {
         if self.waiters.get(&place).is_some_and(|waiter| waiter.turn.is_some()) {
             return Ok(LockWait::Free);
         }
-        if deadlock::closes_circle(self, ticket.0, lock, locks)? {
+        if deadlock::would_deadlock(self, ticket.0, lock, locks)? {
             self.leave(ticket);
             return Ok(LockWait::Deadlock);
         }
@@ -145,7 +145,7 @@ impl LockQueue {
         let own = self.places.get(&ticket).copied().unwrap_or(u64::MAX);
         let Some(places) = self.files.get(&lock.inode) else { return false };
         places.iter().take_while(|place| **place < own).filter_map(|place| self.waiters.get(place)).any(|other| {
-            let has_turn = other.turn.is_some_and(|since| now < since + TURN);
+            let has_turn = other.turn.is_some_and(|since| now < since + TURN_TIMEOUT);
             has_turn && as_held(other.ticket.0, &other.lock).blocks(ticket.0, lock)
         })
     }
@@ -180,8 +180,9 @@ impl LockQueue {
     fn expire(&mut self, inode: InodeId, now: Duration) {
         let Some(places) = self.files.get(&inode) else { return };
         let is_over = |waiter: &&Waiter| {
-            let passed = waiter.turn.is_some_and(|since| now >= since + TURN) && now >= waiter.polled + TURN;
-            passed || now >= waiter.polled + SILENCE
+            let passed =
+                waiter.turn.is_some_and(|since| now >= since + TURN_TIMEOUT) && now >= waiter.polled + TURN_TIMEOUT;
+            passed || now >= waiter.polled + POLL_TIMEOUT
         };
         let over: Vec<Ticket> = places
             .iter()

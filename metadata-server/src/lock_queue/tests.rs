@@ -7,7 +7,7 @@ use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::limits::MAX_LOCK_WAITS_PER_SESSION;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
 
-use super::{LockQueue, SILENCE, TURN, as_held};
+use super::{LockQueue, POLL_TIMEOUT, TURN_TIMEOUT, as_held};
 
 const FILE: InodeId = InodeId(7);
 const OTHER_FILE: InodeId = InodeId(8);
@@ -92,10 +92,10 @@ fn who_does_not_use_its_turn_or_falls_silent_loses_its_place() {
     assert_eq!(waits.wait(3, 1, &write), LockWait::Busy);
     waits.drop_locks(1, FILE);
     assert_eq!(waits.next_turns(FILE), [2]);
-    waits.now += TURN;
+    waits.now += TURN_TIMEOUT;
     assert_eq!(waits.wait(3, 1, &write), LockWait::Free, "the other's turn is over");
     assert_eq!(waits.queue.len(), 1);
-    waits.now += SILENCE;
+    waits.now += POLL_TIMEOUT;
     assert_eq!(waits.next_turns(FILE), [0u64; 0]);
     assert!(waits.queue.is_empty());
 }

@@ -101,15 +101,15 @@ impl Assignment {
             self.numbers.extend(self.tree.domains.iter().map(|domain| exponential(row, domain.seed)));
             self.numbers_of = Some(row);
         }
-        let mut refused: Vec<usize> = Vec::new();
+        let mut rejected: Vec<usize> = Vec::new();
         loop {
             let domains = &self.tree.domains;
-            let domain = best((0..domains.len()).filter(|d| !refused.contains(d)).filter_map(|d| {
+            let domain = best((0..domains.len()).filter(|d| !rejected.contains(d)).filter_map(|d| {
                 weight(&domains[d], self.domain_load[d], tier).map(|weight| (d, weight / self.numbers[d]))
             }))?;
             match self.choose_in(row, place, domain, tier) {
                 Some(disk) => return Some(disk),
-                None => refused.push(domain),
+                None => rejected.push(domain),
             }
         }
     }

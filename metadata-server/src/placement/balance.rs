@@ -39,7 +39,7 @@ impl Assignment {
 
     /// Returns all rows, in an order that depends on the disk. The number of rows is a power of two, so an odd stride
     /// visits every row exactly once.
-    fn tour(&self, disk: usize) -> impl Iterator<Item = u32> + use<> {
+    fn scan_order(&self, disk: usize) -> impl Iterator<Item = u32> + use<> {
         let seed = mix(self.tree.disks[disk].seed);
         let (rows, start, stride) = (self.rows.len() as u64, seed >> 32, (seed & 0xffff_ffff) | 1);
         (0..rows).map(move |step| ((start + step * stride) & (rows - 1)) as u32)
@@ -48,7 +48,7 @@ impl Assignment {
     /// Moves replicas from a disk above its cap to disks below their caps. Returns the number of moves.
     fn shed(&mut self, disk: usize) -> usize {
         let mut moved = 0;
-        for row in self.tour(disk) {
+        for row in self.scan_order(disk) {
             if self.disk_load[disk] <= self.tree.leaves[disk].cap {
                 break;
             }
@@ -67,7 +67,7 @@ impl Assignment {
     fn pull(&mut self, disk: usize) -> usize {
         let mut moved = 0;
         for beyond_share in [true, false] {
-            for row in self.tour(disk) {
+            for row in self.scan_order(disk) {
                 if self.disk_load[disk] >= self.tree.leaves[disk].floor {
                     return moved;
                 }

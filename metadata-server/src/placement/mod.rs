@@ -14,14 +14,14 @@
 
 mod assignment;
 mod balance;
+mod eligibility;
 mod plan;
 mod rendezvous;
-mod takers;
 mod topology;
 
 pub use assignment::assign;
+pub use eligibility::may_drain;
 pub use plan::{Plan, plan};
-pub use takers::may_drain;
 pub use topology::PlacementDisk;
 
 /// No disk owns more than this multiple of its fair share of replicas (rounded up).

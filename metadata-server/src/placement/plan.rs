@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use cairn_proto::ids::{DiskId, PartitionId};
 use cairn_proto::partition_table::PartitionRow;
 
-use super::takers::takers;
+use super::eligibility::eligible_disks;
 use super::{PlacementDisk, assign};
 
 /// The changes to make to the partition table.
@@ -22,21 +22,27 @@ pub struct Plan {
 }
 
 /// Returns the rows that must change so that the table matches the disks. `rows` is the current table, or is empty. The
-/// size of a table is limited, so the changes add at most `room` owners in total.
+/// size of a table is limited, so the changes add at most `max_more_owners` owners in total.
 ///
 /// A row is never changed to have fewer owners than a write quorum of `replicas`. If there are too few disks, the row
 /// stays unchanged and accepts no writes, because one more failure would lose them. Like [`assign`], this function is
 /// pure.
-pub fn plan(disks: &[PlacementDisk], partitions: u32, replicas: u8, rows: &[PartitionRow], room: usize) -> Plan {
-    let there: BTreeSet<DiskId> = disks.iter().map(|disk| disk.disk).collect();
-    let old: Vec<Vec<DiskId>> = rows.iter().map(|row| goal(row, &there)).collect();
-    let owners = assign(&takers(disks, replicas), partitions, replicas, &old);
+pub fn plan(
+    disks: &[PlacementDisk],
+    partitions: u32,
+    replicas: u8,
+    rows: &[PartitionRow],
+    max_more_owners: usize,
+) -> Plan {
+    let present: BTreeSet<DiskId> = disks.iter().map(|disk| disk.disk).collect();
+    let old: Vec<Vec<DiskId>> = rows.iter().map(|row| goal(row, &present)).collect();
+    let owners = assign(&eligible_disks(disks, replicas), partitions, replicas, &old);
     let mut plan = Plan::default();
     for (partition, owners) in (0u32..).map(PartitionId).zip(owners) {
         let row = rows.get(partition.0 as usize);
         let wanted = match row {
             // A row without owners has no stored blocks, so there is nothing to move.
-            Some(row) if !row.current.is_empty() => towards(row, owners, &there, replicas),
+            Some(row) if !row.current.is_empty() => towards(row, owners, &present, replicas),
             _ => PartitionRow { current: owners, next: Vec::new() },
         };
         if row == Some(&wanted) {
@@ -44,7 +50,7 @@ pub fn plan(disks: &[PlacementDisk], partitions: u32, replicas: u8, rows: &[Part
         }
         let owners = |row: &PartitionRow| row.current.len() + row.next.len();
         let more = row.map_or(0, |row| owners(&wanted).saturating_sub(owners(row)));
-        if more > room - plan.more_owners {
+        if more > max_more_owners - plan.more_owners {
             plan.is_part = true;
             continue;
         }
@@ -56,27 +62,27 @@ pub fn plan(disks: &[PlacementDisk], partitions: u32, replicas: u8, rows: &[Part
 
 /// Returns the target owners of a row. A target disk that is gone is replaced by a current owner that was about to be
 /// removed, because that owner already has the blocks.
-fn goal(row: &PartitionRow, there: &BTreeSet<DiskId>) -> Vec<DiskId> {
+fn goal(row: &PartitionRow, present: &BTreeSet<DiskId>) -> Vec<DiskId> {
     let goal = if row.next.is_empty() { &row.current } else { &row.next };
-    let mut spare = row.current.iter().copied().filter(|disk| there.contains(disk) && !goal.contains(disk));
-    let stay = |disk: &DiskId| if there.contains(disk) { *disk } else { spare.next().unwrap_or(*disk) };
+    let mut spare = row.current.iter().copied().filter(|disk| present.contains(disk) && !goal.contains(disk));
+    let stay = |disk: &DiskId| if present.contains(disk) { *disk } else { spare.next().unwrap_or(*disk) };
     let mut owners: Vec<DiskId> = goal.iter().map(stay).collect();
     owners.extend(spare);
     owners
 }
 
 /// Returns the row that moves the partition from `row` to `owners`.
-fn towards(row: &PartitionRow, mut owners: Vec<DiskId>, there: &BTreeSet<DiskId>, replicas: u8) -> PartitionRow {
+fn towards(row: &PartitionRow, mut owners: Vec<DiskId>, present: &BTreeSet<DiskId>, replicas: u8) -> PartitionRow {
     let replicas = usize::from(replicas);
-    let left: Vec<DiskId> = row.current.iter().copied().filter(|disk| there.contains(disk)).collect();
+    let left: Vec<DiskId> = row.current.iter().copied().filter(|disk| present.contains(disk)).collect();
     // A replica is not removed until another one replaces it.
     let kept: Vec<DiskId> = left.iter().copied().filter(|disk| !owners.contains(disk)).collect();
     owners.extend(kept.into_iter().take(replicas.saturating_sub(owners.len())));
     if owners.len() < replicas / 2 + 1 {
         return row.clone();
     }
-    let is_there = owners.len() == left.len() && owners.iter().all(|disk| left.contains(disk));
-    match (is_there, left.is_empty()) {
+    let is_in_place = owners.len() == left.len() && owners.iter().all(|disk| left.contains(disk));
+    match (is_in_place, left.is_empty()) {
         (true, _) => PartitionRow { current: left, next: Vec::new() },
         // All current owners are gone. They stay listed until the new owners have the blocks that can still be found.
         (false, true) => PartitionRow { current: row.current.clone(), next: owners },
@@ -105,9 +111,9 @@ mod tests {
         PartitionRow { current: ids(current), next: ids(next) }
     }
 
-    /// Returns the single row of a table with three replicas, after planning for the disks in `there`.
-    fn after(before: PartitionRow, there: &[PlacementDisk]) -> PartitionRow {
-        let plan = plan(there, 1, 3, std::slice::from_ref(&before), 100);
+    /// Returns the single row of a table with three replicas, after planning for the disks in `present`.
+    fn after(before: PartitionRow, present: &[PlacementDisk]) -> PartitionRow {
+        let plan = plan(present, 1, 3, std::slice::from_ref(&before), 100);
         plan.changes.into_iter().next().map_or(before, |(_, row)| row)
     }
 

@@ -98,22 +98,22 @@ impl Topology {
     }
 
     /// Returns how many disks of a node one row may use.
-    fn node_room(&self, node: usize) -> usize {
+    fn node_slots(&self, node: usize) -> usize {
         (self.nodes[node].end - self.nodes[node].first).min(self.node_limit)
     }
 
     /// Returns how many disks of a domain one row may use, ignoring `domain_limit`.
-    fn domain_room(&self, domain: usize) -> usize {
-        (self.domains[domain].first..self.domains[domain].end).map(|node| self.node_room(node)).sum()
+    fn domain_slots(&self, domain: usize) -> usize {
+        (self.domains[domain].first..self.domains[domain].end).map(|node| self.node_slots(node)).sum()
     }
 
     /// Sets the smallest node and domain limits that allow every row to have all its owners.
     fn set_limits(&mut self) {
-        while (0..self.nodes.len()).map(|node| self.node_room(node)).sum::<usize>() < self.owners {
+        while (0..self.nodes.len()).map(|node| self.node_slots(node)).sum::<usize>() < self.owners {
             self.node_limit += 1;
         }
-        let rooms: Vec<usize> = (0..self.domains.len()).map(|domain| self.domain_room(domain)).collect();
-        while rooms.iter().map(|room| (*room).min(self.domain_limit)).sum::<usize>() < self.owners {
+        let slots: Vec<usize> = (0..self.domains.len()).map(|domain| self.domain_slots(domain)).collect();
+        while slots.iter().map(|count| (*count).min(self.domain_limit)).sum::<usize>() < self.owners {
             self.domain_limit += 1;
         }
     }
@@ -124,14 +124,14 @@ impl Topology {
         let node_weights: Vec<f64> = self.nodes.iter().map(|node| weights[node.first..node.end].iter().sum()).collect();
         let domain_weights: Vec<f64> =
             self.domains.iter().map(|domain| node_weights[domain.first..domain.end].iter().sum()).collect();
-        let most = |rooms: Vec<usize>| -> Vec<f64> { rooms.into_iter().map(|n| n as f64 * partitions).collect() };
-        let rooms = (0..self.domains.len()).map(|d| self.domain_room(d).min(self.domain_limit)).collect();
-        let shares = fair_shares(self.owners as f64 * partitions, &domain_weights, &most(rooms));
+        let most = |slots: Vec<usize>| -> Vec<f64> { slots.into_iter().map(|n| n as f64 * partitions).collect() };
+        let slots = (0..self.domains.len()).map(|d| self.domain_slots(d).min(self.domain_limit)).collect();
+        let shares = fair_shares(self.owners as f64 * partitions, &domain_weights, &most(slots));
         for (domain, share) in shares.into_iter().enumerate() {
             self.domains[domain].target = share;
             let (first, end) = (self.domains[domain].first, self.domains[domain].end);
-            let rooms = (first..end).map(|node| self.node_room(node)).collect();
-            for (node, share) in (first..end).zip(fair_shares(share, &node_weights[first..end], &most(rooms))) {
+            let slots = (first..end).map(|node| self.node_slots(node)).collect();
+            for (node, share) in (first..end).zip(fair_shares(share, &node_weights[first..end], &most(slots))) {
                 self.nodes[node].target = share;
                 let (first, end) = (self.nodes[node].first, self.nodes[node].end);
                 let shares = fair_shares(share, &weights[first..end], &most(vec![1; end - first]));

@@ -33,13 +33,13 @@ pub(super) async fn handle(
     heartbeat: Heartbeat,
 ) -> Result<ChunkControlReply, ServiceError> {
     let node = heartbeat.node;
-    if leader.chunk_servers.is_elsewhere(node, address) {
+    if leader.chunk_servers.has_other_address(node, address) {
         // A server at another address has taken over this identity, so the report is ignored.
         let (table, tasks, servers) = (heartbeat.table, Vec::new(), Vec::new());
         return Ok(ChunkControlReply::HeardFrom { table, tasks, register: true, revocations: 0, servers });
     }
     let recorded = record(context, leader, peer, request, heartbeat).await;
-    leader.chunk_servers.synced_in(node, sync_micros);
+    leader.chunk_servers.record_sync_latencies(node, sync_micros);
     let revocations = access::revocation_count(&*context.group.view()).map_err(broken)?;
     let Instructions { table, tasks, register } = recorded?;
     Ok(ChunkControlReply::HeardFrom { table, tasks, register, revocations, servers: context.group.addresses() })
@@ -59,7 +59,7 @@ pub(super) async fn record(
     };
     let unknown = Instructions { table, tasks: Vec::new(), register: true };
     let Heartbeat { node, incarnation, disks, damaged, repaired, .. } = heartbeat;
-    leader.second_group.look(table, &peer.name, &disks)?;
+    leader.second_group.check_disks(table, &peer.name, &disks)?;
     if !leader.chunk_servers.is_named(node, &peer.name)
         || !leader.chunk_servers.report(node, incarnation, disks, context.clock.monotonic())
     {

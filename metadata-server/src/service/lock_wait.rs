@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
-use crate::lock_queue::{TURN, Ticket};
+use crate::lock_queue::{TURN_TIMEOUT, Ticket};
 
 /// Waits at most `wait` for the turn of a session's lock request.
 pub(super) async fn wait(
@@ -32,7 +32,7 @@ pub(super) async fn wait(
         tokio::select! {
             () = poll.notified() => {}
             // Another waiter's turn may have expired unused.
-            () = tokio::time::sleep_until(deadline.min(Instant::now() + TURN / 2)) => {}
+            () = tokio::time::sleep_until(deadline.min(Instant::now() + TURN_TIMEOUT / 2)) => {}
             () = &mut ended => return Err(ServiceError::NotLeader { leader: None }),
         }
     }

@@ -82,12 +82,12 @@ async fn answer(
         MetadataRequest::OpenSession { client } => {
             let reply = sessions::open(context, &leader, request, peer, client).await?;
             if let MetadataReply::Session { session, .. } = &reply {
-                leader.access.heard(*session, incoming.from);
+                leader.access.record_address(*session, incoming.from);
             }
             Ok(reply)
         }
         MetadataRequest::KeepAlive { session, epoch, leases, reserve } => {
-            leader.access.heard(session, incoming.from);
+            leader.access.record_address(session, incoming.from);
             let reserve = checks::bounded(reserve);
             let sent = KeepAlive { session, epoch, leases, reserve, received };
             sessions::keep_alive(context, &leader, deadline, sent).await
@@ -178,7 +178,7 @@ async fn answer(
         }
         MetadataRequest::Describe { session, program } => {
             leader.sessions.renew_if_known(session, received);
-            leader.mount_programs.learn(session, program);
+            leader.client_releases.learn(session, program);
             Ok(MetadataReply::Done)
         }
         MetadataRequest::Rights { .. }

@@ -35,7 +35,7 @@ mod tokens;
 mod unsent_inodes;
 
 pub use crate::leader::access::joining_authority::JoiningAuthority;
-pub use crate::leader::cluster::data_directory::DataFolder;
+pub use crate::leader::cluster::data_directory::DataDirectory;
 pub use crate::leader::options::{ServiceOptions, ServiceTimings};
 pub use crate::leader::test_timeouts::{TEST_TIMEOUTS, TestTimeoutsError};
 pub use router::MetadataService;

@@ -14,7 +14,7 @@ pub struct DiskReserve {
     /// The size of the disk's write reserve.
     pub reserve: u64,
     /// The total free space, including the reserve.
-    pub room: u64,
+    pub available: u64,
     /// Identifies the file system that the disk is on. 0 means that the disk does not share its file system.
     pub file_system: u64,
 }
@@ -42,8 +42,8 @@ impl Reserves {
             *sharing.entry(disk.file_system).or_default() += 1;
         }
         let usable = |disk: &DiskReserve| {
-            let is_full = disk.room < disk.reserve;
-            let bytes = if is_full { disk.room.saturating_sub(disk.reserve / 2) } else { disk.reserve };
+            let is_full = disk.available < disk.reserve;
+            let bytes = if is_full { disk.available.saturating_sub(disk.reserve / 2) } else { disk.reserve };
             Usable { bytes: bytes / sharing.get(&disk.file_system).copied().unwrap_or(1), is_full }
         };
         Self(live.iter().map(|(id, disk)| (*id, usable(disk))).collect())
@@ -53,16 +53,16 @@ impl Reserves {
     /// quorum. The other half is for records, the index and the file system. The budget is 0 when the cluster is full,
     /// that is, when no partition has a quorum without a full disk.
     pub fn budget(&self, rows: &[PartitionRow]) -> u64 {
-        let (mut least, mut has_room) = (None, false);
+        let (mut least, mut has_space) = (None, false);
         for row in rows {
             // During a move, a put needs a quorum of both sets.
             let needed = [&row.current, &row.next].map(|owners| self.needed_by(owners));
             let Some(bytes) = needed.iter().flatten().map(|needed| needed.bytes).min() else { continue };
             least = Some(least.map_or(bytes, |least: u64| least.min(bytes)));
-            has_room |= needed.iter().flatten().all(|needed| !needed.is_full);
+            has_space |= needed.iter().flatten().all(|needed| !needed.is_full);
         }
         match least {
-            Some(bytes) if has_room => bytes / 2,
+            Some(bytes) if has_space => bytes / 2,
             Some(_) => 0,
             // No owner sends reports, or there is no table yet. Any of the disks may become an owner.
             None => self.0.values().map(|disk| if disk.is_full { 0 } else { disk.bytes / 2 }).min().unwrap_or(0),
@@ -87,12 +87,12 @@ mod tests {
 
     use super::*;
 
-    const WELL: DiskReserve = disk(100, 100, 0);
+    const HEALTHY: DiskReserve = disk(100, 100, 0);
     /// A full disk with no usable reserve.
     const EXHAUSTED: DiskReserve = disk(100, 50, 0);
 
-    const fn disk(reserve: u64, room: u64, file_system: u64) -> DiskReserve {
-        DiskReserve { reserve, room, file_system }
+    const fn disk(reserve: u64, available: u64, file_system: u64) -> DiskReserve {
+        DiskReserve { reserve, available, file_system }
     }
 
     fn row(current: &[u32], next: &[u32]) -> PartitionRow {
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(budget(&disks, &[&[0, 1, 2, 3, 4]]), 300);
         assert_eq!(budget(&disks, &[&[1, 8, 9]]), 200, "a lost quorum is no lack of room");
         assert_eq!(budget(&disks, &[]), 50);
-        assert_eq!(budget(&[WELL, disk(100, 99, 0)], &[]), 0);
+        assert_eq!(budget(&[HEALTHY, disk(100, 99, 0)], &[]), 0);
         assert_eq!(budget(&[], &[&[0, 1, 2]]), 0);
     }
 
@@ -132,14 +132,14 @@ mod tests {
     #[test]
     fn nothing_when_no_partition_has_a_quorum_without_a_full_disk() {
         let full = disk(100, 99, 0);
-        assert_eq!(budget(&[full, WELL, WELL], &[&[0, 1, 2]]), 50);
-        assert_eq!(budget(&[full, full, WELL], &[&[0, 1, 2]]), 0);
-        assert_eq!(budget(&[full, WELL], &[&[0, 1, 9]]), 0);
+        assert_eq!(budget(&[full, HEALTHY, HEALTHY], &[&[0, 1, 2]]), 50);
+        assert_eq!(budget(&[full, full, HEALTHY], &[&[0, 1, 2]]), 0);
+        assert_eq!(budget(&[full, HEALTHY], &[&[0, 1, 9]]), 0);
     }
 
     #[test]
     fn full_and_silent_disks_that_share_no_partition_cost_nothing() {
-        let disks = [EXHAUSTED, EXHAUSTED, WELL, WELL];
+        let disks = [EXHAUSTED, EXHAUSTED, HEALTHY, HEALTHY];
         assert_eq!(budget(&disks, &[&[0, 2, 3], &[1, 2, 3]]), 50);
         assert_eq!(budget(&disks, &[&[0, 2, 3], &[9, 2, 3]]), 50);
         assert_eq!(budget(&disks, &[&[2], &[3]]), 50, "the full disks are drained");
@@ -148,14 +148,15 @@ mod tests {
     #[test]
     fn full_disks_that_share_a_partition_count_until_half_of_their_reserve_is_used() {
         for shared in [[0, 1, 2], [0, 9, 2]] {
-            let with_room = |room| budget(&[disk(100, room, 0), EXHAUSTED, WELL, WELL], &[&shared, &[0, 2, 3]]);
-            assert_eq!([100, 99, 70, 52, 50, 0].map(with_room), [50, 24, 10, 1, 0, 0], "{shared:?}");
+            let with_available =
+                |available| budget(&[disk(100, available, 0), EXHAUSTED, HEALTHY, HEALTHY], &[&shared, &[0, 2, 3]]);
+            assert_eq!([100, 99, 70, 52, 50, 0].map(with_available), [50, 24, 10, 1, 0, 0], "{shared:?}");
         }
     }
 
     #[test]
     fn a_move_needs_room_on_both_sets_of_owners() {
-        let reserves = reserves(&[EXHAUSTED, EXHAUSTED, WELL, WELL]);
+        let reserves = reserves(&[EXHAUSTED, EXHAUSTED, HEALTHY, HEALTHY]);
         assert_eq!(reserves.budget(&[row(&[0, 2, 3], &[1, 2, 3])]), 50);
         assert_eq!(reserves.budget(&[row(&[0, 2, 3], &[0, 1, 2]), row(&[0, 2, 3], &[])]), 0);
         assert_eq!(reserves.budget(&[row(&[0, 1, 2], &[0, 2, 3]), row(&[0, 2, 3], &[])]), 0);
@@ -167,11 +168,12 @@ mod tests {
             disks in prop::collection::vec((1..200u64, 0..400u64), 6),
             owners in prop::collection::vec(prop::sample::subsequence(vec![0u32, 1, 2, 3, 4, 5, 9], 3), 1..6),
         ) {
-            let disks: Vec<DiskReserve> = disks.into_iter().map(|(reserve, room)| disk(reserve, room, 0)).collect();
+            let disks: Vec<DiskReserve> =
+                disks.into_iter().map(|(reserve, available)| disk(reserve, available, 0)).collect();
             let rows: Vec<PartitionRow> = owners.iter().map(|owners| row(owners, &[])).collect();
             let budget = reserves(&disks).budget(&rows);
-            let has_room = |id: DiskId| disks.get(id.0 as usize).is_some_and(|disk| disk.room >= 2 * budget);
-            prop_assert!(rows.iter().all(|row| row.is_quorum(has_room)));
+            let has_space = |id: DiskId| disks.get(id.0 as usize).is_some_and(|disk| disk.available >= 2 * budget);
+            prop_assert!(rows.iter().all(|row| row.is_quorum(has_space)));
         }
     }
 }

@@ -18,7 +18,7 @@ pub struct Ledger {
     budget: Option<u64>,
     holders: BTreeMap<SessionId, Holder>,
     /// The sessions from earlier leaders' terms that have not reported their reservations yet.
-    unheard: BTreeSet<SessionId>,
+    unreported: BTreeSet<SessionId>,
     /// The total that is charged to all sessions.
     counted: u64,
     /// The maximum reservation per session, chosen so that every session gets a fair share.
@@ -57,7 +57,7 @@ impl Ledger {
     /// Creates the ledger of a new leader, given the sessions in the replicated state. No reservation can grow until
     /// each of these sessions has reported or ended.
     pub fn new(sessions: impl IntoIterator<Item = SessionId>) -> Self {
-        Self { unheard: sessions.into_iter().collect(), ..Self::default() }
+        Self { unreported: sessions.into_iter().collect(), ..Self::default() }
     }
 
     /// Sets or updates the budget.
@@ -74,7 +74,7 @@ impl Ledger {
 
     /// Removes a session that has ended, and releases its reservation.
     pub fn end(&mut self, session: SessionId) {
-        self.unheard.remove(&session);
+        self.unreported.remove(&session);
         if let Some(holder) = self.holders.remove(&session) {
             self.counted -= holder.counts();
         }
@@ -82,7 +82,7 @@ impl Ledger {
 
     /// Removes all sessions for which `is_open` returns false.
     pub fn retain(&mut self, mut is_open: impl FnMut(SessionId) -> bool) {
-        let known = self.holders.keys().chain(&self.unheard);
+        let known = self.holders.keys().chain(&self.unreported);
         let gone: Vec<SessionId> = known.copied().filter(|session| !is_open(*session)).collect();
         gone.into_iter().for_each(|session| self.end(session));
     }
@@ -92,7 +92,7 @@ impl Ledger {
     /// current reservation.
     pub fn report(&mut self, session: SessionId, report: ReserveReport) -> Option<ReserveShare> {
         let holder = self.holders.get(&session).copied().unwrap_or_default();
-        self.unheard.remove(&session);
+        self.unreported.remove(&session);
         if report.number <= holder.number {
             // The report is a duplicate. The client may still be waiting for the response to its newest report, so that
             // response is repeated.
@@ -109,7 +109,7 @@ impl Ledger {
         }
         let share = self.budget.map(|budget| {
             let free = budget.saturating_sub(others);
-            let most = if self.unheard.is_empty() { free } else { free.min(held) };
+            let most = if self.unreported.is_empty() { free } else { free.min(held) };
             ReserveShare { granted: wanted.min(self.cap).min(most), full: budget == 0 }
         });
         if let Some(share) = share {

@@ -261,7 +261,7 @@ pub(crate) fn service_timings(shared: Duration, is_patient: bool) -> ServiceTimi
     };
     ServiceTimings {
         session_timeout,
-        leases: LeaseRules { shared, exclusive, patience: shared / 3, ..LeaseRules::default() },
+        leases: LeaseRules { shared, exclusive, recall_timeout: shared / 3, ..LeaseRules::default() },
         table_spread: Duration::from_secs(4),
         chunk_lost: Duration::from_secs(8),
         inventory_interval: Duration::from_secs(4),

@@ -14,16 +14,16 @@ use crate::namespace::{access, ancestry, cluster};
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of cached certificates, and of cached sessions. A full cache is cleared.
-const REMEMBERED: usize = 100_000;
+const MAX_CACHED_ENTRIES: usize = 100_000;
 /// The maximum number of cached inodes in granted directories. A full cache is cleared.
-const INODES: usize = 500_000;
+const MAX_CACHED_INODES: usize = 500_000;
 
 /// The authorization caches.
 #[derive(Default)]
 pub(crate) struct Access {
     grants: RwLock<HashMap<String, Option<Grant>>>,
     owners: RwLock<HashMap<SessionId, Option<String>>>,
-    heard: Mutex<HashMap<SessionId, SocketAddr>>,
+    addresses: Mutex<HashMap<SessionId, SocketAddr>>,
     pub(crate) locations: Locations,
 }
 
@@ -52,7 +52,7 @@ impl Access {
                 // grant is inserted.
                 let mut grants = self.grants.write();
                 let grant = access::grant_of(&*context.group.view(), certificate).map_err(broken)?;
-                if grants.len() >= REMEMBERED {
+                if grants.len() >= MAX_CACHED_ENTRIES {
                     grants.clear();
                 }
                 grants.insert(certificate.to_owned(), grant);
@@ -108,7 +108,7 @@ impl Access {
         let owner = access::session_owner(&*view, session).map_err(broken)?;
         let is_allowed = is_owner(&owner);
         let mut owners = self.owners.write();
-        if owners.len() >= REMEMBERED {
+        if owners.len() >= MAX_CACHED_ENTRIES {
             owners.clear();
         }
         owners.insert(session, owner);
@@ -116,21 +116,21 @@ impl Access {
     }
 
     /// Records the address from which a client has renewed its session.
-    pub(crate) fn heard(&self, session: SessionId, from: Option<SocketAddr>) {
+    pub(crate) fn record_address(&self, session: SessionId, from: Option<SocketAddr>) {
         if let Some(from) = from {
-            self.heard.lock().insert(session, from);
+            self.addresses.lock().insert(session, from);
         }
     }
 
     /// Returns the last known address of a session's client.
     pub(crate) fn address(&self, session: SessionId) -> Option<SocketAddr> {
-        self.heard.lock().get(&session).copied()
+        self.addresses.lock().get(&session).copied()
     }
 
     /// Removes the entries of sessions that have ended.
-    pub(crate) fn retain(&self, is_there: impl Fn(SessionId) -> bool) {
-        self.owners.write().retain(|session, _| is_there(*session));
-        self.heard.lock().retain(|session, _| is_there(*session));
+    pub(crate) fn retain(&self, is_open: impl Fn(SessionId) -> bool) {
+        self.owners.write().retain(|session, _| is_open(*session));
+        self.addresses.lock().retain(|session, _| is_open(*session));
     }
 
     /// Clears the cache of grants. Must be called after a grant has changed.
@@ -143,9 +143,9 @@ impl Access {
         &self,
         view: &dyn ReadView,
         inode: InodeId,
-        folder: InodeId,
+        ancestor: InodeId,
     ) -> Result<bool, StorageError> {
-        self.locations.lies_within(view, inode, folder)
+        self.locations.lies_within(view, inode, ancestor)
     }
 }
 
@@ -155,9 +155,9 @@ impl Locations {
         &self,
         view: &dyn ReadView,
         inode: InodeId,
-        folder: InodeId,
+        ancestor: InodeId,
     ) -> Result<bool, StorageError> {
-        if folder == InodeId::ROOT || inode == folder {
+        if ancestor == InodeId::ROOT || inode == ancestor {
             return Ok(true);
         }
         let moves = ancestry::moves(view)?;
@@ -166,21 +166,21 @@ impl Locations {
             if within.moves != moves {
                 *within = Within { moves, known: HashSet::new() };
             }
-            if within.known.contains(&(folder, inode)) {
+            if within.known.contains(&(ancestor, inode)) {
                 return Ok(true);
             }
         }
         let is_known = |directory| {
             let within = self.within.lock();
-            within.moves == moves && within.known.contains(&(folder, directory))
+            within.moves == moves && within.known.contains(&(ancestor, directory))
         };
-        let lies = ancestry::lies_within(view, inode, folder, &is_known)?;
+        let lies = ancestry::lies_within(view, inode, ancestor, &is_known)?;
         let mut within = self.within.lock();
         if lies && within.moves == moves {
-            if within.known.len() >= INODES {
+            if within.known.len() >= MAX_CACHED_INODES {
                 within.known.clear();
             }
-            within.known.insert((folder, inode));
+            within.known.insert((ancestor, inode));
         }
         Ok(lies)
     }

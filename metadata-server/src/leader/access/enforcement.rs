@@ -15,8 +15,8 @@ use crate::namespace::command::Action;
 use crate::namespace::{access, ancestry, cluster};
 
 /// The number of names that one command adds to the index, and the pause between two commands.
-const INDEXED_AT_ONCE: u32 = 2000;
-const INDEX_PAUSE: Duration = Duration::from_millis(10);
+const NAMES_PER_COMMAND: u32 = 2000;
+const INDEX_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Ends the sessions that were opened before their certificate was revoked or its grant was changed. Their clients open
 /// new sessions if they are still allowed to.
@@ -87,7 +87,7 @@ impl Worker for NameIndex {
         if ancestry::names_are_indexed(&*context.group.view()).map_err(broken).map_err(Failure::expected)? {
             return Ok(Next::Idle);
         }
-        context.propose(Action::IndexNames { limit: INDEXED_AT_ONCE }).await.map_err(Failure::expected)?;
-        Ok(Next::After(INDEX_PAUSE))
+        context.propose(Action::IndexNames { limit: NAMES_PER_COMMAND }).await.map_err(Failure::expected)?;
+        Ok(Next::After(INDEX_INTERVAL))
     }
 }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// The time for which a joining metadata server is counted as a member before it has entered the group. `cairnctl join`
 /// waits equally long for it to start.
-const JOINING_FOR: Duration = Duration::from_secs(600);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The leader's state for changes of the access list.
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl KeyChanges {
     /// Returns the names of the metadata servers that are about to become members.
     pub(crate) fn joining(&self) -> BTreeSet<String> {
         let mut joining = self.joining.lock();
-        joining.retain(|_, since| since.elapsed() < JOINING_FOR);
+        joining.retain(|_, since| since.elapsed() < JOIN_TIMEOUT);
         joining.keys().cloned().collect()
     }
 }
@@ -46,7 +46,7 @@ mod tests {
         let changes = KeyChanges::default();
         ["a", "b"].iter().for_each(|name| changes.is_joining(name));
         changes.has_entered("a");
-        tokio::time::advance(JOINING_FOR - Duration::from_secs(1)).await;
+        tokio::time::advance(JOIN_TIMEOUT - Duration::from_secs(1)).await;
         assert_eq!(changes.joining(), BTreeSet::from(["b".to_owned()]));
         tokio::time::advance(Duration::from_secs(1)).await;
         assert!(changes.joining().is_empty());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_proto::ids::BackupId;
 use cairn_proto::tunables::tunables;
 
-use super::backups::PATIENCE;
+use super::backups::IDLE_TIMEOUT;
 use crate::leader::context::{broken, read_state};
 use crate::leader::leadership::Term;
 use crate::leader::workers::{Failure, Next, Worker};
@@ -35,7 +35,7 @@ impl Worker for BackupExpiry {
         for status in all {
             // Another leader may have started the backup recently, and its reader will start again.
             let is_abandoned =
-                !status.is_complete && !read.contains(&status.backup) && status.made.plus(PATIENCE) < time;
+                !status.is_complete && !read.contains(&status.backup) && status.made.plus(IDLE_TIMEOUT) < time;
             // If this group was superseded, its backup may be what the cluster was restored from.
             if (status.until < time && leader.second_group.is_confirmed()) || is_abandoned {
                 tracing::info!(backup = %status.backup, made = %status.made, "stopped retaining blocks for a backup");

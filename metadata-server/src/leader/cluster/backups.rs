@@ -21,7 +21,7 @@ use crate::storage::ReadView;
 /// The approximate size of the records in one page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
 /// A backup counts as abandoned if no page is read for this long. Until then, old versions of records stay on disk.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Backups that are being read.
 #[derive(Default)]
@@ -31,14 +31,14 @@ pub(crate) struct Backups {
 
 struct Reading {
     view: Arc<dyn ReadView + Send + Sync>,
-    asked: Duration,
+    last_read: Duration,
 }
 
 impl Backups {
     /// Drops the views of abandoned backups, and returns the backups that are still being read.
     pub(super) fn drop_abandoned(&self, now: Duration) -> BTreeSet<BackupId> {
         let mut read = self.read.lock();
-        read.retain(|_, reading| now.saturating_sub(reading.asked) < PATIENCE);
+        read.retain(|_, reading| now.saturating_sub(reading.last_read) < IDLE_TIMEOUT);
         read.keys().copied().collect()
     }
 
@@ -51,7 +51,7 @@ impl Backups {
                  too long; start the backup again"
             ),
         })?;
-        reading.asked = now;
+        reading.last_read = now;
         Ok(reading.view.clone())
     }
 }
@@ -76,7 +76,7 @@ pub(crate) async fn begin(
     };
     let view = Arc::from(context.fresh_view().await?);
     let (status, made) = (context.group.status(), context.group.clock().now());
-    being_read.read.lock().insert(backup, Reading { view, asked: context.clock.monotonic() });
+    being_read.read.lock().insert(backup, Reading { view, last_read: context.clock.monotonic() });
     Ok(BackupHead { cluster: context.options.cluster, backup, made, position: (status.term, status.applied_index) })
 }
 

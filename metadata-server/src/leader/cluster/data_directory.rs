@@ -13,9 +13,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// A metadata server's data directory.
 #[derive(Clone, Debug)]
-pub struct DataFolder(PathBuf);
+pub struct DataDirectory(PathBuf);
 
-impl DataFolder {
+impl DataDirectory {
     /// Creates a handle for the data directory at this path.
     pub fn new(path: PathBuf) -> Self {
         Self(path)
@@ -23,10 +23,10 @@ impl DataFolder {
 
     /// Updates the gauges until the runtime shuts down, whether or not this server is the leader.
     pub fn watch(&self) -> JoinHandle<()> {
-        let folder = self.clone();
+        let directory = self.clone();
         tokio::spawn(async move {
             loop {
-                if let Some(DataRoom { capacity_bytes, free_bytes }) = folder.room().await {
+                if let Some(DataRoom { capacity_bytes, free_bytes }) = directory.disk_space().await {
                     metrics::gauge!(names::METADATA_DISK_CAPACITY_BYTES).set(capacity_bytes as f64);
                     metrics::gauge!(names::METADATA_DISK_FREE_BYTES).set(free_bytes as f64);
                 }
@@ -36,7 +36,7 @@ impl DataFolder {
     }
 
     /// Returns the capacity and the free space, or None if the file system does not report them.
-    pub(crate) async fn room(&self) -> Option<DataRoom> {
+    pub(crate) async fn disk_space(&self) -> Option<DataRoom> {
         let path = self.0.clone();
         // A disk that hangs must not block other tasks.
         let space = cairn_runtime::blocking::run(move || rustix::fs::statvfs(&path)).await.ok()?.ok()?;

@@ -18,7 +18,7 @@ use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, Features, OFFERED_FEA
 use crate::raft::MemberStatus;
 
 /// The timeout of a request to a member.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the capabilities of this server's release.
 pub(crate) fn abilities(context: &Context) -> Abilities {
@@ -90,7 +90,7 @@ async fn newest_level_of(context: &Context, status: &MemberStatus) -> (String, O
         status.member.address,
         Service::Admin,
         RequestId::random(),
-        ANSWER_TIMEOUT,
+        REQUEST_TIMEOUT,
         &AdminRequest::Abilities,
         Vec::new(),
     );

@@ -19,7 +19,7 @@ use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, OFFERED_FEATURE_LEVEL
 use crate::raft::MemberStatus;
 
 /// The timeout of a request to a server.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the description of this server's release.
 pub(crate) fn own_program() -> Program {
@@ -27,9 +27,9 @@ pub(crate) fn own_program() -> Program {
 }
 
 /// Returns the capacity and free space of this server's data directory. A simulated server has no data directory.
-pub(crate) async fn own_room(context: &Context) -> Option<DataRoom> {
+pub(crate) async fn own_disk_space(context: &Context) -> Option<DataRoom> {
     match context.data.get() {
-        Some(folder) => folder.room().await,
+        Some(directory) => directory.disk_space().await,
         None => None,
     }
 }
@@ -50,7 +50,7 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Membe
         role: Role::Mount,
         name: record.client,
         session: Some(record.session),
-        program: leader.mount_programs.of(record.session),
+        program: leader.client_releases.of(record.session),
         room: None,
     }));
     Ok(members)
@@ -59,11 +59,11 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Membe
 async fn metadata_server(context: &Context, member: &MemberStatus, own: &str) -> Member {
     let name = member.member.name.clone();
     let (program, room) = if name == own {
-        (Some(own_program()), own_room(context).await)
+        (Some(own_program()), own_disk_space(context).await)
     } else {
         let (transport, address) = (&*context.transport, member.member.address);
         let (id, message) = (RequestId::random(), AdminRequest::Describe);
-        match transport::request(transport, address, Service::Admin, id, ANSWER_TIMEOUT, &message, Vec::new()).await {
+        match transport::request(transport, address, Service::Admin, id, REQUEST_TIMEOUT, &message, Vec::new()).await {
             Ok((AdminReply::Described { program, room }, _)) => (Some(program), room),
             Err(TransportError::TooOld { .. }) => (Some(Program::first_release(Some(FIRST_FEATURE_LEVEL))), None),
             Ok(_) | Err(_) => (None, None),
@@ -76,7 +76,7 @@ async fn chunk_server(context: &Context, server: &Server) -> Member {
     let (transport, address) = (&*context.transport, server.record.address);
     let (id, message) = (RequestId::random(), ChunkRequest::Describe);
     let program =
-        match transport::request(transport, address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new()).await {
+        match transport::request(transport, address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new()).await {
             Ok((ChunkReply::Described(program), _)) => Some(program),
             Err(TransportError::TooOld { .. }) => Some(Program::first_release(None)),
             Ok(_) | Err(_) => None,

@@ -47,7 +47,12 @@ impl Default for SecondGroup {
 
 impl SecondGroup {
     /// Checks a chunk server's disk reports against the current epoch of the partition table.
-    pub(crate) fn look(&self, table: TableEpoch, server: &str, disks: &[DiskReport]) -> Result<(), ServiceError> {
+    pub(crate) fn check_disks(
+        &self,
+        table: TableEpoch,
+        server: &str,
+        disks: &[DiskReport],
+    ) -> Result<(), ServiceError> {
         if table == TableEpoch(0) && disks.iter().any(|disk| disk.blocks > 0) {
             self.empty.get_or_init(|| {
                 let reason = format!(

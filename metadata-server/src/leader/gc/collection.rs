@@ -36,8 +36,8 @@ impl Collection {
     /// Records blocks that a client has stored and will never commit.
     pub(crate) fn discard(&self, blocks: Vec<BlockId>) {
         let mut discarded = self.discarded.lock();
-        let room = DISCARDS_MAX.saturating_sub(discarded.len());
-        discarded.extend(blocks.into_iter().take(room));
+        let free_slots = DISCARDS_MAX.saturating_sub(discarded.len());
+        discarded.extend(blocks.into_iter().take(free_slots));
     }
 
     /// Removes and returns at most `limit` discarded blocks.
@@ -47,8 +47,8 @@ impl Collection {
     }
 
     /// Returns the generations whose blocks are being deleted.
-    pub(crate) fn going(&self) -> BTreeSet<Generation> {
-        self.batches.lock().going()
+    pub(crate) fn deleting(&self) -> BTreeSet<Generation> {
+        self.batches.lock().deleting()
     }
 
     /// Returns whether a newer table may be created for a waiting client, which is allowed once per `interval`.

@@ -31,28 +31,28 @@ use crate::namespace::condemned;
 use crate::namespace::feature_level::Feature;
 
 /// The pause between two steps.
-const STEP: Duration = Duration::from_millis(100);
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between batches of condemned blocks. Even a small batch costs Raft commands and a sync on every chunk
 /// server.
 const CONDEMN_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between batches while there are enough blocks to fill them. It limits the deletion rate, because
 /// deletion slows down applications.
-const CONDEMN_PAUSE: Duration = Duration::from_millis(300);
+const BUSY_CONDEMN_INTERVAL: Duration = Duration::from_millis(300);
 /// The interval between checks while block garbage collection is disabled.
-const IDLE: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pace of condemning. It is throttled because the search for unreferenced blocks is slow after many deletions.
-const CONDEMN_PACE: Next = Next::Throttled { factor: 4, min: STEP };
+const CONDEMN_PACE: Next = Next::Throttled { factor: 4, min: STEP_INTERVAL };
 /// The maximum number of batches that one step closes.
 const CLOSED_PER_STEP: usize = 8;
 /// The interval at which every chunk server is sent the newest generation. A new generation is sent immediately,
 /// because puts may be waiting for it.
-const TELL_INTERVAL: Duration = Duration::from_millis(500);
+const NOTIFY_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of a request to a chunk server, which syncs its index before it responds.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed request.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The leader does not wait for a chunk server that has been unresponsive for this long.
-const SILENT: Duration = Duration::from_secs(10);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Condemns blocks and closes finished batches.
 #[derive(Default)]
@@ -66,14 +66,14 @@ pub(crate) struct Condemner {
 impl Worker for Condemner {
     const NAME: &'static str = "gc-mark";
     const TASK: &'static str = "mark unreferenced blocks for deletion";
-    const INTERVAL: Duration = IDLE;
+    const INTERVAL: Duration = IDLE_INTERVAL;
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         if !context.features()?.has(Feature::BlockGc) {
             return Ok(Next::Idle);
         }
         leader.second_group.check()?;
-        take_in_batches(context, leader)?;
+        load_batches(context, leader)?;
         for _ in 0..CLOSED_PER_STEP {
             let due = leader.collection.batches.lock().to_close(context.clock.monotonic());
             let Some(generation) = due else { break };
@@ -91,31 +91,32 @@ impl Worker for Condemner {
             blocks.extend(found);
         }
         if !blocks.is_empty() {
-            let pause = if blocks.len() < tunables().blocks_per_command { CONDEMN_INTERVAL } else { CONDEMN_PAUSE };
-            note(&context.propose(Action::CondemnBlocks { blocks }).await?);
+            let interval =
+                if blocks.len() < tunables().blocks_per_command { CONDEMN_INTERVAL } else { BUSY_CONDEMN_INTERVAL };
+            record_condemned(&context.propose(Action::CondemnBlocks { blocks }).await?);
             leader.collection.condemned.notify_one();
-            self.next = context.clock.monotonic() + pause;
+            self.next = context.clock.monotonic() + interval;
         }
         Ok(CONDEMN_PACE)
     }
 }
 
 /// Adds the blocks that a command has condemned to the metrics. Returns their generation.
-pub(crate) fn note(outcome: &Outcome) -> Option<Generation> {
+pub(crate) fn record_condemned(outcome: &Outcome) -> Option<Generation> {
     let Outcome::Condemned { generation, blocks } = outcome else { return None };
     metrics::counter!(names::BLOCKS_CONDEMNED).increment(u64::from(*blocks));
     *generation
 }
 
 /// Reads new batches from the state, and loads the blocks of the batches whose deletion can start.
-fn take_in_batches(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
+fn load_batches(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
     let table = context.partition_table()?;
     let view = context.group.view();
     let now = context.clock.monotonic();
     let mut batches = leader.collection.batches.lock();
     let next = batches.newest().map_or(Generation(0), |newest| Generation(newest.0 + 1));
     for generation in condemned::open_batches(&*view, next, OPEN_MAX).map_err(broken)? {
-        batches.take_in(generation, now);
+        batches.add(generation, now);
     }
     for generation in batches.to_load(now) {
         let blocks = condemned::blocks_of_batch(&*view, generation).map_err(broken)?;
@@ -133,9 +134,9 @@ struct Peer {
     /// The latest time at which the server is next sent the newest generation.
     next: Duration,
     /// The generation that was last sent to the server.
-    told: Generation,
+    last_sent: Generation,
     /// No request is sent to the server before this time.
-    rests_until: Duration,
+    retry_at: Duration,
     /// The server runs a release that does not delete blocks.
     is_old: bool,
     /// A request to the server is in flight.
@@ -144,14 +145,14 @@ struct Peer {
     disks: BTreeSet<DiskId>,
 }
 
-type Answer = Result<ChunkReply, TransportError>;
+type Response = Result<ChunkReply, TransportError>;
 
 /// A request to a chunk server and its response.
 struct Exchange {
     node: ChunkNodeId,
     run: Run,
     deletes: Vec<DeleteReplicas>,
-    answer: Answer,
+    response: Response,
 }
 
 /// Sends delete requests to the chunk servers. A run only starts the requests. They proceed while the worker waits, so
@@ -165,7 +166,7 @@ pub(crate) struct Deleter {
 impl Worker for Deleter {
     const NAME: &'static str = "gc-delete";
     const TASK: &'static str = "delete marked blocks from the chunk servers";
-    const INTERVAL: Duration = IDLE;
+    const INTERVAL: Duration = IDLE_INTERVAL;
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let now = context.clock.monotonic();
@@ -176,17 +177,17 @@ impl Worker for Deleter {
         settle(leader, &servers, &self.peers, now);
         // If the state cannot be read, `collect` reports that.
         let newest = condemned::watermark(&*context.group.view()).unwrap_or_default().generation;
-        for server in servers.iter().filter(|server| is_there(server, now)) {
+        for server in servers.iter().filter(|server| is_responsive(server, now)) {
             let peer = self.peers.entry(server.record.node).or_default();
             if let Some((run, deletes)) = peer.next_request(leader, server, newest, now) {
                 let (context, node, address) = (context.clone(), server.record.node, server.record.address);
                 self.exchanges.push(Box::pin(async move {
-                    let answer = collect(&context, address, run, &deletes).await;
-                    Exchange { node, run, deletes, answer }
+                    let response = collect(&context, address, run, &deletes).await;
+                    Exchange { node, run, deletes, response }
                 }));
             }
         }
-        Ok(Next::After(STEP))
+        Ok(Next::After(STEP_INTERVAL))
     }
 
     async fn wait(&mut self, Term { context, leader }: &Term, delay: Duration) {
@@ -196,24 +197,24 @@ impl Worker for Deleter {
             tokio::select! {
                 () = &mut timer => break,
                 () = leader.collection.condemned.notified() => break,
-                Some(Exchange { node, run, deletes, answer }) = self.exchanges.next() => {
+                Some(Exchange { node, run, deletes, response }) = self.exchanges.next() => {
                     let peer = self.peers.entry(node).or_default();
-                    peer.answered(leader, run, answer, &deletes, context.clock.monotonic());
+                    peer.record_response(leader, run, response, &deletes, context.clock.monotonic());
                 }
             }
         }
     }
 }
 
-/// Returns whether the server has reported to this leader within `SILENT`.
-fn is_there(server: &Server, now: Duration) -> bool {
-    server.seen.is_some() && server.silence(now) <= SILENT
+/// Returns whether the server has reported to this leader within `SERVER_TIMEOUT`.
+fn is_responsive(server: &Server, now: Duration) -> bool {
+    server.seen.is_some() && server.silence(now) <= SERVER_TIMEOUT
 }
 
 /// Determines which batches are done.
 fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Peer>, now: Duration) {
     let mut runs: BTreeMap<DiskId, Run> = BTreeMap::new();
-    for server in servers.iter().filter(|server| is_there(server, now)) {
+    for server in servers.iter().filter(|server| is_responsive(server, now)) {
         let run = match peers.get(&server.record.node) {
             Some(peer) if peer.is_old => None,
             // Until the server has reported its run, 0 is used, which matches no confirmation.
@@ -223,7 +224,7 @@ fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Pee
             runs.extend(run.map(|run| (report.disk, run)));
         }
     }
-    leader.collection.batches.lock().settle(|disk| runs.get(&disk).map_or(Reach::Skipped, |run| Reach::Answers(*run)));
+    leader.collection.batches.lock().settle(|disk| runs.get(&disk).map_or(Reach::Skipped, |run| Reach::Responds(*run)));
 }
 
 impl Peer {
@@ -235,7 +236,7 @@ impl Peer {
         newest: Generation,
         now: Duration,
     ) -> Option<(Run, Vec<DeleteReplicas>)> {
-        if self.is_busy || now < self.rests_until {
+        if self.is_busy || now < self.retry_at {
             return None;
         }
         self.disks = server.reports.iter().map(|report| report.disk).collect();
@@ -243,29 +244,36 @@ impl Peer {
             Some(run) => leader.collection.batches.lock().take_deletes(&self.disks, run, now),
             None => Vec::new(),
         };
-        if deletes.is_empty() && now < self.next && newest <= self.told {
+        if deletes.is_empty() && now < self.next && newest <= self.last_sent {
             return None;
         }
-        (self.is_busy, self.next, self.told) = (true, now + TELL_INTERVAL, newest);
+        (self.is_busy, self.next, self.last_sent) = (true, now + NOTIFY_INTERVAL, newest);
         Some((self.run.unwrap_or(0), deletes))
     }
 
-    fn answered(&mut self, leader: &Leader, run: Run, answer: Answer, deletes: &[DeleteReplicas], now: Duration) {
+    fn record_response(
+        &mut self,
+        leader: &Leader,
+        run: Run,
+        response: Response,
+        deletes: &[DeleteReplicas],
+        now: Duration,
+    ) {
         self.is_busy = false;
-        match answer {
+        match response {
             Ok(ChunkReply::Collected { run: current, done, space }) => {
                 self.is_old = false;
                 leader.collection.note_space(space, now);
                 if current == run {
-                    leader.collection.batches.lock().answered(deletes, &done, run);
+                    leader.collection.batches.lock().record_response(deletes, &done, run);
                 } else {
                     // The server is in a different run than the request assumed, and has ignored the request.
                     leader.collection.batches.lock().restarted(&self.disks);
                     (self.run, self.next) = (Some(current), now);
                 }
             }
-            Err(TransportError::TooOld { .. }) => (self.is_old, self.rests_until) = (true, now + RETRY),
-            Ok(_) | Err(_) => self.rests_until = now + RETRY,
+            Err(TransportError::TooOld { .. }) => (self.is_old, self.retry_at) = (true, now + RETRY_DELAY),
+            Ok(_) | Err(_) => self.retry_at = now + RETRY_DELAY,
         }
     }
 }
@@ -273,7 +281,7 @@ impl Peer {
 /// Sends one request. The chunk server has reported its run before this call. The leader then confirms that it is still
 /// the leader, and only then reads the watermark to send. A chunk server therefore never executes a request that is
 /// older than its own start.
-async fn collect(context: &Context, address: SocketAddr, run: Run, deletes: &[DeleteReplicas]) -> Answer {
+async fn collect(context: &Context, address: SocketAddr, run: Run, deletes: &[DeleteReplicas]) -> Response {
     let failed = |error: ServiceError| TransportError::Refused { address, error };
     context.group.linearize().await.map_err(failed)?;
     let watermark = {
@@ -283,6 +291,6 @@ async fn collect(context: &Context, address: SocketAddr, run: Run, deletes: &[De
     let message =
         ChunkRequest::Collect { run, newest: watermark.generation, floor: watermark.floor, deletes: deletes.to_vec() };
     let id = RequestId::random();
-    let answer = request(&*context.transport, address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new());
-    answer.await.map(|(reply, _)| reply)
+    let response = request(&*context.transport, address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new());
+    response.await.map(|(reply, _)| reply)
 }

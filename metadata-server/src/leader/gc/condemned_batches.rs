@@ -10,17 +10,17 @@ use cairn_proto::ids::{DiskId, Generation};
 use cairn_proto::protocol::block_gc::{DeleteReplicas, MAX_DELETES};
 
 /// The maximum number of batches whose blocks are deleted concurrently.
-const UNDER_WAY: usize = 8;
+const MAX_CONCURRENT_BATCHES: usize = 8;
 /// The delay before deletion starts. It lets reads of replaced blocks finish, and lets in-flight commits find their
 /// replicas.
-const DELETE_AFTER: Duration = Duration::from_secs(1);
+const DELETE_DELAY: Duration = Duration::from_secs(1);
 /// The time after which an unconfirmed delete is sent again.
-const SEND_AGAIN: Duration = Duration::from_secs(1);
+const RESEND_DELAY: Duration = Duration::from_secs(1);
 /// The time for which a batch stays open. Closing it raises the floor, which would force in-flight uploads to be
 /// repeated.
-const KEPT_FOR: Duration = Duration::from_secs(120);
-/// The maximum number of batches that stay open only because of `KEPT_FOR`.
-const KEPT: usize = 512;
+const RETENTION_TIME: Duration = Duration::from_secs(120);
+/// The maximum number of batches that stay open only because of `RETENTION_TIME`.
+const MAX_RETAINED_BATCHES: usize = 512;
 /// The maximum number of open batches. At this limit, no more blocks are condemned, and the oldest batch is closed even
 /// if it is unconfirmed.
 pub(crate) const OPEN_MAX: usize = 1024;
@@ -32,7 +32,7 @@ pub(crate) type Run = u64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
     /// The disk's server responds, and is in this run.
-    Answers(Run),
+    Responds(Run),
     /// The disk's server is unresponsive or does not delete blocks, so the leader does not wait for it.
     Skipped,
 }
@@ -67,7 +67,7 @@ impl CondemnedBatches {
     }
 
     /// Returns the batches that some disk has not confirmed.
-    pub(crate) fn going(&self) -> BTreeSet<Generation> {
+    pub(crate) fn deleting(&self) -> BTreeSet<Generation> {
         self.open.iter().filter(|(_, batch)| !batch.is_done).map(|(generation, _)| *generation).collect()
     }
 
@@ -76,7 +76,7 @@ impl CondemnedBatches {
     }
 
     /// Adds a batch that is open in the replicated state.
-    pub(crate) fn take_in(&mut self, generation: Generation, now: Duration) {
+    pub(crate) fn add(&mut self, generation: Generation, now: Duration) {
         self.open.entry(generation).or_insert(Batch {
             seen: now,
             targets: None,
@@ -100,9 +100,9 @@ impl CondemnedBatches {
     /// wait either, because batches are closed in order.
     pub(crate) fn to_load(&self, now: Duration) -> Vec<Generation> {
         let busy = self.open.values().filter(|batch| batch.targets.is_some()).count();
-        let is_due = |batch: &Batch| batch.targets.is_none() && !batch.is_done && now >= batch.seen + DELETE_AFTER;
+        let is_due = |batch: &Batch| batch.targets.is_none() && !batch.is_done && now >= batch.seen + DELETE_DELAY;
         let mut due = self.open.iter().filter(|(_, batch)| is_due(batch)).map(|(generation, _)| *generation);
-        (0..UNDER_WAY.saturating_sub(busy))
+        (0..MAX_CONCURRENT_BATCHES.saturating_sub(busy))
             .map_while(|turn| if turn % 2 == 0 { due.next_back() } else { due.next() })
             .collect()
     }
@@ -129,7 +129,7 @@ impl CondemnedBatches {
         for (generation, batch) in &mut self.open {
             let Some(targets) = &batch.targets else { continue };
             for (disk, blocks) in targets.iter().filter(|(disk, _)| disks.contains(disk)) {
-                let is_waiting = batch.sent.get(disk).is_some_and(|sent| now < *sent + SEND_AGAIN);
+                let is_waiting = batch.sent.get(disk).is_some_and(|sent| now < *sent + RESEND_DELAY);
                 if is_waiting || batch.confirmed.get(disk) == Some(&run) {
                     continue;
                 }
@@ -146,7 +146,7 @@ impl CondemnedBatches {
     }
 
     /// Records a server's response. For each delete, `done` says whether the replicas were removed.
-    pub(crate) fn answered(&mut self, deletes: &[DeleteReplicas], done: &[bool], run: Run) {
+    pub(crate) fn record_response(&mut self, deletes: &[DeleteReplicas], done: &[bool], run: Run) {
         let mut all: BTreeMap<(Generation, DiskId), bool> = BTreeMap::new();
         for (number, delete) in deletes.iter().enumerate() {
             let is_done = done.get(number).copied().unwrap_or(false);
@@ -169,7 +169,7 @@ impl CondemnedBatches {
             let (mut is_done, mut skipped) = (true, BTreeSet::new());
             for disk in targets.keys() {
                 match reach(*disk) {
-                    Reach::Answers(run) => is_done &= batch.confirmed.get(disk) == Some(&run),
+                    Reach::Responds(run) => is_done &= batch.confirmed.get(disk) == Some(&run),
                     Reach::Skipped => drop(skipped.insert(*disk)),
                 }
             }
@@ -191,7 +191,7 @@ impl CondemnedBatches {
     /// Returns the oldest batch if it can be closed.
     pub(crate) fn to_close(&self, now: Duration) -> Option<Generation> {
         let (generation, batch) = self.open.first_key_value()?;
-        let is_over = batch.is_done && (now >= batch.seen + KEPT_FOR || self.open.len() > KEPT);
+        let is_over = batch.is_done && (now >= batch.seen + RETENTION_TIME || self.open.len() > MAX_RETAINED_BATCHES);
         (is_over || self.open.len() >= OPEN_MAX).then_some(*generation)
     }
 
@@ -221,7 +221,7 @@ mod tests {
     /// Creates batch 2 with one block on disks 1 and 2, loaded at second 1.
     fn one() -> CondemnedBatches {
         let mut batches = CondemnedBatches::default();
-        batches.take_in(Generation(2), Duration::ZERO);
+        batches.add(Generation(2), Duration::ZERO);
         assert!(batches.to_load(Duration::ZERO).is_empty(), "reads are under way");
         assert_eq!(batches.to_load(SECOND), [Generation(2)]);
         batches.load(Generation(2), [(block(1), vec![DiskId(1), DiskId(2)])]);
@@ -232,18 +232,18 @@ mod tests {
     /// Sends the deletes for one disk and confirms them. Returns their number.
     fn delete(batches: &mut CondemnedBatches, disk: u32, run: Run, second: u32) -> usize {
         let deletes = batches.take_deletes(&disks(&[disk]), run, SECOND * second);
-        batches.answered(&deletes, &vec![true; deletes.len()], run);
+        batches.record_response(&deletes, &vec![true; deletes.len()], run);
         deletes.len()
     }
 
     #[test]
     fn a_batch_ends_when_every_disk_that_answers_has_confirmed_and_some_time_has_passed() {
         let mut batches = one();
-        let reach = |disk: DiskId| if disk == DiskId(2) { Reach::Skipped } else { Reach::Answers(7) };
+        let reach = |disk: DiskId| if disk == DiskId(2) { Reach::Skipped } else { Reach::Responds(7) };
         let deletes = batches.take_deletes(&disks(&[1]), 7, SECOND);
         assert_eq!(deletes, [DeleteReplicas { disk: DiskId(1), condemned: Generation(2), blocks: vec![block(1)] }]);
         assert!(batches.take_deletes(&disks(&[1]), 7, SECOND).is_empty(), "the answer may come yet");
-        batches.answered(&deletes, &[false], 7);
+        batches.record_response(&deletes, &[false], 7);
         batches.settle(reach);
         assert_eq!(batches.to_close(SECOND * 200), None);
         assert_eq!(delete(&mut batches, 1, 7, 2), 1, "again");
@@ -258,14 +258,14 @@ mod tests {
     fn what_a_server_confirmed_before_it_started_again_does_not_count() {
         let mut batches = one();
         assert_eq!((delete(&mut batches, 1, 7, 1), delete(&mut batches, 2, 5, 1)), (1, 1));
-        batches.settle(|disk| Reach::Answers(if disk == DiskId(1) { 7 } else { 5 }));
+        batches.settle(|disk| Reach::Responds(if disk == DiskId(1) { 7 } else { 5 }));
         assert_eq!(batches.to_close(SECOND * 120), Some(Generation(2)));
         batches.restarted(&disks(&[1]));
         assert_eq!(batches.to_close(SECOND * 120), None);
         assert_eq!(batches.to_load(SECOND * 120), [Generation(2)]);
         batches.load(Generation(2), [(block(1), vec![DiskId(1), DiskId(2)])]);
         assert_eq!((delete(&mut batches, 1, 8, 120), delete(&mut batches, 2, 5, 120)), (1, 0));
-        batches.settle(|disk| Reach::Answers(if disk == DiskId(1) { 8 } else { 5 }));
+        batches.settle(|disk| Reach::Responds(if disk == DiskId(1) { 8 } else { 5 }));
         assert_eq!(batches.to_close(SECOND * 120), Some(Generation(2)));
     }
 
@@ -273,11 +273,11 @@ mod tests {
     fn a_disk_that_comes_back_deletes_what_it_has_missed() {
         let mut batches = one();
         assert_eq!(delete(&mut batches, 1, 7, 1), 1);
-        let silent = |disk: DiskId| if disk == DiskId(2) { Reach::Skipped } else { Reach::Answers(7) };
+        let silent = |disk: DiskId| if disk == DiskId(2) { Reach::Skipped } else { Reach::Responds(7) };
         batches.settle(silent);
         batches.settle(silent);
         assert!(batches.to_load(SECOND * 9).is_empty());
-        batches.settle(|_| Reach::Answers(7));
+        batches.settle(|_| Reach::Responds(7));
         assert_eq!(batches.to_load(SECOND * 9), [Generation(2)]);
         batches.load(Generation(2), [(block(1), vec![DiskId(1), DiskId(2)])]);
         assert_eq!((delete(&mut batches, 1, 7, 9), delete(&mut batches, 2, 7, 9)), (0, 1));
@@ -286,7 +286,7 @@ mod tests {
     #[test]
     fn a_disk_that_does_not_own_a_block_deletes_it_too() {
         let mut batches = CondemnedBatches::default();
-        batches.take_in(Generation(2), Duration::ZERO);
+        batches.add(Generation(2), Duration::ZERO);
         batches.add_strays(Generation(2), BTreeMap::from([(DiskId(9), vec![block(1)])]));
         batches.load(Generation(2), [(block(1), vec![DiskId(1)])]);
         assert_eq!(batches.take_deletes(&disks(&[9]), 1, SECOND).len(), 1);
@@ -298,27 +298,31 @@ mod tests {
         for term in 0..300 {
             open.extend((3 * term..3 * term + 3).map(Generation));
             let mut batches = CondemnedBatches::default();
-            open.iter().for_each(|generation| batches.take_in(*generation, Duration::ZERO));
+            open.iter().for_each(|generation| batches.add(*generation, Duration::ZERO));
             // Each leader has time for only one round.
             for generation in batches.to_load(SECOND) {
                 batches.load(generation, []);
                 deleted.insert(generation);
             }
-            batches.settle(|_| Reach::Answers(7));
+            batches.settle(|_| Reach::Responds(7));
             while let Some(generation) = batches.to_close(SECOND) {
                 batches.closed(generation);
                 open.remove(&generation);
             }
-            assert!(open.is_subset(&deleted) && open.len() <= KEPT, "term {term}: {} are open", open.len());
+            assert!(
+                open.is_subset(&deleted) && open.len() <= MAX_RETAINED_BATCHES,
+                "term {term}: {} are open",
+                open.len()
+            );
         }
     }
 
     #[test]
     fn few_batches_are_in_memory_and_their_number_is_bounded() {
         let mut batches = CondemnedBatches::default();
-        (2..2 + OPEN_MAX as u64).for_each(|generation| batches.take_in(Generation(generation), Duration::ZERO));
+        (2..2 + OPEN_MAX as u64).for_each(|generation| batches.add(Generation(generation), Duration::ZERO));
         assert_eq!((batches.len(), batches.newest()), (OPEN_MAX, Some(Generation(1 + OPEN_MAX as u64))));
-        assert_eq!(batches.to_load(SECOND).len(), UNDER_WAY);
+        assert_eq!(batches.to_load(SECOND).len(), MAX_CONCURRENT_BATCHES);
         assert_eq!(batches.to_close(SECOND), Some(Generation(2)), "although nobody has confirmed");
         batches.closed(Generation(2));
         assert_eq!(batches.to_close(SECOND), None);

@@ -33,17 +33,17 @@ use crate::storage::{ReadView, StorageError};
 /// The pause between two pages.
 const PAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout of a request for a page.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A chunk server that was unresponsive for this long may have missed deletes.
-const SILENT: Duration = Duration::from_secs(10);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of unreferenced blocks that are kept in memory. Later rounds find the others.
 const ORPHANS_MAX: usize = 262_144;
 /// The inventory adds nothing to a repair queue of this length. A later round finds the missing blocks again.
 const QUEUE_MAX: u64 = 16_384;
 /// The delay before a disk is compared again if the repair queue was too long.
-const AGAIN: Duration = Duration::from_secs(60);
+const QUEUE_FULL_DELAY: Duration = Duration::from_secs(60);
 /// The delay before a disk is compared again if its server did not respond.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Compares at most one disk in each run, and condemns the unreferenced blocks that earlier runs have found.
 #[derive(Default)]
@@ -68,16 +68,16 @@ impl Worker for Inventory {
         }
         let (now, timings) = (context.clock.monotonic(), &context.options.timings);
         let servers = leader.chunk_servers.servers();
-        self.note_silence(&servers, now);
+        self.reschedule_unresponsive(&servers, now);
         // If this fails, the next comparison finds the blocks again.
         let mut result = condemn(context, leader, self.take_old(timings.orphan_age, now)).await.map_err(Failure::new);
         if let Some((disk, address)) = self.next(&servers, now) {
             let delay = match compare(context, leader, self, disk, address).await {
                 Ok(true) => timings.inventory_interval,
-                Ok(false) => AGAIN,
+                Ok(false) => QUEUE_FULL_DELAY,
                 Err(error) => {
                     result = result.and(Err(Failure::expected(format!("disk {disk}: {error}"))));
-                    RETRY
+                    RETRY_DELAY
                 }
             };
             self.due.insert(disk, context.clock.monotonic() + delay);
@@ -88,8 +88,8 @@ impl Worker for Inventory {
 
 impl Inventory {
     /// Makes the disks of unresponsive servers due as soon as their servers return.
-    fn note_silence(&mut self, servers: &[Server], now: Duration) {
-        for server in servers.iter().filter(|server| server.silence(now) > SILENT) {
+    fn reschedule_unresponsive(&mut self, servers: &[Server], now: Duration) {
+        for server in servers.iter().filter(|server| server.silence(now) > SERVER_TIMEOUT) {
             for (disk, _, _) in &server.record.disks {
                 self.due.remove(disk);
             }
@@ -98,8 +98,8 @@ impl Inventory {
 
     /// Returns the next disk that is due.
     fn next(&self, servers: &[Server], now: Duration) -> Option<(DiskId, SocketAddr)> {
-        let there = servers.iter().filter(|server| server.seen.is_some() && server.silence(now) <= SILENT);
-        let disks = there.flat_map(|server| {
+        let responsive = servers.iter().filter(|server| server.seen.is_some() && server.silence(now) <= SERVER_TIMEOUT);
+        let disks = responsive.flat_map(|server| {
             let working = server.reports.iter().filter(|report| report.failure.is_none());
             working.map(|report| (self.due.get(&report.disk), report.disk, server.record.address))
         });
@@ -152,7 +152,8 @@ async fn condemn(
         return Ok(());
     }
     let blocks = orphans.keys().copied().collect();
-    let Some(generation) = collector::note(&context.propose(Action::CondemnBlocks { blocks }).await?) else {
+    let Some(generation) = collector::record_condemned(&context.propose(Action::CondemnBlocks { blocks }).await?)
+    else {
         return Ok(());
     };
     let strays = strays(&*context.group.view(), generation, orphans).map_err(broken)?;
@@ -188,17 +189,17 @@ async fn compare(
         // The view is taken before the page is read. A block that is committed in between is either on the disk or in
         // the repair queue.
         context.group.linearize().await?;
-        let (view, table, going) = (context.group.view(), context.partition_table()?, leader.collection.going());
-        let (held, end) = page(context, address, disk, after).await?;
-        let upto = if end { None } else { held.last().map(|last| last.block) };
+        let (view, table, deleting) = (context.group.view(), context.partition_table()?, leader.collection.deleting());
+        let (stored, end) = page(context, address, disk, after).await?;
+        let upto = if end { None } else { stored.last().map(|last| last.block) };
         let range = (after, upto);
-        let (Differences { orphans, missing }, room) = read_state(move || {
-            let room = QUEUE_MAX.saturating_sub(cluster::under_replicated_blocks(&*view)?) as usize;
-            Ok((differences(&*view, &table, disk, (&held, &going), range, room)?, room))
+        let (Differences { orphans, missing }, max_missing) = read_state(move || {
+            let max_missing = QUEUE_MAX.saturating_sub(cluster::under_replicated_blocks(&*view)?) as usize;
+            Ok((differences(&*view, &table, disk, (&stored, &deleting), range, max_missing)?, max_missing))
         })
         .await?;
         inventory.note_orphans(disk, orphans, context.clock.monotonic());
-        is_complete &= missing.len() < room;
+        is_complete &= missing.len() < max_missing;
         let damaged = missing.into_iter().map(|block| (block, disk)).collect();
         missed += repair::record_findings(context, RequestId::random(), damaged).await?;
         if upto.is_none() {
@@ -232,7 +233,7 @@ pub(crate) async fn page(
 ) -> Result<(Vec<HeldBlock>, bool), CompareError> {
     let message = ChunkRequest::Inventory { disk, after, limit: MAX_INVENTORY_PAGE };
     let id = RequestId::random();
-    let answer = request(&*context.transport, address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new());
+    let answer = request(&*context.transport, address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new());
     match answer.await? {
         (ChunkReply::Inventory { blocks, end }, _) if end || !blocks.is_empty() => Ok((blocks, end)),
         _ => Err(CompareError::Other(address)),
@@ -248,21 +249,21 @@ pub(crate) struct Differences {
     pub(crate) missing: Vec<BlockId>,
 }
 
-/// Compares `held` with the blocks that files reference. `held` must contain all blocks on the disk that are greater
-/// than `after` and not greater than `upto`, where None means no bound. `going` contains the generations whose blocks
-/// were being deleted when the disk was queried. At most `room` missing blocks are returned.
+/// Compares `stored` with the blocks that files reference. `stored` must contain all blocks on the disk that are
+/// greater than `after` and not greater than `upto`, where None means no bound. `deleting` contains the generations
+/// whose blocks were being deleted when the disk was queried. At most `max_missing` missing blocks are returned.
 pub(crate) fn differences(
     view: &dyn ReadView,
     table: &PartitionTable,
     disk: DiskId,
-    (held, going): (&[HeldBlock], &BTreeSet<Generation>),
+    (stored, deleting): (&[HeldBlock], &BTreeSet<Generation>),
     (after, upto): (Option<BlockId>, Option<BlockId>),
-    room: usize,
+    max_missing: usize,
 ) -> Result<Differences, StorageError> {
     let mut found = Differences::default();
     // For each block, this records whether it is intact, whether a file references it, and its generation.
-    let mut held: BTreeMap<BlockId, (bool, bool, Generation)> =
-        held.iter().map(|held| (held.block, (!held.is_damaged, false, held.generation))).collect();
+    let mut stored: BTreeMap<BlockId, (bool, bool, Generation)> =
+        stored.iter().map(|stored| (stored.block, (!stored.is_damaged, false, stored.generation))).collect();
     for (run, mut from) in owned_runs(table, disk, (after, upto)) {
         let partitions = table.rows.len() as u32;
         loop {
@@ -276,24 +277,24 @@ pub(crate) fn differences(
             let is_last =
                 page.len() < tunables().referenced_blocks_page || page.last().copied() >= upto && upto.is_some();
             for block in page.iter().take_while(|block| upto.is_none_or(|upto| **block <= upto)) {
-                let is_whole = held.get_mut(block).is_some_and(|(is_whole, is_referenced, _)| {
+                let is_intact = stored.get_mut(block).is_some_and(|(is_intact, is_referenced, _)| {
                     *is_referenced = true;
-                    *is_whole
+                    *is_intact
                 });
-                if !is_whole && found.missing.len() < room && condemned::wanted(view, block, disk)?.is_none() {
+                if !is_intact && found.missing.len() < max_missing && condemned::wanted(view, block, disk)?.is_none() {
                     found.missing.push(*block);
                 }
             }
-            if is_last || found.missing.len() >= room {
+            if is_last || found.missing.len() >= max_missing {
                 break;
             }
             from = page.last().copied();
         }
     }
-    for (block, (_, _, generation)) in held.into_iter().filter(|(_, (_, is_referenced, _))| !is_referenced) {
+    for (block, (_, _, generation)) in stored.into_iter().filter(|(_, (_, is_referenced, _))| !is_referenced) {
         // A condemned block can remain on the disk in two cases. A late upload may have put it again after it was
         // condemned. Or a late repair or move may have copied it to the disk after the disk had confirmed the deletion.
-        let stays = |condemned| generation >= condemned || !going.contains(&condemned);
+        let stays = |condemned| generation >= condemned || !deleting.contains(&condemned);
         let stays = condemned::recorded(view, &block)?.is_none_or(stays);
         if stays && !condemned::is_referenced(view, &block)? {
             found.orphans.push(block);
@@ -374,20 +375,20 @@ mod tests {
             rows,
             disks: BTreeMap::new(),
         };
-        let held = |first: u8, is_damaged: bool| HeldBlock {
+        let stored = |first: u8, is_damaged: bool| HeldBlock {
             block: block(first),
             generation: Generation(1),
             stored_bytes: 1,
             is_damaged,
         };
-        let compare = |machine: &Machine, held: &[HeldBlock], range, room| {
-            let going = BTreeSet::from([Generation(2)]);
-            let found = differences(&machine.base, &table, DiskId(1), (held, &going), range, room).unwrap();
+        let compare = |machine: &Machine, stored: &[HeldBlock], range, max_missing| {
+            let deleting = BTreeSet::from([Generation(2)]);
+            let found = differences(&machine.base, &table, DiskId(1), (stored, &deleting), range, max_missing).unwrap();
             let firsts = |blocks: Vec<BlockId>| blocks.iter().map(|block| block.hash.0[0]).collect::<Vec<_>>();
             (firsts(found.orphans), firsts(found.missing))
         };
-        let differences = |held: &[HeldBlock], range, room| compare(&machine, held, range, room);
-        let has = [held(1, false), held(3, false), held(70, false), held(71, false), held(130, true)];
+        let differences = |stored: &[HeldBlock], range, max_missing| compare(&machine, stored, range, max_missing);
+        let has = [stored(1, false), stored(3, false), stored(70, false), stored(71, false), stored(130, true)];
         let all = (None, None);
         assert_eq!(differences(&has, all, 100), (vec![3, 71], vec![2, 130, 131]));
         assert_eq!(differences(&has, all, 1), (vec![3, 71], vec![2]), "the repair queue has no more room");
@@ -395,9 +396,9 @@ mod tests {
         assert_eq!(differences(&has[2..], (Some(block(3)), Some(block(130))), 100), (vec![71], vec![130]));
         assert_eq!(differences(&[], (Some(block(130)), None), 100), (vec![], vec![131]));
         machine.act(Action::CondemnBlocks { blocks: vec![block(3), block(71)] });
-        let newer = HeldBlock { generation: Generation(2), ..held(71, false) };
+        let newer = HeldBlock { generation: Generation(2), ..stored(71, false) };
         assert_eq!(
-            compare(&machine, &[held(3, false), newer], all, 1).0,
+            compare(&machine, &[stored(3, false), newer], all, 1).0,
             [71],
             "it was put again since, and only the other one goes"
         );

@@ -9,7 +9,7 @@ use cairn_proto::ids::{ChunkNodeId, DiskId, PartitionId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::availability::Availability;
 
-use super::redundancy::{Seen, Sight};
+use super::redundancy::{DiskView, Observation};
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
 use crate::namespace::missing;
@@ -21,34 +21,42 @@ pub(crate) async fn report(
     leader: &Leader,
     without: &[ChunkNodeId],
 ) -> Result<Availability, ServiceError> {
-    let asked = context.clock.monotonic();
-    let Seen { is_complete, sight, .. } = leader.copies.see(context, &leader.chunk_servers, || asked).await?;
-    let away: BTreeSet<DiskId> = without.iter().flat_map(|node| leader.chunk_servers.disks_of(*node)).collect();
+    let requested = context.clock.monotonic();
+    let Observation { is_complete, disk_view, .. } =
+        leader.replica_counter.observe(context, &leader.chunk_servers, || requested).await?;
+    let stopped: BTreeSet<DiskId> = without.iter().flat_map(|node| leader.chunk_servers.disks_of(*node)).collect();
     let (shared, all) = (context.clone(), without.is_empty());
-    let read = move || assess(&*shared.group.view(), sight, (!all).then_some(&away));
+    let read = move || assess(&*shared.group.view(), disk_view, (!all).then_some(&stopped));
     Ok(Availability { is_complete, ..read_state(read).await? })
 }
 
-/// Computes the availability. The disks in `away` are treated as missing, and only their partitions are counted. If
-/// `away` is None, all partitions are counted.
-fn assess(view: &dyn ReadView, sight: Sight, away: Option<&BTreeSet<DiskId>>) -> Result<Availability, StorageError> {
-    let present = sight.present.iter().filter(|disk| !away.is_some_and(|away| away.contains(disk)));
-    let sight = Sight { present: present.copied().collect(), ..sight };
-    let table = &sight.table;
+/// Computes the availability. The disks in `stopped` are treated as missing, and only their partitions are counted. If
+/// `stopped` is None, all partitions are counted.
+fn assess(
+    view: &dyn ReadView,
+    disk_view: DiskView,
+    stopped: Option<&BTreeSet<DiskId>>,
+) -> Result<Availability, StorageError> {
+    let present = disk_view.present.iter().filter(|disk| !stopped.is_some_and(|stopped| stopped.contains(disk)));
+    let disk_view = DiskView { present: present.copied().collect(), ..disk_view };
+    let table = &disk_view.table;
     let owners: BTreeSet<ChunkNodeId> = table.disks.values().map(|location| location.node).collect();
-    let mut found =
-        Availability { fewest_copies: sight.replicas, owners: owners.into_iter().collect(), ..Availability::default() };
+    let mut found = Availability {
+        fewest_copies: disk_view.replicas,
+        owners: owners.into_iter().collect(),
+        ..Availability::default()
+    };
     let counts = |partition: PartitionId| {
         let row = table.row(partition);
-        away.is_none_or(|away| away.iter().any(|disk| row.owns(*disk)))
+        stopped.is_none_or(|stopped| stopped.iter().any(|disk| row.owns(*disk)))
     };
     for (partition, row) in table.partitions().filter(|(partition, _)| counts(*partition)) {
-        let copies = sight.copies(partition, &[]);
+        let copies = disk_view.copies(partition, &[]);
         found.fewest_copies = found.fewest_copies.min(u8::try_from(copies).unwrap_or(u8::MAX));
         found.partitions += 1;
         // Writes that a per-directory pool cannot accept go to the default pool, so only the default pool can block
         // writes.
-        let waits = partition.pool() == table.pool && !row.is_quorum(|disk| sight.present.contains(&disk));
+        let waits = partition.pool() == table.pool && !row.is_quorum(|disk| disk_view.present.contains(&disk));
         found.unwritable_partitions += u64::from(waits);
         found.moving_partitions += u64::from(!row.next.is_empty());
     }
@@ -57,7 +65,7 @@ fn assess(view: &dyn ReadView, sight: Sight, away: Option<&BTreeSet<DiskId>>) ->
         let quorum = usize::from(table.replicas_of(pool)) / 2 + 1;
         missing::in_partitions(view, pool.partitions(partitions), partitions, &mut |block, lacking| {
             let partition = block.partition(partitions);
-            let is_short = counts(partition) && sight.copies(partition, lacking) < quorum;
+            let is_short = counts(partition) && disk_view.copies(partition, lacking) < quorum;
             found.short_blocks += u64::from(is_short);
             ControlFlow::Continue(())
         })?;
@@ -80,7 +88,7 @@ mod tests {
 
     /// Creates four servers with one disk each, numbered like the server. The second of the two partitions is moving
     /// from disk 3 to disk 1.
-    fn sight(present: &[u32]) -> Sight {
+    fn disk_view(present: &[u32]) -> DiskView {
         let disks = |numbers: &[u32]| numbers.iter().map(|number| DiskId(*number)).collect::<Vec<_>>();
         let at = |number: u32| DiskLocation {
             node: ChunkNodeId(number),
@@ -101,12 +109,12 @@ mod tests {
             disks: located,
         };
         let present = disks(present).into_iter().collect();
-        Sight { table: Arc::new(table), replicas: 3, present, queued: BTreeSet::new() }
+        DiskView { table: Arc::new(table), replicas: 3, present, queued: BTreeSet::new() }
     }
 
-    fn found(state: &Machine, present: &[u32], away: Option<&[u32]>) -> (u64, u64, u64, u8, u64) {
-        let away = away.map(|away| away.iter().map(|number| DiskId(*number)).collect());
-        let found = assess(&state.base, sight(present), away.as_ref()).unwrap();
+    fn found(state: &Machine, present: &[u32], stopped: Option<&[u32]>) -> (u64, u64, u64, u8, u64) {
+        let stopped = stopped.map(|stopped| stopped.iter().map(|number| DiskId(*number)).collect());
+        let found = assess(&state.base, disk_view(present), stopped.as_ref()).unwrap();
         assert_eq!(found.owners, [1, 2, 3, 4].map(ChunkNodeId));
         let Availability { partitions, unwritable_partitions, moving_partitions, fewest_copies, short_blocks, .. } =
             found;
@@ -127,7 +135,7 @@ mod tests {
         let (name, failure_domain, address) = ("chunk".to_owned(), String::new(), ([127, 0, 0, 1], 7000).into());
         let incarnation = Incarnation(1);
         state.act(Action::RegisterChunkServer(Registration { incarnation, name, address, failure_domain, disks }));
-        let rows = (0..).map(PartitionId).zip(sight(&[]).table.rows.iter().cloned()).collect();
+        let rows = (0..).map(PartitionId).zip(disk_view(&[]).table.rows.iter().cloned()).collect();
         state.act(Action::InstallRows { base: TableEpoch(0), rows });
         let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash([0; 32]) };
         state.act(Action::RecordDamage { damaged: vec![(block, DiskId(2)), (block, DiskId(3))] });

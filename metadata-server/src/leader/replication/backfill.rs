@@ -43,7 +43,7 @@ const PER_STEP: usize = 8192;
 pub(crate) struct Backfill {
     moves: BTreeMap<PartitionId, Move>,
     /// The last move that was checked. The next step starts after it, so that every move is eventually checked.
-    looked_at: PartitionId,
+    last_checked: PartitionId,
 }
 
 struct Move {
@@ -64,7 +64,7 @@ impl Backfill {
             return Ok(false);
         }
         self.enqueue(context, &table).await?;
-        leader.copies.queued(table.epoch, self.queued());
+        leader.replica_counter.queued(table.epoch, self.queued());
         let spread = context.options.timings.table_spread;
         let candidates = self.candidates(spread, now);
         let done = self.finished(context, leader, &table, candidates).await?;
@@ -76,7 +76,7 @@ impl Backfill {
             if let Some(epoch) = rebalance::install(context, table.epoch, rows.collect()).await? {
                 // `done` is sorted, so a binary search works.
                 self.moves.retain(|partition, _| done.binary_search(partition).is_err());
-                leader.copies.queued(epoch, self.queued());
+                leader.replica_counter.queued(epoch, self.queued());
                 tracing::info!(partitions = done.len(), left = self.moves.len(), "finished partition moves");
             }
         }
@@ -90,11 +90,11 @@ impl Backfill {
 
     /// Returns the moves that every client knows about by now. They can be finished if their new owners lack no block.
     pub(crate) fn candidates(&mut self, spread: Duration, now: Duration) -> Vec<PartitionId> {
-        let (before, behind) = (..=self.looked_at, (Excluded(self.looked_at), Unbounded));
+        let (before, behind) = (..=self.last_checked, (Excluded(self.last_checked), Unbounded));
         let filled = |m: &Move| m.entries.is_some() && now.saturating_sub(m.since) >= spread;
         let moves = self.moves.range(behind).chain(self.moves.range(before)).filter(|(_, m)| filled(m));
         let mut candidates: Vec<PartitionId> = moves.map(|(partition, _)| *partition).take(PER_STEP).collect();
-        self.looked_at = candidates.last().copied().unwrap_or_default();
+        self.last_checked = candidates.last().copied().unwrap_or_default();
         candidates.sort_unstable();
         candidates
     }
@@ -169,13 +169,13 @@ impl Backfill {
         read_state(move || {
             let view = shared.group.view();
             let mut finished = partitions;
-            finished.retain(|partition| !owners.give_up_copies(table.row(*partition)));
+            finished.retain(|partition| !owners.would_lose_replicas(table.row(*partition)));
             if cluster::repair_queue(&*view, None, 1)?.is_empty() {
                 return Ok(finished);
             }
             let mut lacking = BTreeSet::new();
             for partition in &finished {
-                if owners.lack_anything(&*view, &table, *partition)? {
+                if owners.lacks_any_block(&*view, &table, *partition)? {
                     lacking.insert(*partition);
                 }
             }
@@ -235,9 +235,9 @@ impl Owners {
         timings: &ServiceTimings,
         now: Duration,
     ) -> Self {
-        let is_named = |disk| table.disks.contains_key(&disk);
+        let is_in_table = |disk| table.disks.contains_key(&disk);
         let disks =
-            chunk_servers.placement_disks(table.replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now);
+            chunk_servers.placement_disks(table.replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now);
         let living = disks.iter().filter(|disk| disk.gains).map(|disk| disk.disk).collect();
         Self { eligible: disks.into_iter().map(|disk| disk.disk).collect(), living }
     }
@@ -245,15 +245,15 @@ impl Owners {
     /// Returns whether finishing the move would drop a live replica while one of the next owners is unresponsive. The
     /// move then waits until that owner returns, or is considered lost and replaced. The move does not wait if the live
     /// current owners no longer form a write quorum, because the partition is then unwritable until the move finishes.
-    pub(crate) fn give_up_copies(&self, row: &PartitionRow) -> bool {
+    pub(crate) fn would_lose_replicas(&self, row: &PartitionRow) -> bool {
         let is_living = |disk: &DiskId| self.living.contains(disk);
-        let gives_up = row.current.iter().any(|disk| is_living(disk) && !row.next.contains(disk));
+        let drops_live_owner = row.current.iter().any(|disk| is_living(disk) && !row.next.contains(disk));
         let takes_writes = row.current.iter().filter(|disk| is_living(disk)).count() > row.current.len() / 2;
-        gives_up && takes_writes && !row.next.iter().all(is_living)
+        drops_live_owner && takes_writes && !row.next.iter().all(is_living)
     }
 
     /// Returns whether a new owner of the partition lacks a block that another owner has, as far as the leader knows.
-    pub(crate) fn lack_anything(
+    pub(crate) fn lacks_any_block(
         &self,
         view: &dyn ReadView,
         table: &PartitionTable,

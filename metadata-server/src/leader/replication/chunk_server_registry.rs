@@ -51,7 +51,7 @@ pub(crate) struct Server {
     /// none.
     pub(crate) since: Duration,
     /// An administrator has ended the wait for the server's return. The server's next message clears this flag.
-    is_given_up: bool,
+    is_declared_lost: bool,
     /// The latest report for each of the server's disks.
     pub(crate) reports: Vec<DiskReport>,
     /// The sync latency of each of the server's disks, in microseconds.
@@ -60,22 +60,22 @@ pub(crate) struct Server {
 
 impl Server {
     /// Returns the time of the server's last message to this leader.
-    fn heard(&self) -> Option<Duration> {
+    fn last_contact(&self) -> Option<Duration> {
         self.seen.max(self.registered)
     }
 
     /// Returns the time that has passed since the server's last message.
     pub(crate) fn silence(&self, now: Duration) -> Duration {
-        now.saturating_sub(self.heard().unwrap_or(self.since))
+        now.saturating_sub(self.last_contact().unwrap_or(self.since))
     }
 
     /// Returns how much longer the server keeps its partitions if it stays unresponsive, or None if the wait is over.
     pub(crate) fn wait_left(&self, lost: Duration, now: Duration) -> Option<Duration> {
-        lost.checked_sub(self.silence(now)).filter(|_| !self.is_given_up)
+        lost.checked_sub(self.silence(now)).filter(|_| !self.is_declared_lost)
     }
 
     /// Returns whether the server has reported within `timeout` that the disk works.
-    fn vouches_for(&self, disk: DiskId, timeout: Duration, now: Duration) -> bool {
+    fn reports_as_working(&self, disk: DiskId, timeout: Duration, now: Duration) -> bool {
         let works = |report: &DiskReport| report.disk == disk && report.failure.is_none();
         self.seen.is_some() && self.silence(now) <= timeout && self.reports.iter().any(works)
     }
@@ -104,7 +104,7 @@ impl State {
         let mut newest: BTreeMap<&str, &Server> = BTreeMap::new();
         for server in self.servers.values() {
             let known = newest.entry(&server.record.name).or_insert(server);
-            if known.heard() <= server.heard() {
+            if known.last_contact() <= server.last_contact() {
                 *known = server;
             }
         }
@@ -135,7 +135,7 @@ impl ChunkServerRegistry {
                     seen: None,
                     registered: None,
                     since: now,
-                    is_given_up: false,
+                    is_declared_lost: false,
                     reports: Vec::new(),
                     sync_micros: Vec::new(),
                 },
@@ -159,12 +159,12 @@ impl ChunkServerRegistry {
 
     /// Ends the wait for a server that has been unresponsive for longer than `timeout`. Placement treats the server as
     /// lost until it reports again. Returns false if the server is unknown or has responded within `timeout`.
-    pub(crate) fn give_up(&self, node: ChunkNodeId, timeout: Duration, now: Duration) -> bool {
+    pub(crate) fn declare_lost(&self, node: ChunkNodeId, timeout: Duration, now: Duration) -> bool {
         let mut state = self.state.lock();
         let Some(server) = state.servers.get_mut(&node).filter(|server| server.silence(now) > timeout) else {
             return false;
         };
-        server.is_given_up = true;
+        server.is_declared_lost = true;
         true
     }
 
@@ -180,7 +180,7 @@ impl ChunkServerRegistry {
         if let Some(server) = state.servers.get_mut(&node) {
             server.registered = Some(now);
             server.seen = None;
-            server.is_given_up = false;
+            server.is_declared_lost = false;
             server.reports.clear();
         }
         state.retire_others(node);
@@ -200,7 +200,7 @@ impl ChunkServerRegistry {
             return false;
         };
         let is_first = server.seen.replace(now).is_none();
-        server.is_given_up = false;
+        server.is_declared_lost = false;
         server.reports = reports;
         server.reports.retain(|report| server.record.disks.iter().any(|(disk, _, _)| *disk == report.disk));
         if is_first {
@@ -210,7 +210,7 @@ impl ChunkServerRegistry {
     }
 
     /// Records the sync latencies that a server has reported for its disks.
-    pub(crate) fn synced_in(&self, node: ChunkNodeId, sync_micros: Vec<(DiskId, u32)>) {
+    pub(crate) fn record_sync_latencies(&self, node: ChunkNodeId, sync_micros: Vec<(DiskId, u32)>) {
         if let Some(server) = self.state.lock().servers.get_mut(&node) {
             server.sync_micros = sync_micros;
             server.sync_micros.retain(|(disk, _)| server.record.disks.iter().any(|(own, _, _)| own == disk));
@@ -220,8 +220,8 @@ impl ChunkServerRegistry {
     /// Returns the disks that are much slower than the others, among the servers that reported within `timeout`.
     pub(crate) fn slow_disks(&self, timeout: Duration, now: Duration) -> Vec<SlowDisk> {
         let state = self.state.lock();
-        let heard = state.present().filter(|server| server.seen.is_some() && server.silence(now) <= timeout);
-        slow_disks::find(heard.flat_map(|server| {
+        let last_contact = state.present().filter(|server| server.seen.is_some() && server.silence(now) <= timeout);
+        slow_disks::find(last_contact.flat_map(|server| {
             let named = |(disk, micros): &(DiskId, u32)| {
                 (server.record.name.clone(), *disk, Duration::from_micros(u64::from(*micros)))
             };
@@ -235,7 +235,7 @@ impl ChunkServerRegistry {
     }
 
     /// Returns whether the server is registered with a different address.
-    pub(crate) fn is_elsewhere(&self, node: ChunkNodeId, address: SocketAddr) -> bool {
+    pub(crate) fn has_other_address(&self, node: ChunkNodeId, address: SocketAddr) -> bool {
         self.state.lock().servers.get(&node).is_some_and(|server| server.record.address != address)
     }
 
@@ -250,7 +250,7 @@ impl ChunkServerRegistry {
         let state = self.state.lock();
         let live = |server: &Server| {
             let disks = server.reports.iter().map(|report| report.disk);
-            disks.filter(|disk| server.vouches_for(*disk, timeout, now)).collect::<Vec<_>>()
+            disks.filter(|disk| server.reports_as_working(*disk, timeout, now)).collect::<Vec<_>>()
         };
         state.servers.values().flat_map(live).collect()
     }
@@ -270,8 +270,8 @@ impl ChunkServerRegistry {
 
     /// Returns whether this leader is still waiting for the first report of a server that owns partitions. That report
     /// may show that the server is running, or that a disk has failed.
-    pub(crate) fn is_learning(&self, timeout: Duration, is_named: impl Fn(DiskId) -> bool, now: Duration) -> bool {
-        let has_rows = |server: &Server| server.record.disks.iter().any(|(disk, _, _)| is_named(*disk));
+    pub(crate) fn is_learning(&self, timeout: Duration, is_in_table: impl Fn(DiskId) -> bool, now: Duration) -> bool {
+        let has_rows = |server: &Server| server.record.disks.iter().any(|(disk, _, _)| is_in_table(*disk));
         let state = self.state.lock();
         state.servers.values().any(|server| server.seen.is_none() && server.silence(now) <= timeout && has_rows(server))
     }
@@ -313,18 +313,18 @@ impl ChunkServerRegistry {
     pub(crate) fn reserves(
         &self,
         timeout: Duration,
-        is_named: impl Fn(DiskId) -> bool,
+        is_in_table: impl Fn(DiskId) -> bool,
         now: Duration,
     ) -> Option<BTreeMap<DiskId, DiskReserve>> {
-        if self.is_learning(timeout, &is_named, now) {
+        if self.is_learning(timeout, &is_in_table, now) {
             return None;
         }
         let state = self.state.lock();
         let mut live = BTreeMap::new();
         for server in state.servers.values() {
-            for report in server.reports.iter().filter(|report| server.vouches_for(report.disk, timeout, now)) {
-                let (reserve, room, file_system) = (report.reserve_bytes, report.room_bytes, report.file_system);
-                live.insert(report.disk, DiskReserve { reserve, room, file_system });
+            for report in server.reports.iter().filter(|report| server.reports_as_working(report.disk, timeout, now)) {
+                let (reserve, available, file_system) = (report.reserve_bytes, report.room_bytes, report.file_system);
+                live.insert(report.disk, DiskReserve { reserve, available, file_system });
             }
         }
         Some(live)
@@ -336,16 +336,16 @@ impl ChunkServerRegistry {
         &self,
         since: Duration,
         timeout: Duration,
-        is_named: impl Fn(DiskId) -> bool,
+        is_in_table: impl Fn(DiskId) -> bool,
         now: Duration,
     ) -> bool {
-        let has_rows = |server: &Server| server.record.disks.iter().any(|(disk, _, _)| is_named(*disk));
+        let has_rows = |server: &Server| server.record.disks.iter().any(|(disk, _, _)| is_in_table(*disk));
         let has_reported =
             |server: &Server| server.seen.is_some_and(|seen| seen >= since) || server.silence(now) > timeout;
         self.state.lock().servers.values().all(|server| has_reported(server) || !has_rows(server))
     }
 
-    /// Returns the disks on which partitions may be placed. `is_named` returns whether the partition table lists a
+    /// Returns the disks on which partitions may be placed. `is_in_table` returns whether the partition table lists a
     /// disk.
     ///
     /// Failed disks are excluded. Lost servers are also excluded, provided that `replicas` other servers remain. A
@@ -356,20 +356,20 @@ impl ChunkServerRegistry {
         replicas: u8,
         timeout: Duration,
         lost: Duration,
-        is_named: impl Fn(DiskId) -> bool,
+        is_in_table: impl Fn(DiskId) -> bool,
         now: Duration,
     ) -> Vec<PlacementDisk> {
         let state = self.state.lock();
-        let (is_named, mut candidates) = (&is_named, Vec::new());
+        let (is_in_table, mut candidates) = (&is_in_table, Vec::new());
         for server in state.servers.values() {
             let disks = server.working().map(|(disk, capacity)| PlacementDisk {
                 disk,
                 node: server.record.node,
                 failure_domain: server.record.failure_domain.clone(),
                 weight: server.record.weight(disk, capacity),
-                gains: server.vouches_for(disk, timeout, now),
+                gains: server.reports_as_working(disk, timeout, now),
             });
-            let disks: Vec<_> = disks.filter(|disk| disk.gains || is_named(disk.disk)).collect();
+            let disks: Vec<_> = disks.filter(|disk| disk.gains || is_in_table(disk.disk)).collect();
             if !disks.is_empty() {
                 candidates.push((server.wait_left(lost, now).is_none(), disks));
             }
@@ -414,8 +414,8 @@ mod tests {
 
     /// Returns the placement disks, each with whether it may receive partitions. `named` are the disks in the table.
     fn placed(registry: &ChunkServerRegistry, replicas: u8, named: &[u32], second: u32) -> Vec<(u32, bool)> {
-        let is_named = |disk: DiskId| named.contains(&disk.0);
-        let disks = registry.placement_disks(replicas, SECOND * 3, SECOND * 60, is_named, SECOND * second);
+        let is_in_table = |disk: DiskId| named.contains(&disk.0);
+        let disks = registry.placement_disks(replicas, SECOND * 3, SECOND * 60, is_in_table, SECOND * second);
         disks.into_iter().map(|disk| (disk.disk.0, disk.gains)).collect()
     }
 
@@ -479,8 +479,8 @@ mod tests {
         let registry = ChunkServerRegistry::default();
         registry.update(vec![record(1, "a"), record(2, "b")], SECOND);
         assert!(hear(&registry, 1, 1) && hear(&registry, 2, 4));
-        let give_up = |second: u32| registry.give_up(ChunkNodeId(1), SECOND * 3, SECOND * second);
-        assert!(!give_up(4) && give_up(5));
+        let declare_lost = |second: u32| registry.declare_lost(ChunkNodeId(1), SECOND * 3, SECOND * second);
+        assert!(!declare_lost(4) && declare_lost(5));
         assert_eq!(placed(&registry, 1, &[10, 20], 5), [(20, true)]);
         assert_eq!(placed(&registry, 2, &[10, 20], 5), [(10, false), (20, true)], "too few would remain");
         assert!(hear(&registry, 1, 6) && hear(&registry, 2, 20));

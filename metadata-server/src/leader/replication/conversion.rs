@@ -28,15 +28,15 @@ use crate::namespace::{cluster, condemned};
 use crate::storage::{ReadView, StorageError};
 
 /// The pause between two steps.
-const PAUSE: Duration = Duration::from_millis(20);
+const STEP_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum number of files in one step.
-const FILES_AT_ONCE: usize = 256;
+const FILES_PER_STEP: usize = 256;
 /// The approximate maximum number of bytes that one step copies.
 const STEP_BYTES: u64 = 128 << 20;
 /// The maximum number of blocks that are copied concurrently.
-const BLOCKS_AT_ONCE: usize = 8;
+const MAX_CONCURRENT_BLOCKS: usize = 8;
 /// The timeout of a request to a new owner, which may have to try several sources.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Converts the queued files.
 pub(crate) struct Conversion;
@@ -47,7 +47,7 @@ impl Worker for Conversion {
     const INTERVAL: Duration = Duration::from_millis(500);
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        Ok(if round(context, leader).await? { Next::After(PAUSE) } else { Next::Idle })
+        Ok(if round(context, leader).await? { Next::After(STEP_INTERVAL) } else { Next::Idle })
     }
 }
 
@@ -61,20 +61,20 @@ async fn round(context: &Arc<Context>, leader: &Leader) -> Result<bool, ServiceE
         let Some(last) = step.files.last() else { break };
         from = InodeId(last.0 + 1);
         waits_for = convert(context, leader, step).await?.or(waits_for);
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(STEP_INTERVAL).await;
     }
     let shared = context.clone();
-    let chores = read_state(move || chores(&*shared.group.view())).await?;
-    let goes_on = waits_for.is_none() && (from > InodeId(0) || !chores.is_empty());
+    let metadata_actions = read_state(move || metadata_actions(&*shared.group.view())).await?;
+    let has_more_work = waits_for.is_none() && (from > InodeId(0) || !metadata_actions.is_empty());
     *leader.conversion.waits_for.lock() = waits_for;
-    for action in chores {
+    for action in metadata_actions {
         context.propose(action).await?;
     }
-    Ok(goes_on)
+    Ok(has_more_work)
 }
 
 /// Returns the pending actions that need no chunk server.
-fn chores(view: &dyn ReadView) -> Result<Vec<Action>, StorageError> {
+fn metadata_actions(view: &dyn ReadView) -> Result<Vec<Action>, StorageError> {
     let mut actions = Vec::new();
     if !folder_pools::queued(view, true, InodeId(0), 1)?.is_empty() {
         actions.push(Action::WalkFolders);
@@ -98,7 +98,7 @@ struct Step {
 impl Step {
     fn read(view: &dyn ReadView, from: InodeId) -> Result<Self, StorageError> {
         let (mut step, mut left, mut bytes) = (Self::default(), tunables().conversion_step, 0);
-        for file in folder_pools::queued(view, false, from, FILES_AT_ONCE)? {
+        for file in folder_pools::queued(view, false, from, FILES_PER_STEP)? {
             step.files.push(file);
             let Some(misplaced) = folder_pools::misplaced(view, file, &mut left)? else { continue };
             for extent in misplaced.extents {
@@ -131,7 +131,7 @@ async fn convert(context: &Context, leader: &Leader, step: Step) -> Result<Optio
         (block, source.block_length, files, owners.store(block, source.block.pool).await)
     });
     let (mut blocks, mut converted, mut waits_for) = (BTreeSet::new(), BTreeSet::new(), None);
-    for (block, bytes, files, outcome) in storing.buffer_unordered(BLOCKS_AT_ONCE).collect::<Vec<_>>().await {
+    for (block, bytes, files, outcome) in storing.buffer_unordered(MAX_CONCURRENT_BLOCKS).collect::<Vec<_>>().await {
         match outcome {
             Ok(()) => {
                 blocks.insert(block);
@@ -185,7 +185,7 @@ impl NewOwners<'_> {
                 ChunkRequest::Convert { table: self.table.epoch, block, disk, at_least: self.generation, from };
             owners.push(async move {
                 let (transport, id) = (&*self.context.transport, RequestId::random());
-                match request(transport, at.address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new()).await {
+                match request(transport, at.address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new()).await {
                     Ok((ChunkReply::PutNewer(stored), _)) => match stored[..] {
                         [(PutOutcome::Durable, generation)] if generation >= self.generation => Ok(()),
                         [(PutOutcome::NoSpace, _)] => Err(format!("{} is full; delete files or add disks", at.name)),

@@ -18,7 +18,7 @@ use crate::placement::{PlacementDisk, may_drain};
 
 /// The maximum number of times that a removal asks again for a complete replica count. Each attempt takes up to a
 /// second.
-const COUNTS: usize = 10;
+const MAX_COUNT_ATTEMPTS: usize = 10;
 /// The data that a drain moves to a disk must leave at least 1/`SPARE_PART` of that disk's free space unused.
 const SPARE_PART: u64 = 10;
 
@@ -164,9 +164,9 @@ fn partitions_of(table: &PartitionTable, disks: &BTreeSet<DiskId>) -> u32 {
 
 pub(crate) fn placement_disks(context: &Context, leader: &Leader) -> Result<Vec<PlacementDisk>, ServiceError> {
     let (table, timings) = (context.partition_table()?, &context.options.timings);
-    let (is_named, now) = (|disk| table.disks.contains_key(&disk), context.clock.monotonic());
+    let (is_in_table, now) = (|disk| table.disks.contains_key(&disk), context.clock.monotonic());
     let replicas = leader.cluster.replicas;
-    Ok(leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now))
+    Ok(leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now))
 }
 
 /// Returns an error if the other disks cannot currently take over the data of the `drained` disks.
@@ -179,21 +179,21 @@ fn check_others(
 ) -> Result<(), String> {
     let is_drained = |disk: &PlacementDisk| disk.weight == 0 || drained.contains(&disk.disk);
     // An unresponsive disk may not return, so it does not count.
-    let there = disks.iter().filter(|disk| disk.gains || is_drained(disk));
-    let then: Vec<PlacementDisk> = there
+    let present = disks.iter().filter(|disk| disk.gains || is_drained(disk));
+    let then: Vec<PlacementDisk> = present
         .map(|disk| PlacementDisk { weight: if is_drained(disk) { 0 } else { disk.weight }, ..disk.clone() })
         .collect();
     let others: Vec<&PlacementDisk> = then.iter().filter(|disk| disk.weight > 0).collect();
     if !may_drain(&then, replicas) {
         let left = others.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
-        let folders = if replicas > leader.cluster.replicas {
+        let directories = if replicas > leader.cluster.replicas {
             ", or lower the replication factor with `cairnctl replicas`"
         } else {
             ""
         };
         return Err(format!(
             "only {left} other chunk servers would accept data, but each of the {replicas} replicas of a block needs \
-             its own server; add a chunk server first, or start a server that is down{folders}"
+             its own server; add a chunk server first, or start a server that is down{directories}"
         ));
     }
     let space = leader.collection.space();
@@ -246,12 +246,12 @@ fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Resu
 /// Returns an error unless the other servers have every replica of every block. The server or disk that is being
 /// removed might otherwise have the last replica.
 async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<(), ServiceError> {
-    let mut copies = leader.copies.report(context).await;
-    for _ in 0..COUNTS {
+    let mut copies = leader.replica_counter.report(context).await;
+    for _ in 0..MAX_COUNT_ATTEMPTS {
         if copies.is_complete {
             break;
         }
-        copies = leader.copies.report(context).await;
+        copies = leader.replica_counter.report(context).await;
     }
     let lost = copies.blocks_by_copies.first().copied().unwrap_or(0);
     let few: u64 = copies.blocks_by_copies.iter().sum();

@@ -34,7 +34,7 @@ pub(crate) fn start(context: &Context, leader: &Leader, names: &[String]) -> Res
     let servers = leader.chunk_servers.servers();
     let mut chosen =
         choose(&servers, names, &table, timings, now).map_err(|reason| ServiceError::Invalid { reason })?;
-    chosen.retain(|server| leader.chunk_servers.give_up(server.record.node, timings.chunk_timeout, now));
+    chosen.retain(|server| leader.chunk_servers.declare_lost(server.record.node, timings.chunk_timeout, now));
     leader.disks_changed.notify_one();
     chosen.sort_by(|a, b| a.record.name.cmp(&b.record.name));
     Ok(chosen.into_iter().map(|server| server.record.name.clone()).collect())

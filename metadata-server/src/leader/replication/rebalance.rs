@@ -70,11 +70,12 @@ impl Rebalance {
         timings: &ServiceTimings,
         now: Duration,
     ) -> Option<Vec<PlacementDisk>> {
-        let is_named = |disk| table.disks.contains_key(&disk);
-        if chunk_servers.is_learning(timings.chunk_timeout, is_named, now) {
+        let is_in_table = |disk| table.disks.contains_key(&disk);
+        if chunk_servers.is_learning(timings.chunk_timeout, is_in_table, now) {
             return None;
         }
-        let disks = chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now);
+        let disks =
+            chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now);
         if disks.is_empty() || self.placed.as_ref() == Some(&disks) {
             return None;
         }
@@ -91,12 +92,12 @@ impl Rebalance {
 
 /// Returns the changes for the default pool and the given per-directory pools. All pools share the table's size limit.
 fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, folder_pools: &[PoolId]) -> Plan {
-    let mut room = table.room_for_owners(table.disks.len() + disks.len());
+    let mut owner_budget = table.room_for_owners(table.disks.len() + disks.len());
     let mut all = Plan::default();
     // The small pools come first, because they would otherwise wait for all moves of the default pool.
     for pool in folder_pools.iter().copied().chain([PoolId::DEFAULT]) {
         let (numbers, rows) = (pool.partitions(partitions), table.rows_of(pool));
-        let Some(left) = room.checked_sub(if rows.is_empty() { table.room_of_pool(pool) } else { 0 }) else {
+        let Some(left) = owner_budget.checked_sub(if rows.is_empty() { table.room_of_pool(pool) } else { 0 }) else {
             all.is_part = true;
             continue;
         };
@@ -107,7 +108,7 @@ fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, 
         if pool != PoolId::DEFAULT && rows.is_empty() && part.changes.iter().any(|(_, row)| is_short(row)) {
             continue;
         }
-        (room, all.is_part) = (left - part.more_owners, all.is_part || part.is_part);
+        (owner_budget, all.is_part) = (left - part.more_owners, all.is_part || part.is_part);
         all.changes.extend(part.changes.into_iter().map(|(index, row)| (PartitionId(numbers.start + index.0), row)));
     }
     all
@@ -122,10 +123,10 @@ pub(crate) async fn are_leaving(
 ) -> Result<bool, ServiceError> {
     let table = context.partition_table()?;
     let (timings, now) = (&context.options.timings, context.clock.monotonic());
-    let is_named = |disk| table.disks.contains_key(&disk);
+    let is_in_table = |disk| table.disks.contains_key(&disk);
     let replicas = leader.cluster.replicas;
     let disks =
-        leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_named, now);
+        leader.chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now);
     let compute = move || leave(&table, &disks, &gone);
     cairn_runtime::blocking::run(compute)
         .await
@@ -236,9 +237,9 @@ mod tests {
 
     #[test]
     fn disks_that_are_gone_keep_only_what_too_few_others_could_have() {
-        let leaves = |owners: &[u32], there: &[u32]| {
-            let there: Vec<_> = there.iter().copied().map(disk).collect();
-            leave(&table(owners), &there, &BTreeSet::from([DiskId(1)]))
+        let leaves = |owners: &[u32], present: &[u32]| {
+            let present: Vec<_> = present.iter().copied().map(disk).collect();
+            leave(&table(owners), &present, &BTreeSet::from([DiskId(1)]))
         };
         assert!(leaves(&[1, 2, 3], &[2, 3]), "two are a write quorum");
         assert!(!leaves(&[2, 3], &[2, 3]), "they have left");

@@ -24,22 +24,22 @@ use crate::namespace::{folder_pools, missing, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum time that a count waits for the next reports of all servers.
-const REPORTS_PATIENCE: Duration = Duration::from_millis(700);
+const REPORTS_TIMEOUT: Duration = Duration::from_millis(700);
 /// The maximum time that a request waits for a new count.
-const PATIENCE: Duration = Duration::from_millis(900);
+const COUNT_TIMEOUT: Duration = Duration::from_millis(900);
 /// The interval between checks of whether the servers have reported.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of blocks that one blocking read covers.
 const PAGE: usize = 8192;
 
 /// The latest count, and the inputs for the next one.
-pub(crate) struct CopyCounter {
+pub(crate) struct ReplicaCounter {
     replicas: u8,
     /// A table epoch, and the moving partitions in that table whose new owners have every block that is not in the
     /// repair queue.
     queued: Mutex<(TableEpoch, BTreeSet<PartitionId>)>,
     /// The time of the last request for a count.
-    asked: Mutex<Duration>,
+    requested: Mutex<Duration>,
     wake: Notify,
     latest: watch::Sender<Option<Count>>,
 }
@@ -51,12 +51,12 @@ pub(super) struct Count {
     pub(super) result: Redundancy,
 }
 
-impl CopyCounter {
+impl ReplicaCounter {
     pub(crate) fn new(replicas: u8) -> Self {
         Self {
             replicas,
             queued: Mutex::default(),
-            asked: Mutex::default(),
+            requested: Mutex::default(),
             wake: Notify::new(),
             latest: watch::Sender::new(None),
         }
@@ -69,15 +69,15 @@ impl CopyCounter {
 
     /// Returns the current replica counts. Waits briefly for a new count, and for servers that have not reported yet.
     pub(crate) async fn report(&self, context: &Context) -> Redundancy {
-        let asked = context.clock.monotonic();
+        let requested = context.clock.monotonic();
         let mut latest = self.latest.subscribe();
-        *self.asked.lock() = asked;
+        *self.requested.lock() = requested;
         self.wake.notify_one();
-        let is_new = |count: &Option<Count>| count.as_ref().is_some_and(|count| count.begun >= asked);
-        let _ = tokio::time::timeout(PATIENCE, latest.wait_for(is_new)).await;
+        let is_new = |count: &Option<Count>| count.as_ref().is_some_and(|count| count.begun >= requested);
+        let _ = tokio::time::timeout(COUNT_TIMEOUT, latest.wait_for(is_new)).await;
         let count = latest.borrow().clone();
         match count {
-            Some(count) if count.begun >= asked => count.result,
+            Some(count) if count.begun >= requested => count.result,
             Some(count) => Redundancy { is_complete: false, ..count.result },
             None => Redundancy { replicas: self.replicas, ..Redundancy::default() },
         }
@@ -91,7 +91,7 @@ impl CopyCounter {
     /// Waits at most `timeout` for a request that needs a newer count than the one that started at `begun`.
     pub(super) async fn wait_for_request(&self, begun: Duration, timeout: Duration) {
         // A request that arrived during the count needs a new count immediately.
-        if *self.asked.lock() <= begun {
+        if *self.requested.lock() <= begun {
             let _ = tokio::time::timeout(timeout, self.wake.notified()).await;
         }
     }
@@ -102,14 +102,15 @@ impl CopyCounter {
         context: &Arc<Context>,
         chunk_servers: &ChunkServerRegistry,
     ) -> Result<Count, ServiceError> {
-        let Seen { begun, is_complete, sight } = self.see(context, chunk_servers, || *self.asked.lock()).await?;
-        let sight = Arc::new(sight);
-        let mut tally = Tally::new(&sight);
-        for (range, all) in sight.runs() {
+        let Observation { begun, is_complete, disk_view } =
+            self.observe(context, chunk_servers, || *self.requested.lock()).await?;
+        let disk_view = Arc::new(disk_view);
+        let mut tally = Tally::new(&disk_view);
+        for (range, all) in disk_view.runs() {
             let mut after = None;
             loop {
-                let (shared, sight, range) = (context.clone(), sight.clone(), range.clone());
-                let page = move || tally.page(&*shared.group.view(), &sight, range, all, after);
+                let (shared, disk_view, range) = (context.clone(), disk_view.clone(), range.clone());
+                let page = move || tally.page(&*shared.group.view(), &disk_view, range, all, after);
                 (tally, after) = read_state(page).await?;
                 if after.is_none() {
                     break;
@@ -122,19 +123,19 @@ impl CopyCounter {
 
     /// Determines which disks are present. First waits, for a limited time, until every server has reported after
     /// `since`.
-    pub(crate) async fn see(
+    pub(crate) async fn observe(
         &self,
         context: &Context,
         chunk_servers: &ChunkServerRegistry,
         since: impl Fn() -> Duration + Send + Sync,
-    ) -> Result<Seen, ServiceError> {
+    ) -> Result<Observation, ServiceError> {
         let (timeout, now) = (context.options.timings.chunk_timeout, || context.clock.monotonic());
-        let until = now() + REPORTS_PATIENCE;
+        let until = now() + REPORTS_TIMEOUT;
         let have_reported = |table: &PartitionTable| {
             chunk_servers.have_reported(since(), timeout, |disk| table.disks.contains_key(&disk), now())
         };
         while !have_reported(&*context.partition_table()?) && now() < until {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         context.group.linearize().await?;
         let (begun, table) = (now(), context.partition_table()?);
@@ -148,20 +149,20 @@ impl CopyCounter {
         if epoch != table.epoch {
             queued.clear();
         }
-        Ok(Seen { begun, is_complete, sight: Sight { table, replicas: self.replicas, present, queued } })
+        Ok(Observation { begun, is_complete, disk_view: DiskView { table, replicas: self.replicas, present, queued } })
     }
 }
 
 /// The state of the disks at one point in time.
-pub(crate) struct Seen {
+pub(crate) struct Observation {
     begun: Duration,
     /// Every server that is not considered down has reported.
     pub(crate) is_complete: bool,
-    pub(crate) sight: Sight,
+    pub(crate) disk_view: DiskView,
 }
 
 /// The inputs of a count.
-pub(crate) struct Sight {
+pub(crate) struct DiskView {
     pub(crate) table: Arc<PartitionTable>,
     pub(crate) replicas: u8,
     /// The disks that are reported as working.
@@ -170,7 +171,7 @@ pub(crate) struct Sight {
     pub(crate) queued: BTreeSet<PartitionId>,
 }
 
-impl Sight {
+impl DiskView {
     /// Returns the number of replicas of a block in the partition, given the disks that lack the block.
     pub(crate) fn copies(&self, partition: PartitionId, lacking: &[DiskId]) -> usize {
         let row = self.table.row(partition);
@@ -206,12 +207,12 @@ impl Sight {
 
 /// Counts a whole view in one call, for tests.
 #[cfg(test)]
-pub(crate) fn count_all(view: &dyn ReadView, sight: &Sight) -> Redundancy {
-    let mut tally = Tally::new(sight);
-    for (range, all) in sight.runs() {
+pub(crate) fn count_all(view: &dyn ReadView, disk_view: &DiskView) -> Redundancy {
+    let mut tally = Tally::new(disk_view);
+    for (range, all) in disk_view.runs() {
         let mut after = None;
         loop {
-            (tally, after) = tally.page(view, sight, range.clone(), all, after).unwrap();
+            (tally, after) = tally.page(view, disk_view, range.clone(), all, after).unwrap();
             if after.is_none() {
                 break;
             }
@@ -231,7 +232,7 @@ struct Tally {
 type Counted = Result<(Tally, Option<BlockId>), StorageError>;
 
 impl Tally {
-    fn new(Sight { table, .. }: &Sight) -> Self {
+    fn new(DiskView { table, .. }: &DiskView) -> Self {
         Self { table: table.clone(), blocks: vec![0; usize::from(table.most_replicas())], lost: Vec::new() }
     }
 
@@ -249,13 +250,20 @@ impl Tally {
     }
 
     /// Counts one page of a run.
-    fn page(self, view: &dyn ReadView, sight: &Sight, range: Range<u32>, all: bool, after: Option<BlockId>) -> Counted {
-        if all { self.all(view, sight, range, after) } else { self.queue(view, sight, range) }
+    fn page(
+        self,
+        view: &dyn ReadView,
+        disk_view: &DiskView,
+        range: Range<u32>,
+        all: bool,
+        after: Option<BlockId>,
+    ) -> Counted {
+        if all { self.all(view, disk_view, range, after) } else { self.queue(view, disk_view, range) }
     }
 
     /// Counts one page of the blocks that files reference.
-    fn all(mut self, view: &dyn ReadView, sight: &Sight, range: Range<u32>, after: Option<BlockId>) -> Counted {
-        let partitions = sight.table.rows.len() as u32;
+    fn all(mut self, view: &dyn ReadView, disk_view: &DiskView, range: Range<u32>, after: Option<BlockId>) -> Counted {
+        let partitions = disk_view.table.rows.len() as u32;
         let blocks = partition_blocks::blocks_of_partitions(view, range, partitions, after, PAGE)?;
         let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return Ok((self, None)) };
         let mut lacking: BTreeMap<BlockId, Vec<DiskId>> = BTreeMap::new();
@@ -264,19 +272,19 @@ impl Tally {
             ControlFlow::Continue(())
         })?;
         for block in &blocks {
-            let copies = sight.copies(block.partition(partitions), lacking.get(block).map_or(&[], Vec::as_slice));
+            let copies = disk_view.copies(block.partition(partitions), lacking.get(block).map_or(&[], Vec::as_slice));
             self.add(view, block, copies)?;
         }
         Ok((self, (blocks.len() == PAGE).then_some(*last)))
     }
 
     /// Counts the blocks in the repair queue, for partitions that have all their owners.
-    fn queue(mut self, view: &dyn ReadView, sight: &Sight, range: Range<u32>) -> Counted {
-        let partitions = sight.table.rows.len() as u32;
+    fn queue(mut self, view: &dyn ReadView, disk_view: &DiskView, range: Range<u32>) -> Counted {
+        let partitions = disk_view.table.rows.len() as u32;
         let mut few = Vec::new();
         missing::in_partitions(view, range, partitions, &mut |block, lacking| {
-            let copies = sight.copies(block.partition(partitions), lacking);
-            if copies < usize::from(sight.table.replicas_of(block.pool)) {
+            let copies = disk_view.copies(block.partition(partitions), lacking);
+            if copies < usize::from(disk_view.table.replicas_of(block.pool)) {
                 few.push((block, copies));
             }
             ControlFlow::Continue(())

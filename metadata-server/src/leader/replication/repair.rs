@@ -12,8 +12,8 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk_control::RepairTask;
 use futures::future::join_all;
 
-use super::repair_tasks::Outlook;
-use super::replica_probe::{Held, held};
+use super::repair_tasks::RepairInputs;
+use super::replica_probe::{Probe, probe};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::workers::{Failure, Next, Worker};
@@ -27,7 +27,7 @@ const PAGE_INTERVAL: Duration = Duration::from_millis(20);
 const PAGE: usize = 2048;
 /// The maximum number of replicas that are accepted from one client report. The client reports any others again when it
 /// next reads them.
-const REPORTED_AT_ONCE: usize = 4096;
+const MAX_REPLICAS_PER_REPORT: usize = 4096;
 /// The maximum number of replicas in one proposal.
 pub(crate) const PER_PROPOSAL: usize = 1024;
 
@@ -43,7 +43,7 @@ pub(crate) fn tasks(
     let table = context.partition_table()?;
     let (now, timings) = (context.clock.monotonic(), &context.options.timings);
     let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
-    let due = leader.repair.hand_out(disks, &Outlook { table: &table, live, retry: timings.repair_retry, now });
+    let due = leader.repair.hand_out(disks, &RepairInputs { table: &table, live, retry: timings.repair_retry, now });
     // A deleted block is removed from the queue without a report. Its task is withdrawn, because no server could finish
     // it.
     let (view, mut tasks, mut withdrawn) = (context.group.view(), Vec::with_capacity(due.len()), Vec::new());
@@ -64,7 +64,7 @@ pub(crate) async fn record_damage(
     request: RequestId,
     mut damaged: Vec<(BlockId, DiskId)>,
 ) -> Result<(), ServiceError> {
-    damaged.truncate(REPORTED_AT_ONCE);
+    damaged.truncate(MAX_REPLICAS_PER_REPORT);
     {
         let view = context.group.view();
         let mut used = Vec::with_capacity(damaged.len());
@@ -141,15 +141,15 @@ pub(crate) async fn record_reported(
         (newest, replicas, unsure)
     };
     let table = &table;
-    let answers = unsure.into_iter().map(|(disk, blocks)| async move {
-        let answer = held(context, table, disk, blocks.clone()).await;
-        (disk, blocks, answer)
+    let responses = unsure.into_iter().map(|(disk, blocks)| async move {
+        let response = probe(context, table, disk, blocks.clone()).await;
+        (disk, blocks, response)
     });
-    for (disk, blocks, answer) in join_all(answers).await {
-        let held = match answer {
-            Held::Replicas(held) => held,
-            Held::Unknown => vec![Some(newest); blocks.len()],
-            Held::Silent => continue,
+    for (disk, blocks, response) in join_all(responses).await {
+        let held = match response {
+            Probe::Replicas(held) => held,
+            Probe::Unknown => vec![Some(newest); blocks.len()],
+            Probe::NoResponse => continue,
         };
         let found = blocks.iter().zip(held).filter_map(|((block, _), held)| Some((*block, disk, held?)));
         replicas.extend(found);
@@ -207,8 +207,8 @@ async fn scan_page(context: &Context, leader: &Leader) -> Result<bool, ServiceEr
         page.truncate(whole);
     }
     let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
-    let outlook = Outlook { table: &table, live, retry: timings.repair_retry, now };
-    let obsolete = leader.repair.take_in(&page, at_end, &outlook, &leader.chunk_servers.working_disks());
+    let inputs = RepairInputs { table: &table, live, retry: timings.repair_retry, now };
+    let obsolete = leader.repair.add(&page, at_end, &inputs, &leader.chunk_servers.working_disks());
     if !obsolete.is_empty() {
         drop_obsolete(context, leader, obsolete).await?;
     }

@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 /// The maximum number of tasks in one heartbeat response.
 const TASKS_PER_HEARTBEAT: usize = 256;
 /// The maximum number of queue entries that are kept in memory for one disk.
-const HELD_PER_DISK: usize = 2048;
+const ENTRIES_PER_DISK: usize = 2048;
 /// The corresponding maximum for blocks that none of their owners has.
-const SOUGHT_PER_DISK: usize = 256;
+const LOST_BLOCKS_PER_DISK: usize = 256;
 /// The time for which one group of such blocks is searched for, before the next group has its turn.
-const SEARCH_TURN: Duration = Duration::from_secs(15);
+const SEARCH_PERIOD: Duration = Duration::from_secs(15);
 /// The number of disks other than the owners that one task lists as sources. The next attempt lists different disks.
 const OTHERS_PER_TASK: usize = 8;
 
@@ -33,7 +33,7 @@ pub(crate) struct RepairTasks {
 
 #[derive(Default)]
 struct State {
-    disks: BTreeMap<DiskId, Held>,
+    disks: BTreeMap<DiskId, DiskQueue>,
     /// The entry after which the scan of the queue continues.
     cursor: Option<(BlockId, DiskId)>,
     /// The number of replicas without a known source in the current scan, and in the previous scan.
@@ -42,22 +42,22 @@ struct State {
 
 /// The blocks to repair on one disk, each with the time at which its task was last sent.
 #[derive(Default)]
-struct Held {
+struct DiskQueue {
     /// The blocks that a live owner has.
     blocks: BTreeMap<BlockId, Option<Duration>>,
     /// The blocks that no live owner has.
     sought: BTreeMap<BlockId, Option<Duration>>,
 }
 
-impl Held {
+impl DiskQueue {
     fn is_empty(&self) -> bool {
         self.blocks.is_empty() && self.sought.is_empty()
     }
 
-    fn take_in(&mut self, block: BlockId, has_source: bool) {
+    fn add(&mut self, block: BlockId, has_source: bool) {
         let (list, other, most) = match has_source {
-            true => (&mut self.blocks, &mut self.sought, HELD_PER_DISK),
-            false => (&mut self.sought, &mut self.blocks, SOUGHT_PER_DISK),
+            true => (&mut self.blocks, &mut self.sought, ENTRIES_PER_DISK),
+            false => (&mut self.sought, &mut self.blocks, LOST_BLOCKS_PER_DISK),
         };
         other.remove(&block);
         if list.len() < most {
@@ -67,7 +67,7 @@ impl Held {
 }
 
 /// The information about disks that the leader uses to assign tasks.
-pub(crate) struct Outlook<'t> {
+pub(crate) struct RepairInputs<'t> {
     pub(crate) table: &'t PartitionTable,
     pub(crate) live: BTreeSet<DiskId>,
     /// The time after which a task is sent again.
@@ -84,28 +84,28 @@ impl RepairTasks {
     /// Returns whether there may be tasks for any of the disks.
     pub(crate) fn has_work(&self, disks: &BTreeSet<DiskId>) -> bool {
         let state = self.state.lock();
-        disks.iter().any(|disk| state.disks.get(disk).is_some_and(|held| !held.is_empty()))
+        disks.iter().any(|disk| state.disks.get(disk).is_some_and(|queued| !queued.is_empty()))
     }
 
     /// Returns up to [`TASKS_PER_HEARTBEAT`] tasks for the disks. Each task lists its best sources first.
-    pub(crate) fn hand_out(&self, disks: &BTreeSet<DiskId>, outlook: &Outlook<'_>) -> Vec<RepairTask> {
-        let (now, retry) = (outlook.now, outlook.retry);
+    pub(crate) fn hand_out(&self, disks: &BTreeSet<DiskId>, inputs: &RepairInputs<'_>) -> Vec<RepairTask> {
+        let (now, retry) = (inputs.now, inputs.retry);
         let is_due = |at: &Option<Duration>| at.is_none_or(|at| now.saturating_sub(at) >= retry);
         let mut state = self.state.lock();
         let mut tasks = Vec::new();
         for disk in disks {
-            let Some(held) = state.disks.get_mut(disk) else { continue };
-            let due = held.blocks.iter_mut().filter(|(_, at)| is_due(at));
+            let Some(queued) = state.disks.get_mut(disk) else { continue };
+            let due = queued.blocks.iter_mut().filter(|(_, at)| is_due(at));
             for (block, at) in due.take(TASKS_PER_HEARTBEAT - tasks.len()) {
                 *at = Some(now);
-                let sources = sources(outlook.table, block, *disk, &outlook.live);
+                let sources = sources(inputs.table, block, *disk, &inputs.live);
                 tasks.push(RepairTask { block: *block, disk: *disk, sources });
             }
-            let due = held.sought.iter_mut().filter(|(_, at)| is_due(at));
+            let due = queued.sought.iter_mut().filter(|(_, at)| is_due(at));
             for (block, at) in due.take(TASKS_PER_HEARTBEAT - tasks.len()) {
                 *at = Some(now);
-                let mut sources = sources(outlook.table, block, *disk, &outlook.live);
-                sources.extend(other_disks(outlook, &sources, *disk));
+                let mut sources = sources(inputs.table, block, *disk, &inputs.live);
+                sources.extend(other_disks(inputs, &sources, *disk));
                 tasks.push(RepairTask { block: *block, disk: *disk, sources });
             }
         }
@@ -116,26 +116,26 @@ impl RepairTasks {
     pub(crate) fn finished(&self, repaired: &[(BlockId, DiskId)]) {
         let mut state = self.state.lock();
         for (block, disk) in repaired {
-            if let Some(held) = state.disks.get_mut(disk) {
-                held.blocks.remove(block);
-                held.sought.remove(block);
+            if let Some(queued) = state.disks.get_mut(disk) {
+                queued.blocks.remove(block);
+                queued.sought.remove(block);
             }
         }
     }
 
     /// Creates tasks from a page of the queue, which must contain all entries of each of its blocks. `at_end` is true
     /// for the last page. Returns the entries for disks that do not own the block.
-    pub(crate) fn take_in(
+    pub(crate) fn add(
         &self,
         page: &[(BlockId, DiskId)],
         at_end: bool,
-        outlook: &Outlook<'_>,
+        inputs: &RepairInputs<'_>,
         working: &BTreeSet<DiskId>,
     ) -> Vec<(BlockId, DiskId)> {
-        let (table, live) = (outlook.table, &outlook.live);
+        let (table, live) = (inputs.table, &inputs.live);
         let mut state = self.state.lock();
-        let turns = (state.sought.1 / SOUGHT_PER_DISK + 1) as u64;
-        let turn = (outlook.now.as_secs() / SEARCH_TURN.as_secs()) % turns;
+        let turns = (state.sought.1 / LOST_BLOCKS_PER_DISK + 1) as u64;
+        let turn = (inputs.now.as_secs() / SEARCH_PERIOD.as_secs()) % turns;
         let has_turn =
             |block: &BlockId| u64::from(u16::from_le_bytes([block.hash.0[30], block.hash.0[31]])) % turns == turn;
         if state.cursor.is_none() {
@@ -143,9 +143,9 @@ impl RepairTasks {
             // limits.
             let wanted = |block: &BlockId, disk: &DiskId| table.row_of(block).is_some_and(|row| row.owns(*disk));
             state.disks.retain(|disk, _| live.contains(disk));
-            for (disk, held) in &mut state.disks {
-                held.blocks.retain(|block, _| wanted(block, disk));
-                held.sought.retain(|block, _| wanted(block, disk) && has_turn(block));
+            for (disk, queued) in &mut state.disks {
+                queued.blocks.retain(|block, _| wanted(block, disk));
+                queued.sought.retain(|block, _| wanted(block, disk) && has_turn(block));
             }
         }
         let mut obsolete = Vec::new();
@@ -161,7 +161,7 @@ impl RepairTasks {
                 }
                 state.sought.0 += usize::from(!has_source);
                 if live.contains(&disk) && (has_source || has_turn(&block)) {
-                    state.disks.entry(disk).or_default().take_in(block, has_source);
+                    state.disks.entry(disk).or_default().add(block, has_source);
                 }
             }
         }
@@ -184,10 +184,10 @@ pub(crate) fn holders<'r>(
 }
 
 /// Returns live disks that do not own a block but may still have it. Each retry gets different disks.
-fn other_disks(outlook: &Outlook<'_>, owners: &[DiskId], disk: DiskId) -> Vec<DiskId> {
+fn other_disks(inputs: &RepairInputs<'_>, owners: &[DiskId], disk: DiskId) -> Vec<DiskId> {
     let others: Vec<DiskId> =
-        outlook.live.iter().copied().filter(|other| *other != disk && !owners.contains(other)).collect();
-    let tries = (outlook.now.as_millis() / outlook.retry.as_millis().max(1)) as usize;
+        inputs.live.iter().copied().filter(|other| *other != disk && !owners.contains(other)).collect();
+    let tries = (inputs.now.as_millis() / inputs.retry.as_millis().max(1)) as usize;
     let first = if others.is_empty() { 0 } else { tries * OTHERS_PER_TASK % others.len() };
     others.iter().copied().cycle().skip(first).take(OTHERS_PER_TASK.min(others.len())).collect()
 }
@@ -225,11 +225,11 @@ mod tests {
         let waiting = RepairTasks::default();
         let (disks, live) = (BTreeSet::from([DiskId(3)]), BTreeSet::from([DiskId(2), DiskId(3)]));
         let (retry, second) = (Duration::from_secs(5), Duration::from_secs(1));
-        let outlook = |now| Outlook { table: &table, live: live.clone(), retry, now };
+        let inputs = |now| RepairInputs { table: &table, live: live.clone(), retry, now };
         let queue: Vec<_> = (0..300).map(|n| (block(n), DiskId(3))).collect();
         let working = BTreeSet::from([DiskId(1), DiskId(2), DiskId(3)]);
-        assert!(waiting.take_in(&queue, true, &outlook(second), &working).is_empty());
-        let hand_out = |now| waiting.hand_out(&disks, &outlook(now));
+        assert!(waiting.add(&queue, true, &inputs(second), &working).is_empty());
+        let hand_out = |now| waiting.hand_out(&disks, &inputs(now));
         let first = hand_out(second);
         assert_eq!(first.len(), TASKS_PER_HEARTBEAT);
         assert_eq!(first[0].sources, [DiskId(2), DiskId(1)], "the live one first, never the disk itself");
@@ -259,13 +259,9 @@ mod tests {
         let waiting = RepairTasks::default();
         let (mut sought, mut asked) = (BTreeSet::new(), BTreeSet::new());
         for second in (10..4000).step_by(5) {
-            let outlook = Outlook { table: &table, live: disks.clone(), retry, now: Duration::from_secs(second) };
-            assert_eq!(
-                waiting.take_in(&queue, true, &outlook, &disks),
-                [(block(6001), DiskId(9))],
-                "nobody asks for it"
-            );
-            let tasks = waiting.hand_out(&BTreeSet::from([DiskId(2)]), &outlook);
+            let inputs = RepairInputs { table: &table, live: disks.clone(), retry, now: Duration::from_secs(second) };
+            assert_eq!(waiting.add(&queue, true, &inputs, &disks), [(block(6001), DiskId(9))], "nobody asks for it");
+            let tasks = waiting.hand_out(&BTreeSet::from([DiskId(2)]), &inputs);
             assert_eq!((tasks[0].block, &tasks[0].sources), (block(6000), &vec![DiskId(1)]), "first what can be done");
             for task in &tasks[1..] {
                 sought.insert(task.block);

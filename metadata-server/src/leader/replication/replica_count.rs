@@ -29,20 +29,20 @@ impl Worker for ReplicaCount {
     const INTERVAL: Duration = Duration::from_millis(50);
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        let count = leader.copies.count(context, &leader.chunk_servers).await?;
+        let count = leader.replica_counter.count(context, &leader.chunk_servers).await?;
         self.logged = log_lost_blocks(&count.result, self.logged);
         set_gauges(&count.result.blocks_by_copies);
         self.counted = Some(count.begun);
         // The time spent waiting for reports, before the count began, causes no load.
         let took = context.clock.monotonic().saturating_sub(count.begun);
-        leader.copies.publish(count);
+        leader.replica_counter.publish(count);
         Ok(Next::After((took * THROTTLE_FACTOR).min(COUNT_INTERVAL)))
     }
 
     async fn wait(&mut self, term: &Term, delay: Duration) {
         tokio::time::sleep(delay).await;
         if let Some(begun) = self.counted.take() {
-            term.leader.copies.wait_for_request(begun, COUNT_INTERVAL).await;
+            term.leader.replica_counter.wait_for_request(begun, COUNT_INTERVAL).await;
         }
     }
 }

@@ -12,35 +12,35 @@ use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use crate::leader::context::Context;
 
 /// The timeout of the request. It is short, because a commit or a heartbeat waits for the response.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of asking for the replicas on a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Held {
+pub(crate) enum Probe {
     /// The generation of each replica, or None if the disk does not have the block.
     Replicas(Vec<Option<Generation>>),
     /// The server runs a release that cannot report generations. Such a server never deletes blocks.
     Unknown,
     /// The server does not respond.
-    Silent,
+    NoResponse,
 }
 
 /// Queries blocks that the table assigns to a disk. The server raises older replicas to the generation that is given
 /// with each block.
-pub(crate) async fn held(
+pub(crate) async fn probe(
     context: &Context,
     table: &PartitionTable,
     disk: DiskId,
     blocks: Vec<(BlockId, Generation)>,
-) -> Held {
-    let Some(location) = table.disks.get(&disk) else { return Held::Silent };
+) -> Probe {
+    let Some(location) = table.disks.get(&disk) else { return Probe::NoResponse };
     let count = blocks.len();
     let message = ChunkRequest::Held { table: table.epoch, disk, blocks };
     let (id, transport) = (RequestId::random(), &*context.transport);
-    let answer = request(transport, location.address, Service::Chunk, id, ANSWER_TIMEOUT, &message, Vec::new()).await;
+    let answer = request(transport, location.address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new()).await;
     match answer {
-        Ok((ChunkReply::Held(replicas), _)) if replicas.len() == count => Held::Replicas(replicas),
-        Err(TransportError::TooOld { .. }) => Held::Unknown,
-        Ok(_) | Err(_) => Held::Silent,
+        Ok((ChunkReply::Held(replicas), _)) if replicas.len() == count => Probe::Replicas(replicas),
+        Err(TransportError::TooOld { .. }) => Probe::Unknown,
+        Ok(_) | Err(_) => Probe::NoResponse,
     }
 }

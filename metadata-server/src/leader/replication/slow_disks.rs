@@ -7,22 +7,22 @@ use cairn_proto::ids::DiskId;
 use cairn_proto::protocol::slow_disks::SlowDisk;
 
 /// The minimum number of disks that is needed to identify a slow one.
-const ENOUGH: usize = 3;
+const MIN_DISKS: usize = 3;
 /// A disk is slow only if its sync latency is at least this multiple of the median.
-const TIMES: u32 = 5;
+const MEDIAN_FACTOR: u32 = 5;
 /// A disk is slow only if its sync latency is also at least this long.
-const LEAST: Duration = Duration::from_millis(20);
+const MIN_LATENCY: Duration = Duration::from_millis(20);
 
 /// Returns the slow disks, slowest first. Each input item contains a server name, a disk and its sync latency.
 pub(crate) fn find(disks: impl IntoIterator<Item = (String, DiskId, Duration)>) -> Vec<SlowDisk> {
     let mut disks: Vec<_> = disks.into_iter().collect();
     disks.sort_by_key(|(_, disk, took)| (*took, *disk));
     let Some(usual) = disks.get(disks.len().saturating_sub(1) / 2).map(|(_, _, took)| *took) else { return Vec::new() };
-    if disks.len() < ENOUGH {
+    if disks.len() < MIN_DISKS {
         return Vec::new();
     }
     let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
-    let slow = disks.into_iter().rev().take_while(|(_, _, took)| *took >= LEAST.max(usual * TIMES));
+    let slow = disks.into_iter().rev().take_while(|(_, _, took)| *took >= MIN_LATENCY.max(usual * MEDIAN_FACTOR));
     let slow = slow.map(|(server, disk, took)| SlowDisk {
         server,
         disk,

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 
 /// The reported release of each session's client.
 #[derive(Default)]
-pub(crate) struct MountPrograms(Mutex<HashMap<SessionId, Program>>);
+pub(crate) struct ClientReleases(Mutex<HashMap<SessionId, Program>>);
 
-impl MountPrograms {
+impl ClientReleases {
     /// Records the release that a client has reported.
     pub(crate) fn learn(&self, session: SessionId, program: Program) {
         self.0.lock().insert(session, program);
@@ -22,7 +22,7 @@ impl MountPrograms {
     }
 
     /// Removes the entries of sessions that have ended.
-    pub(crate) fn retain(&self, is_there: impl Fn(SessionId) -> bool) {
-        self.0.lock().retain(|session, _| is_there(*session));
+    pub(crate) fn retain(&self, is_open: impl Fn(SessionId) -> bool) {
+        self.0.lock().retain(|session, _| is_open(*session));
     }
 }

@@ -19,9 +19,9 @@ use crate::namespace::command::Action;
 /// its shared leases have expired.
 const SUPERSEDED_TIMEOUT: Duration = SHARED_LEASE.saturating_add(KEEP_ALIVE_INTERVAL);
 /// The sessions in memory are synchronized with the replicated state once in this many checks.
-const LEARN_EVERY: u64 = 5;
+const CHECKS_PER_SYNC: u64 = 5;
 /// If the worker wakes up this much later than scheduled, the leader assumes that its own process was suspended.
-const AWAY: Duration = Duration::from_secs(2);
+const SUSPENSION_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// Ends a session in the replicated state, and then wakes all requests that wait for it. The client must no longer be
 /// using any lease: either it has closed the session, or its leases have expired.
@@ -48,11 +48,11 @@ pub(crate) async fn evict(
     session: SessionId,
 ) -> Result<(), ServiceError> {
     if let Some(until) = leader.leases.with(|table| table.fence(session)) {
-        pause_until(context, leader, until.shared).await?;
+        wait_until(context, leader, until.shared).await?;
         // Mutations that were in flight when the session was fenced have been applied by now.
         let holds = !cluster::held_exclusively(&*context.group.view(), session, 1).map_err(broken)?.is_empty();
         if holds {
-            pause_until(context, leader, until.exclusive).await?;
+            wait_until(context, leader, until.exclusive).await?;
         }
     }
     end(context, leader, request, session).await?;
@@ -93,7 +93,7 @@ impl Worker for SessionEviction {
     }
 }
 
-async fn pause_until(context: &Context, leader: &Leader, until: Duration) -> Result<(), ServiceError> {
+async fn wait_until(context: &Context, leader: &Leader, until: Duration) -> Result<(), ServiceError> {
     loop {
         let left = until.saturating_sub(context.clock.monotonic());
         if left.is_zero() {
@@ -130,9 +130,9 @@ impl Worker for SessionExpiry {
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let (timeout, now) = (context.options.timings.session_timeout, context.clock.monotonic());
         let gap = now.saturating_sub(self.last_check).saturating_sub(self.interval);
-        let is_time_to_learn = self.checks.is_multiple_of(LEARN_EVERY);
+        let is_sync_due = self.checks.is_multiple_of(CHECKS_PER_SYNC);
         (self.last_check, self.checks) = (now, self.checks + 1);
-        if gap > AWAY {
+        if gap > SUSPENSION_THRESHOLD {
             tracing::warn!(
                 ?gap,
                 "this server did not run for a while; extending the deadlines of clients and chunk servers by \
@@ -143,7 +143,7 @@ impl Worker for SessionExpiry {
             return Ok(Next::Idle);
         }
         let mut result = Ok(Next::Idle);
-        if is_time_to_learn && let Err(error) = learn_sessions(context, leader, now) {
+        if is_sync_due && let Err(error) = sync_sessions(context, leader, now) {
             result = Err(error.into());
         }
         for (session, silence) in leader.sessions.expired(timeout, SUPERSEDED_TIMEOUT.min(timeout), now) {
@@ -164,7 +164,7 @@ impl Worker for SessionExpiry {
     }
 }
 
-fn learn_sessions(context: &Context, leader: &Leader, now: Duration) -> Result<(), ServiceError> {
+fn sync_sessions(context: &Context, leader: &Leader, now: Duration) -> Result<(), ServiceError> {
     let sessions = {
         let view = context.group.view();
         cluster::sessions(&*view).map_err(broken)?
@@ -172,7 +172,7 @@ fn learn_sessions(context: &Context, leader: &Leader, now: Duration) -> Result<(
     let known: BTreeSet<_> = sessions.iter().map(|record| record.session).collect();
     known.iter().for_each(|session| leader.sessions.learn(*session, now));
     leader.access.retain(|session| known.contains(&session));
-    leader.mount_programs.retain(|session| known.contains(&session));
+    leader.client_releases.retain(|session| known.contains(&session));
     leader.leases.retain(|session| known.contains(&session));
     leader.reserve.retain(|session| known.contains(&session));
     Ok(())

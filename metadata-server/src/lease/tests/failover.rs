@@ -100,7 +100,7 @@ fn a_waiting_unlink_asks_a_session_that_reclaims_the_file() {
 
 #[test]
 fn a_later_unlink_asks_a_session_that_is_beyond_its_lease_limit() {
-    let mut table = LeaseTable::new(LeaseRules { most_leases: 1, ..LeaseRules::default() }, TERM, ms(100), [A, B]);
+    let mut table = LeaseTable::new(LeaseRules { max_leases: 1, ..LeaseRules::default() }, TERM, ms(100), [A, B]);
     renew(&mut table, A, 110);
     assert!(grant(&mut table, B, Y, 120));
     reclaim_refused(&mut table, B, 120);

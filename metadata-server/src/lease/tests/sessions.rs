@@ -34,12 +34,12 @@ fn unknown_sessions_get_nothing() {
 
 #[test]
 fn a_session_may_hold_so_much_and_no_more() {
-    let rules = LeaseRules { most_leases: 2, ..LeaseRules::default() };
+    let rules = LeaseRules { max_leases: 2, ..LeaseRules::default() };
     let mut table = LeaseTable::new(rules, TERM, ms(0), []);
     table.open_session(A, ms(0));
     assert_eq!(table.grant(A, &[X, Y, InodeId(12)], ms(0)), [InodeId(12)]);
     assert!(grant(&mut table, A, X, 1), "it has this one");
-    table.give_back(A, &[X]);
+    table.release(A, &[X]);
     assert!(grant(&mut table, A, InodeId(12), 1));
 }
 

@@ -127,7 +127,7 @@ pub(super) fn read_query(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let other = cluster.holder.filter(|holder| number == 0 && *holder != mount);
     if let Some(holder) = other {
         if !refused {
-            cluster.table.give_back(session(mount), &[inode(number)]);
+            cluster.table.release(session(mount), &[inode(number)]);
         }
         let change = cluster.table.begin(session(mount));
         let exclusive = Some(session(holder));
@@ -290,7 +290,7 @@ pub(super) fn answer(model: &Leases, cluster: &mut Cluster, mount: usize, lane: 
     let mut held = cluster.table.finish(change, &changed, now);
     let is_taken = cluster.holder.is_some_and(|holder| holder != mount);
     if is_taken && held.contains(&inode(0)) && model.without != Without::ExclusiveInAnswer {
-        cluster.table.give_back(session(mount), &[inode(0)]);
+        cluster.table.release(session(mount), &[inode(0)]);
         held.retain(|held| *held != inode(0));
     }
     if command != Command::GiveUp {

@@ -31,12 +31,12 @@ pub(super) fn rules() -> LeaseRules {
         exclusive: 3 * TICK,
         // Nobody says so here.
         sending: Duration::ZERO,
-        patience: TICK,
+        recall_timeout: TICK,
         redeliver: 100 * TICK,
         // Contention is about speed.
         hot_recalls: 100,
         hot_window: Duration::ZERO,
-        most_leases: 100,
+        max_leases: 100,
     }
 }
 

@@ -9,7 +9,10 @@ impl World {
         let (registry, timings) = (&self.leader.chunk_servers, &self.timings);
         let (servers, names) = (registry.servers(), names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>());
         let chosen = choose(&servers, &names, &self.table(), timings, self.now)?;
-        Ok(chosen.iter().filter(|server| registry.give_up(server.record.node, timings.chunk_timeout, self.now)).count())
+        Ok(chosen
+            .iter()
+            .filter(|server| registry.declare_lost(server.record.node, timings.chunk_timeout, self.now))
+            .count())
     }
 
     /// Returns the wait for each absent server in seconds, and how many more servers are needed.

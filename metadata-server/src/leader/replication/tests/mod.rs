@@ -21,8 +21,8 @@ use rand::{Rng, SeedableRng};
 use super::backfill::{self, Backfill};
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::rebalance::{self, Rebalance};
-use super::redundancy::{Sight, count_all};
-use super::repair_tasks::{Outlook, RepairTasks};
+use super::redundancy::{DiskView, count_all};
+use super::repair_tasks::{RepairInputs, RepairTasks};
 use crate::leader::options::ServiceTimings;
 use crate::namespace::cluster::{self, ChunkServerRecord};
 use crate::namespace::command::{Action, Outcome};
@@ -218,8 +218,8 @@ impl World {
         let own = self.leader.chunk_servers.disks_of(self.machines[index].node);
         let table = self.table();
         let live = self.leader.chunk_servers.live_disks(self.timings.chunk_timeout, self.now);
-        let outlook = Outlook { table: &table, live, retry: self.timings.repair_retry, now: self.now };
-        for task in self.leader.repair.hand_out(&own, &outlook) {
+        let inputs = RepairInputs { table: &table, live, retry: self.timings.repair_retry, now: self.now };
+        for task in self.leader.repair.hand_out(&own, &inputs) {
             self.repair(&table, task);
         }
     }
@@ -291,10 +291,10 @@ impl World {
         self.fill();
         let table = self.table();
         let live = self.leader.chunk_servers.live_disks(self.timings.chunk_timeout, self.now);
-        let outlook = Outlook { table: &table, live, retry: self.timings.repair_retry, now: self.now };
+        let inputs = RepairInputs { table: &table, live, retry: self.timings.repair_retry, now: self.now };
         let queue = cluster::repair_queue(&self.state.base, None, usize::MAX).unwrap();
         let working = self.leader.chunk_servers.working_disks();
-        let obsolete = self.leader.repair.take_in(&queue, true, &outlook, &working);
+        let obsolete = self.leader.repair.add(&queue, true, &inputs, &working);
         self.state.act(Action::RecordRepair { repaired: obsolete });
     }
 
@@ -310,8 +310,8 @@ impl World {
         }
         let owners = backfill::Owners::now(&self.leader.chunk_servers, &table, &self.timings, self.now);
         let mut done = self.leader.backfill.candidates(self.timings.table_spread, self.now);
-        done.retain(|partition| !owners.give_up_copies(&table.rows[partition.0 as usize]));
-        done.retain(|partition| !owners.lack_anything(&self.state.base, &table, *partition).unwrap());
+        done.retain(|partition| !owners.would_lose_replicas(&table.rows[partition.0 as usize]));
+        done.retain(|partition| !owners.lacks_any_block(&self.state.base, &table, *partition).unwrap());
         let end = |row: &PartitionRow| PartitionRow { current: row.next.clone(), next: vec![] };
         let rows = done.iter().map(|partition| (*partition, end(&table.rows[partition.0 as usize]))).collect();
         if !done.is_empty() {
@@ -337,8 +337,8 @@ impl World {
         let is_complete = self.leader.chunk_servers.have_reported(self.now, timeout, is_named, self.now);
         let present = self.leader.chunk_servers.live_disks(timeout, self.now);
         let queued = if self.leader.queued.0 == table.epoch { self.leader.queued.1.clone() } else { BTreeSet::new() };
-        let sight = Sight { table, replicas: REPLICAS, present, queued };
-        Redundancy { is_complete, ..count_all(&self.state.base, &sight) }
+        let disk_view = DiskView { table, replicas: REPLICAS, present, queued };
+        Redundancy { is_complete, ..count_all(&self.state.base, &disk_view) }
     }
 
     /// Returns the committed blocks, each with its number of replicas on live disks.

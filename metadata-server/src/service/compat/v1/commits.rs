@@ -16,7 +16,7 @@ use futures::future::join_all;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::rebalance;
-use crate::leader::replication::replica_probe::{Held, held};
+use crate::leader::replication::replica_probe::{Probe, probe};
 use crate::namespace::condemned;
 use crate::namespace::feature_level::Feature;
 
@@ -93,16 +93,16 @@ async fn query_owners(context: &Context, extents: &mut [NewExtent]) -> Result<Op
         let table = &table;
         async move {
             let asked = blocks.iter().map(|(block, at_least, _)| (*block, *at_least)).collect();
-            (disk, held(context, table, disk, asked).await, blocks)
+            (disk, probe(context, table, disk, asked).await, blocks)
         }
     }));
     let mut counted: Vec<BTreeMap<DiskId, Generation>> = vec![BTreeMap::new(); extents.len()];
     for (disk, held, blocks) in answers.await {
         for (at, (_, _, number)) in blocks.into_iter().enumerate() {
             let replica = match &held {
-                Held::Replicas(replicas) => replicas[at],
-                Held::Unknown => (!extents[number].missed.contains(&disk)).then_some(newest),
-                Held::Silent => None,
+                Probe::Replicas(replicas) => replicas[at],
+                Probe::Unknown => (!extents[number].missed.contains(&disk)).then_some(newest),
+                Probe::NoResponse => None,
             };
             counted[number].extend(replica.map(|generation| (disk, generation)));
         }

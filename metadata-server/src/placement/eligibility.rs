@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use super::PlacementDisk;
 
 /// Returns the disks on which partitions may be placed.
-pub(super) fn takers(disks: &[PlacementDisk], replicas: u8) -> Vec<PlacementDisk> {
+pub(super) fn eligible_disks(disks: &[PlacementDisk], replicas: u8) -> Vec<PlacementDisk> {
     let others: Vec<PlacementDisk> = disks.iter().filter(|disk| disk.weight > 0).cloned().collect();
     if spread(&others, replicas) == spread(disks, replicas) { others } else { disks.to_vec() }
 }
 
 /// Returns whether the other disks can take over the partitions of the disks with weight zero.
 pub fn may_drain(disks: &[PlacementDisk], replicas: u8) -> bool {
-    takers(disks, replicas).iter().all(|disk| disk.weight > 0)
+    eligible_disks(disks, replicas).iter().all(|disk| disk.weight > 0)
 }
 
 /// Returns how many replicas a block can have on these disks, and on how many different servers.
@@ -48,6 +48,6 @@ mod tests {
         assert!(may_drain(&disks(&[(1, 9), (1, 0), (2, 9), (3, 9)]), 3), "the server has another disk");
         assert!(may_drain(&disks(&[(1, 9), (1, 9), (1, 9), (1, 0)]), 3), "they were on one server before");
         assert!(!may_drain(&disks(&[(1, 0)]), 1));
-        assert_eq!(takers(&disks(&[(1, 9), (2, 0)]), 1).len(), 1);
+        assert_eq!(eligible_disks(&disks(&[(1, 9), (2, 0)]), 1).len(), 1);
     }
 }

@@ -25,15 +25,15 @@ use tokio::time::Instant;
 use crate::error::ControlError;
 
 /// If no leader responds within this time, the cluster is assumed to have none.
-pub(crate) const STATUS_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which the progress of a long operation is polled.
-pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Every command waits this long for an election that is in progress.
-const ELECTION_WAIT: Duration = Duration::from_secs(3);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before a request is sent again to a server that is not the leader.
-const ELECTION_POLL: Duration = Duration::from_millis(200);
+const ELECTION_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long the cluster may be without a leader while a command waits for a long operation.
-const ELECTION_PATIENCE: Duration = Duration::from_secs(60);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of a change. It is long because a membership change transfers a snapshot.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -62,7 +62,7 @@ impl AdminClient {
 
     /// Sends the leader a request that earlier releases do not support. A leader of such a release causes
     /// [`ControlError::OldLeader`].
-    pub(crate) async fn ask_newer(
+    pub(crate) async fn request_if_supported(
         &self,
         leader: SocketAddr,
         what: &'static str,
@@ -83,7 +83,7 @@ impl AdminClient {
                 self.metadata.learn(&status.metadata.iter().map(|seen| seen.member.address).collect::<Vec<_>>());
                 Ok((address, *status))
             }
-            _ => Err(ControlError::WrongAnswer { address, what }),
+            _ => Err(ControlError::WrongResponse { address, what }),
         }
     }
 
@@ -128,7 +128,7 @@ impl AdminClient {
     ) -> Result<CheckedPage, ControlError> {
         match self.send_to_leader("check a disk", &AdminRequest::Check { disk, after, repair }, timeout).await? {
             (_, AdminReply::Checked(page)) => Ok(*page),
-            (address, _) => Err(ControlError::WrongAnswer { address, what: "check a disk" }),
+            (address, _) => Err(ControlError::WrongResponse { address, what: "check a disk" }),
         }
     }
 
@@ -141,7 +141,7 @@ impl AdminClient {
     ) -> Result<(Vec<(InodeId, Vec<u8>)>, Option<NamePosition>), ControlError> {
         match self.send_to_leader("look up file paths", &AdminRequest::Paths { inodes, after }, timeout).await? {
             (_, AdminReply::Paths { paths, next }) => Ok((paths, next)),
-            (address, _) => Err(ControlError::WrongAnswer { address, what: "look up file paths" }),
+            (address, _) => Err(ControlError::WrongResponse { address, what: "look up file paths" }),
         }
     }
 
@@ -153,16 +153,16 @@ impl AdminClient {
         message: &AdminRequest,
         timeout: Duration,
     ) -> Result<(SocketAddr, AdminReply), ControlError> {
-        let begun = Instant::now();
-        let send = |address: SocketAddr, pause: Duration| async move {
-            tokio::time::sleep(pause).await;
+        let started = Instant::now();
+        let send = |address: SocketAddr, delay: Duration| async move {
+            tokio::time::sleep(delay).await;
             (address, self.send(address, message, timeout).await)
         };
-        let mut asked = self.metadata.list();
-        let mut waiting: FuturesUnordered<_> = asked.iter().map(|address| send(*address, Duration::ZERO)).collect();
+        let mut contacted = self.metadata.list();
+        let mut waiting: FuturesUnordered<_> = contacted.iter().map(|address| send(*address, Duration::ZERO)).collect();
         let (mut tried, mut refused) = (Vec::new(), None);
-        while let Some((address, answer)) = waiting.next().await {
-            let error = match answer {
+        while let Some((address, response)) = waiting.next().await {
+            let error = match response {
                 Ok(reply) => return Ok((address, reply)),
                 Err(error) => error,
             };
@@ -170,12 +170,12 @@ impl AdminClient {
             tried.push((address, reason(&error)));
             match error {
                 TransportError::Refused { error: ServiceError::NotLeader { leader }, .. } => {
-                    if let Some(leader) = leader.filter(|leader| !asked.contains(leader)) {
-                        asked.push(leader);
+                    if let Some(leader) = leader.filter(|leader| !contacted.contains(leader)) {
+                        contacted.push(leader);
                         waiting.push(send(leader, Duration::ZERO));
                     }
-                    if refused.is_none() && begun.elapsed() + ELECTION_POLL < ELECTION_WAIT.min(timeout) {
-                        waiting.push(send(address, ELECTION_POLL));
+                    if refused.is_none() && started.elapsed() + ELECTION_RETRY_DELAY < ELECTION_TIMEOUT.min(timeout) {
+                        waiting.push(send(address, ELECTION_RETRY_DELAY));
                     }
                 }
                 TransportError::Refused {
@@ -186,18 +186,18 @@ impl AdminClient {
             }
         }
         // Prefer the leader's rejection, because the other servers only report that they are not the leader.
-        Err(refused.unwrap_or(ControlError::NoAnswer { what, tried }))
+        Err(refused.unwrap_or(ControlError::NoResponse { what, tried }))
     }
 
     /// Returns each server's own status, in the order of the addresses. Waits at most `timeout`.
-    pub(crate) async fn locals(&self, timeout: Duration) -> Vec<(SocketAddr, Result<LocalStatus, String>)> {
+    pub(crate) async fn local_statuses(&self, timeout: Duration) -> Vec<(SocketAddr, Result<LocalStatus, String>)> {
         let send = |address: SocketAddr| async move {
-            let answer = match self.send(address, &AdminRequest::Local, timeout).await {
+            let response = match self.send(address, &AdminRequest::Local, timeout).await {
                 Ok(AdminReply::Local(local)) => Ok(local),
                 Ok(_) => Err("sent an unexpected response: it runs a different version".to_owned()),
                 Err(error) => Err(reason(&error)),
             };
-            (address, answer)
+            (address, response)
         };
         join_all(self.metadata.list().into_iter().map(send)).await
     }
@@ -207,7 +207,7 @@ impl AdminClient {
         let what = "allocate a node ID for a new metadata server";
         match self.change(leader, what, &AdminRequest::AllocateMetadataNode).await? {
             AdminReply::NodeId(node) => Ok(node),
-            _ => Err(ControlError::WrongAnswer { address: leader, what }),
+            _ => Err(ControlError::WrongResponse { address: leader, what }),
         }
     }
 
@@ -221,7 +221,7 @@ impl AdminClient {
         let what = "replace the metadata server";
         match self.change(leader, what, &AdminRequest::ReplaceMetadata { lost, new }).await? {
             AdminReply::Done => Ok(()),
-            _ => Err(ControlError::WrongAnswer { address: leader, what }),
+            _ => Err(ControlError::WrongResponse { address: leader, what }),
         }
     }
 
@@ -231,9 +231,9 @@ impl AdminClient {
         let (leader, _) = self.status(timeout).await?;
         match self.send(leader, &AdminRequest::Leases(of.clone()), timeout).await {
             Ok(AdminReply::Leases(report)) => Ok(*report),
-            Ok(_) => Err(ControlError::WrongAnswer { address: leader, what }),
+            Ok(_) => Err(ControlError::WrongResponse { address: leader, what }),
             Err(TransportError::Refused { error, .. }) => Err(ControlError::Refused { address: leader, what, error }),
-            Err(error) => Err(ControlError::NoAnswer { what, tried: vec![(leader, reason(&error))] }),
+            Err(error) => Err(ControlError::NoResponse { what, tried: vec![(leader, reason(&error))] }),
         }
     }
 
@@ -243,9 +243,9 @@ impl AdminClient {
         let (leader, _) = self.status(timeout).await?;
         match self.send(leader, &AdminRequest::Locks { path }, timeout).await {
             Ok(AdminReply::Locks(report)) => Ok(*report),
-            Ok(_) => Err(ControlError::WrongAnswer { address: leader, what }),
+            Ok(_) => Err(ControlError::WrongResponse { address: leader, what }),
             Err(TransportError::Refused { error, .. }) => Err(ControlError::Refused { address: leader, what, error }),
-            Err(error) => Err(ControlError::NoAnswer { what, tried: vec![(leader, reason(&error))] }),
+            Err(error) => Err(ControlError::NoResponse { what, tried: vec![(leader, reason(&error))] }),
         }
     }
 
@@ -253,10 +253,10 @@ impl AdminClient {
     /// support.
     pub(crate) async fn feature_level(&self, raise: bool) -> Result<FeatureLevelStatus, ControlError> {
         let what = if raise { "raise the feature level" } else { "report the feature level" };
-        let (leader, _) = self.status(STATUS_WAIT).await?;
+        let (leader, _) = self.status(STATUS_TIMEOUT).await?;
         match self.change(leader, what, &AdminRequest::FeatureLevel { raise }).await? {
             AdminReply::FeatureLevel(status) => Ok(status),
-            _ => Err(ControlError::WrongAnswer { address: leader, what }),
+            _ => Err(ControlError::WrongResponse { address: leader, what }),
         }
     }
 
@@ -265,24 +265,24 @@ impl AdminClient {
         let what = "evict the session";
         match self.change(leader, what, &AdminRequest::EvictSession { session }).await? {
             AdminReply::Done => Ok(()),
-            _ => Err(ControlError::WrongAnswer { address: leader, what }),
+            _ => Err(ControlError::WrongResponse { address: leader, what }),
         }
     }
 
     /// Sends a request to the leader. If that server has just lost its leadership, the request goes to the next one.
-    pub(crate) async fn ask_leader(
+    pub(crate) async fn request_from_leader(
         &self,
         what: &'static str,
         message: &AdminRequest,
     ) -> Result<AdminReply, ControlError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            let (leader, _) = self.status(STATUS_WAIT).await?;
+            let (leader, _) = self.status(STATUS_TIMEOUT).await?;
             match self.change(leader, what, message).await {
                 Err(ControlError::Refused { error: ServiceError::NotLeader { .. }, .. })
-                    if begun.elapsed() < ELECTION_WAIT =>
+                    if started.elapsed() < ELECTION_TIMEOUT =>
                 {
-                    tokio::time::sleep(ELECTION_POLL).await;
+                    tokio::time::sleep(ELECTION_RETRY_DELAY).await;
                 }
                 response => return response,
             }
@@ -291,7 +291,7 @@ impl AdminClient {
 
     /// Sends a request to all servers in parallel, and returns the leader's response. Use it for requests that finish
     /// quickly.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         what: &'static str,
         message: &AdminRequest,
@@ -300,23 +300,23 @@ impl AdminClient {
         self.send_to_leader(what, message, timeout).await.map(|(_, reply)| reply)
     }
 
-    /// Works like [`Self::ask`], but waits for an election. Use it to poll an operation that continues under a new
+    /// Works like [`Self::request`], but waits for an election. Use it to poll an operation that continues under a new
     /// leader.
     pub(crate) async fn follow(&self, what: &'static str, message: &AdminRequest) -> Result<AdminReply, ControlError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            match self.ask(what, message, STATUS_WAIT).await {
-                Err(_) if begun.elapsed() < ELECTION_PATIENCE => tokio::time::sleep(LOOK_INTERVAL).await,
-                answer => return answer,
+            match self.request(what, message, STATUS_TIMEOUT).await {
+                Err(_) if started.elapsed() < LEADERLESS_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
+                response => return response,
             }
         }
     }
 
     /// Sends the current leader a request whose only response is an acknowledgment.
-    pub(crate) async fn tell(&self, what: &'static str, message: &AdminRequest) -> Result<(), ControlError> {
-        match self.ask_leader(what, message).await? {
+    pub(crate) async fn execute(&self, what: &'static str, message: &AdminRequest) -> Result<(), ControlError> {
+        match self.request_from_leader(what, message).await? {
             AdminReply::Done => Ok(()),
-            _ => Err(ControlError::UnexpectedAnswer { what }),
+            _ => Err(ControlError::UnexpectedResponse { what }),
         }
     }
 
@@ -339,7 +339,7 @@ impl AdminClient {
         let id = RequestId::random();
         let call = request(&*self.transport, address, Service::Admin, id, timeout, message, Vec::new());
         match tokio::time::timeout(timeout, call).await {
-            Ok(answer) => answer.map(|(reply, _)| reply),
+            Ok(response) => response.map(|(reply, _)| reply),
             Err(_) => {
                 let reason = format!("timed out after {:.1}s", timeout.as_secs_f64());
                 Err(TransportError::NoAnswer { address, reason })
@@ -351,7 +351,7 @@ impl AdminClient {
 fn failure(leader: SocketAddr, what: &'static str, error: TransportError) -> ControlError {
     match error {
         TransportError::Refused { address, error } => ControlError::Refused { address, what, error },
-        other => ControlError::NoAnswer { what, tried: vec![(leader, reason(&other))] },
+        other => ControlError::NoResponse { what, tried: vec![(leader, reason(&other))] },
     }
 }
 
@@ -455,8 +455,8 @@ mod tests {
     async fn a_silent_server_does_not_hold_the_answer_up() {
         let follower = Err(ServiceError::NotLeader { leader: Some(address(3)) });
         let client = client(vec![(2, follower), (3, Ok(AdminReply::Status(Box::new(empty_status()))))]);
-        let answer = tokio::time::timeout(Duration::from_secs(5), client.status(Duration::from_secs(60))).await;
-        let (from, found) = answer.expect("server 1 is silent, server 3 answered").unwrap();
+        let response = tokio::time::timeout(Duration::from_secs(5), client.status(Duration::from_secs(60))).await;
+        let (from, found) = response.expect("server 1 is silent, server 3 answered").unwrap();
         assert_eq!((from, found.term), (address(3), 5));
     }
 
@@ -501,10 +501,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_command_waits_for_a_short_election() {
         for flaps in [false, true] {
-            for (election, succeeds) in [(ELECTION_WAIT / 2, true), (ELECTION_WAIT * 2, false)] {
+            for (election, succeeds) in [(ELECTION_TIMEOUT / 2, true), (ELECTION_TIMEOUT * 2, false)] {
                 let servers = Arc::new(Electing { elected: Instant::now() + election, flaps });
                 let client = AdminClient::new(servers, vec![address(1), address(2)].into());
-                assert_eq!(client.tell("a test", &AdminRequest::Tokens).await.is_ok(), succeeds, "{election:?}");
+                assert_eq!(client.execute("a test", &AdminRequest::Tokens).await.is_ok(), succeeds, "{election:?}");
             }
         }
     }

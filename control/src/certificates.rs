@@ -13,8 +13,8 @@ use cairn_runtime::help_text::examples;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::admin_client::STATUS_WAIT;
-use crate::cluster::RoleWord;
+use crate::admin_client::STATUS_TIMEOUT;
+use crate::cluster::RoleArgument;
 use crate::error::ControlError;
 use crate::known_names::{Known, NameCheck};
 use crate::output;
@@ -43,7 +43,7 @@ pub(crate) enum CertificateCommand {
         target: Target,
         /// The role in the certificate.
         #[arg(long)]
-        role: RoleWord,
+        role: RoleArgument,
         /// The name in the certificate, as shown by `cairnctl certificate list`.
         #[arg(long)]
         name: String,
@@ -109,7 +109,7 @@ pub(crate) async fn run(command: &CertificateCommand) -> Result<(), ControlError
         CertificateCommand::Revoked { target, json } => list_revoked(target, *json).await,
         CertificateCommand::Admit { target, file } => admit(target, ShownCertificate::read(file)?).await,
         CertificateCommand::RequireRecords { target } => {
-            target.client()?.tell("require key records", &AdminRequest::RequireKeyRecords).await?;
+            target.client()?.execute("require key records", &AdminRequest::RequireKeyRecords).await?;
             output::line("A certificate that was obtained with a token is now refused unless its key is recorded.");
             Ok(())
         }
@@ -151,7 +151,7 @@ async fn revoke(target: &Target, role: Role, name: &str, check: &NameCheck) -> R
     let client = target.client()?;
     check.check(&client, role, name).await?;
     let revocation = Revocation::now(role, name.to_owned(), SystemClock.wall().seconds);
-    client.tell("revoke the certificate", &AdminRequest::Revoke(revocation)).await?;
+    client.execute("revoke the certificate", &AdminRequest::Revoke(revocation)).await?;
     output::line(format!("all certificates issued to {name} so far are now revoked"));
     if role == Role::Metadata {
         output::line(
@@ -163,8 +163,10 @@ async fn revoke(target: &Target, role: Role, name: &str, check: &NameCheck) -> R
 
 async fn list_revoked(target: &Target, json: bool) -> Result<(), ControlError> {
     let what = "list revoked certificates";
-    let AdminReply::Revocations(revoked) = target.client()?.ask_leader(what, &AdminRequest::Revocations).await? else {
-        return Err(ControlError::UnexpectedAnswer { what });
+    let AdminReply::Revocations(revoked) =
+        target.client()?.request_from_leader(what, &AdminRequest::Revocations).await?
+    else {
+        return Err(ControlError::UnexpectedResponse { what });
     };
     let view = |(Revocation { role, name, .. }, at): (Revocation, Timestamp)| RevocationView {
         role: role.as_str(),
@@ -178,12 +180,12 @@ async fn list_revoked(target: &Target, json: bool) -> Result<(), ControlError> {
 
 async fn admit(target: &Target, shown: ShownCertificate) -> Result<(), ControlError> {
     let client = target.client()?;
-    let (_, status) = client.status(STATUS_WAIT).await?;
+    let (_, status) = client.status(STATUS_TIMEOUT).await?;
     if shown.cluster != status.cluster {
         return Err(ControlError::CertificateOfAnotherCluster { name: shown.key.name, cluster: shown.cluster });
     }
     let message = AdminRequest::AdmitKey { key: shown.key.clone(), has_joined: shown.is_delegated };
-    client.tell("admit the certificate", &message).await?;
+    client.execute("admit the certificate", &message).await?;
     let (role, name) = (shown.key.role, shown.key.name);
     output::line(format!("{name} is admitted with the role {}.", role.as_str()));
     if role == Role::Mount && shown.is_delegated {

@@ -21,22 +21,22 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request to all metadata servers, and returns the leader's response. If no leader responds and one of the
 /// servers is too old for the request, the error is [`ControlError::OldLeader`].
-pub(crate) async fn ask(
+pub(crate) async fn request_from_leader(
     config: &NodeConfig,
     what: &'static str,
     message: &ChunkControlRequest,
 ) -> Result<ChunkControlReply, ControlError> {
     let renewed = config.data()?.join(RENEWED);
     let transport = &QuicTransport::new(&Identity::load_renewed(&config.identity, &renewed)?)?;
-    let ask = |address| async move {
+    let send = |address| async move {
         let id = RequestId::random();
         (address, request(transport, address, Service::ChunkControl, id, TIMEOUT, message, Vec::new()).await)
     };
     let servers = KnownServers::kept_beside(&renewed, config.metadata.clone()).list();
-    let mut waiting = servers.into_iter().map(ask).collect::<FuturesUnordered<_>>();
+    let mut waiting = servers.into_iter().map(send).collect::<FuturesUnordered<_>>();
     let (mut tried, mut too_old) = (Vec::new(), None);
-    while let Some((address, answer)) = waiting.next().await {
-        match answer {
+    while let Some((address, response)) = waiting.next().await {
+        match response {
             Ok((reply, _)) => return Ok(reply),
             Err(TransportError::Refused { error: error @ ServiceError::Invalid { .. }, .. }) => {
                 return Err(ControlError::Refused { address, what, error });
@@ -45,5 +45,5 @@ pub(crate) async fn ask(
             Err(error) => tried.push((address, reason(&error))),
         }
     }
-    Err(too_old.unwrap_or(ControlError::NoAnswer { what, tried }))
+    Err(too_old.unwrap_or(ControlError::NoResponse { what, tried }))
 }

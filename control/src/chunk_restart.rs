@@ -67,7 +67,7 @@ impl ChunkUnit {
             return Ok(());
         }
         let name = &config.name;
-        let reasons = match chunk_requests::ask(config, WHAT, &ChunkControlRequest::MayStop).await {
+        let reasons = match chunk_requests::request_from_leader(config, WHAT, &ChunkControlRequest::MayStop).await {
             Ok(ChunkControlReply::WithoutSender { replicas, availability: Some(without) }) => {
                 may_stop::chunk_objections(&without, replicas)
             }
@@ -83,7 +83,7 @@ impl ChunkUnit {
                 ));
                 Vec::new()
             }
-            Ok(_) => return Err(ControlError::UnexpectedAnswer { what: WHAT }),
+            Ok(_) => return Err(ControlError::UnexpectedResponse { what: WHAT }),
             Err(error) => vec![error.to_string()],
         };
         if reasons.is_empty() { Ok(()) } else { Err(ControlError::MayNotStop { name: name.clone(), reasons }) }

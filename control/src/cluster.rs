@@ -20,7 +20,7 @@ use crate::pending::{self, NewFile};
 use crate::{output, server_address};
 
 /// The parent of the servers' data directories. The systemd units allow the servers to write there.
-const DATA_FOLDERS: &str = "/var/lib/cairn";
+const DATA_DIRECTORY: &str = "/var/lib/cairn";
 
 /// `cairnctl cluster …`
 #[derive(Subcommand)]
@@ -86,7 +86,7 @@ pub(crate) enum ClusterCommand {
         dir: PathBuf,
         /// The role, which determines what the holder of the certificate may do.
         #[arg(long)]
-        role: RoleWord,
+        role: RoleArgument,
         /// The holder's name, which must match `name` in its configuration.
         #[arg(long)]
         name: String,
@@ -95,7 +95,7 @@ pub(crate) enum ClusterCommand {
 
 /// A role on the command line.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum RoleWord {
+pub(crate) enum RoleArgument {
     /// A metadata server.
     Metadata,
     /// A chunk server.
@@ -106,13 +106,13 @@ pub(crate) enum RoleWord {
     Admin,
 }
 
-impl From<RoleWord> for Role {
-    fn from(word: RoleWord) -> Self {
+impl From<RoleArgument> for Role {
+    fn from(word: RoleArgument) -> Self {
         match word {
-            RoleWord::Metadata => Self::Metadata,
-            RoleWord::Chunk => Self::Chunk,
-            RoleWord::Mount => Self::Mount,
-            RoleWord::Admin => Self::Admin,
+            RoleArgument::Metadata => Self::Metadata,
+            RoleArgument::Chunk => Self::Chunk,
+            RoleArgument::Mount => Self::Mount,
+            RoleArgument::Admin => Self::Admin,
         }
     }
 }
@@ -189,7 +189,7 @@ fn group_files(admin: &str, metadata: &[(String, SocketAddr)]) -> Result<Vec<New
         config_file(admin, &identity_config(admin, &addresses))?,
     ];
     for (name, address) in metadata {
-        let data = Some(Path::new(DATA_FOLDERS).join(name));
+        let data = Some(Path::new(DATA_DIRECTORY).join(name));
         let (listen, status_page_hosts) = (Some(*address), Some(Vec::new()));
         let config = NodeConfig { data, listen, status_page_hosts, ..identity_config(name, &addresses) };
         files.push(config_file(name, &config)?);
@@ -337,9 +337,9 @@ mod tests {
 
     #[test]
     fn example_configurations_are_valid() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
         for name in ["meta1", "chunk1", "mount1"] {
-            let config = load(&folder.join(format!("{name}.toml"))).unwrap();
+            let config = load(&directory.join(format!("{name}.toml"))).unwrap();
             assert_eq!(config.name, name);
         }
     }

@@ -17,7 +17,7 @@ use crate::machine::Machine;
 use crate::pending::{self, NewFile, Pending};
 use crate::progress::Progress;
 use crate::target::configured;
-use crate::tokens::{self, Programs};
+use crate::tokens::{self, TokenRole};
 use crate::{output, preflight};
 
 /// The subdirectory of the configuration directory that contains the private key of the cluster's CA.
@@ -40,20 +40,20 @@ pub(crate) struct CreateArguments {
 pub(crate) async fn run(arguments: &CreateArguments) -> Result<(), ControlError> {
     let machine = &arguments.machine;
     let options = format!("--replicas {}{}", arguments.replicas, machine.options());
-    let mut pending = match Pending::find(machine.folder(), RECORD, &options)? {
+    let mut pending = match Pending::find(machine.config_directory(), RECORD, &options)? {
         Some(pending) => pending,
         None => {
             let (files, setup) = decide(machine, arguments.replicas)?;
-            Pending::begin(machine.folder(), RECORD, &options, files, setup)?
+            Pending::begin(machine.config_directory(), RECORD, &options, files, setup)?
         }
     };
-    let outcome = carry_out(machine, &mut pending).await;
+    let outcome = execute(machine, &mut pending).await;
     pending.finish(outcome)
 }
 
 /// Checks the machine, and generates the cluster's files in memory.
 fn decide(machine: &Machine, replicas: u8) -> Result<(Vec<NewFile>, Setup), ControlError> {
-    let directory = machine.folder();
+    let directory = machine.config_directory();
     if directory.join("ca.pem").exists() || directory.join(AUTHORITY).exists() {
         let reason = "this machine belongs to a cluster already. To let other machines join that cluster, run \
             `cairnctl token create`. To create a separate cluster, specify --config-dir, --name and --address";
@@ -86,9 +86,10 @@ fn decide(machine: &Machine, replicas: u8) -> Result<(Vec<NewFile>, Setup), Cont
     Ok((files, Setup { cluster, programs, metadata, member: Some(member), token: None, mount_arguments: None }))
 }
 
-async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), ControlError> {
+async fn execute(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), ControlError> {
     let programs = installation::install(machine, pending)?;
-    let (config, authority) = (machine.file(&machine.name(Role::Admin)?, "toml"), machine.folder().join(AUTHORITY));
+    let (config, authority) =
+        (machine.file(&machine.name(Role::Admin)?, "toml"), machine.config_directory().join(AUTHORITY));
     output::line(format!(
         "The key of the cluster's certificate authority is in {}. Move it to a safe place off this \
         machine.",
@@ -109,7 +110,7 @@ async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<()
     progress.step("waiting for the metadata server");
     let client = configured(&config)?;
     let [for_servers, for_mounts] =
-        [Programs::Server, Programs::Mount].map(|programs| tokens::first(&client, programs));
+        [TokenRole::Server, TokenRole::Mount].map(|programs| tokens::first(&client, programs));
     let (for_servers, for_mounts) = (for_servers.await?, for_mounts.await?);
     progress.finish();
     output::line(format!("On each other server:  cairnctl join {for_servers}"));

@@ -28,24 +28,24 @@ struct Disk {
 
 /// Fails with the reason, unless the leader confirms that the disk in this directory may be removed or the server has
 /// never used the directory.
-pub(crate) async fn check(config: &NodeConfig, folder: &Path) -> Result<(), ControlError> {
-    let Some(uuid) = uuid_of(config.data()?, folder)? else { return Ok(()) };
+pub(crate) async fn check(config: &NodeConfig, directory: &Path) -> Result<(), ControlError> {
+    let Some(uuid) = uuid_of(config.data()?, directory)? else { return Ok(()) };
     let what = "approve the removal of the disk";
-    match chunk_requests::ask(config, what, &ChunkControlRequest::MayRemoveDisk(uuid)).await? {
+    match chunk_requests::request_from_leader(config, what, &ChunkControlRequest::MayRemoveDisk(uuid)).await? {
         ChunkControlReply::Removable => Ok(()),
-        _ => Err(ControlError::UnexpectedAnswer { what }),
+        _ => Err(ControlError::UnexpectedResponse { what }),
     }
 }
 
 /// Returns the UUID of the disk in a directory. If the directory is unreadable, the UUID comes from the server's record
 /// of the disk that was formatted there. Returns `None` if the server has never used the directory.
-fn uuid_of(data: &Path, folder: &Path) -> Result<Option<DiskUuid>, ControlError> {
-    let own = folder.join("disk.toml");
+fn uuid_of(data: &Path, directory: &Path) -> Result<Option<DiskUuid>, ControlError> {
+    let own = directory.join("disk.toml");
     let disk = match read::<Disk>(&own) {
         Ok(disk) => disk,
         Err(error) => {
             let made = read::<ServerFile>(&data.join("identity.toml"))?.disks;
-            match made.into_iter().find(|disk| disk.path.as_deref() == Some(folder)) {
+            match made.into_iter().find(|disk| disk.path.as_deref() == Some(directory)) {
                 Some(disk) => disk,
                 None if own.try_exists().is_ok_and(|exists| !exists) => return Ok(None),
                 None => return Err(error),

@@ -10,7 +10,7 @@ use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
-use crate::admin_client::{AdminClient, LOOK_INTERVAL, STATUS_WAIT};
+use crate::admin_client::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::local_disks::{AddArguments, RemoveArguments, run_add, run_remove};
 use crate::output;
@@ -93,11 +93,11 @@ pub(crate) enum DiskCommand {
 /// Starts moving the data of chunk servers to other servers.
 pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
-    let (_, status) = client.status(STATUS_WAIT).await?;
+    let (_, status) = client.status(STATUS_TIMEOUT).await?;
     if let Some(note) = shared_domains(&status, &arguments.names) {
         output::line(note);
     }
-    if empty(&client, servers(&arguments.names), arguments.wait).await? {
+    if start_drain(&client, servers(&arguments.names), arguments.wait).await? {
         output::line("you can now remove each drained server with `cairnctl node remove NAME`");
     }
     Ok(())
@@ -105,14 +105,14 @@ pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError
 
 /// Allows drained chunk servers to store data again.
 pub(crate) async fn undrain(arguments: &UndrainArguments) -> Result<(), ControlError> {
-    fill(&arguments.target.client()?, servers(&arguments.names)).await
+    cancel_drain(&arguments.target.client()?, servers(&arguments.names)).await
 }
 
 /// Sets the percentage of a chunk server's capacity that counts for data placement.
-pub(crate) async fn weigh(arguments: &WeightArguments) -> Result<(), ControlError> {
+pub(crate) async fn set_weight(arguments: &WeightArguments) -> Result<(), ControlError> {
     let (client, percent) = (arguments.target.client()?, arguments.percent);
     let of = vec![Weighed::Server(arguments.name.clone())];
-    client.tell("change the weight", &AdminRequest::SetWeight { of, percent }).await?;
+    client.execute("change the weight", &AdminRequest::SetWeight { of, percent }).await?;
     output::line(format!("{} now receives data as if it had {percent}% of its capacity", arguments.name));
     Ok(())
 }
@@ -122,7 +122,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
     let of = |disks: &[u32]| disks.iter().map(|disk| Weighed::Disk(DiskId(*disk))).collect();
     match command {
         DiskCommand::Drain { target, disks, wait } => {
-            if empty(&target.client()?, of(disks), *wait).await? {
+            if start_drain(&target.client()?, of(disks), *wait).await? {
                 output::line(
                     "you can now remove each drained disk by running `cairnctl disk remove DIR` on its \
                     machine",
@@ -132,7 +132,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
         }
         DiskCommand::Add(arguments) => run_add(arguments).await,
         DiskCommand::Remove(arguments) => run_remove(arguments).await,
-        DiskCommand::Undrain { target, disks } => fill(&target.client()?, of(disks)).await,
+        DiskCommand::Undrain { target, disks } => cancel_drain(&target.client()?, of(disks)).await,
     }
 }
 
@@ -164,8 +164,8 @@ fn named(of: &[Weighed]) -> String {
 }
 
 /// Starts draining servers or disks. Returns true if it has waited until all their data has moved.
-async fn empty(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Result<bool, ControlError> {
-    client.tell("start the drain", &AdminRequest::SetWeight { of: of.clone(), percent: 0 }).await?;
+async fn start_drain(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Result<bool, ControlError> {
+    client.execute("start the drain", &AdminRequest::SetWeight { of: of.clone(), percent: 0 }).await?;
     if waits {
         wait(client, &of).await?;
         output::line(format!("drained: {}", named(&of)));
@@ -179,25 +179,25 @@ async fn empty(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Result<bo
 }
 
 /// Restores the full weight of servers or disks, so that they receive data again.
-async fn fill(client: &AdminClient, of: Vec<Weighed>) -> Result<(), ControlError> {
-    client.tell("cancel the drain", &AdminRequest::SetWeight { of, percent: FULL_WEIGHT }).await?;
+async fn cancel_drain(client: &AdminClient, of: Vec<Weighed>) -> Result<(), ControlError> {
+    client.execute("cancel the drain", &AdminRequest::SetWeight { of, percent: FULL_WEIGHT }).await?;
     output::line("the specified servers or disks will receive their full share of the data again");
     Ok(())
 }
 
 /// Removes a drained chunk server from the cluster.
 pub(crate) async fn remove(client: &AdminClient, name: &str) -> Result<(), ControlError> {
-    client.tell("remove the chunk server", &AdminRequest::RemoveChunkServer { name: name.to_owned() }).await
+    client.execute("remove the chunk server", &AdminRequest::RemoveChunkServer { name: name.to_owned() }).await
 }
 
 /// Shows the progress of a drain until all data has moved.
 async fn wait(client: &AdminClient, of: &[Weighed]) -> Result<(), ControlError> {
     let mut progress = Progress::new();
     progress.step(format!("moving data off {}", named(of)));
-    let (mut begun, mut said) = (None, None);
+    let (mut started, mut reported) = (None, None);
     loop {
         let AdminReply::Weights(known) = client.follow("report the progress", &AdminRequest::Weights).await? else {
-            return Err(ControlError::UnexpectedAnswer { what: "report the progress of the drain" });
+            return Err(ControlError::UnexpectedResponse { what: "report the progress of the drain" });
         };
         let drained: Vec<&WeightStatus> =
             known.iter().filter(|status| status.percent == 0 && of.contains(&status.of)).collect();
@@ -211,15 +211,15 @@ async fn wait(client: &AdminClient, of: &[Weighed]) -> Result<(), ControlError> 
             return Ok(());
         }
         let waits_for = drained.iter().find_map(|status| status.waits_for.clone());
-        if said != waits_for {
+        if reported != waits_for {
             if let Some(reason) = &waits_for {
                 progress.note(&format!("waiting: {reason}"));
             }
-            said = waits_for;
+            reported = waits_for;
         }
-        let (since, first) = *begun.get_or_insert((Instant::now(), left));
+        let (since, first) = *started.get_or_insert((Instant::now(), left));
         progress.part(before.saturating_sub(left), before, time_left(first, left, since.elapsed()));
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -111,7 +111,7 @@ pub(crate) enum ControlError {
         "cannot {what}: the leader sent an unexpected response; check that cairnctl and the servers have the same \
         version"
     )]
-    UnexpectedAnswer {
+    UnexpectedResponse {
         /// A description of the request.
         what: &'static str,
     },
@@ -198,7 +198,7 @@ pub(crate) enum ControlError {
          running, and read their logs.",
         tried.iter().map(|(address, reason)| format!("  {address}: {reason}")).collect::<Vec<_>>().join("\n")
     )]
-    NoAnswer {
+    NoResponse {
         /// A description of the request.
         what: &'static str,
         /// The servers that were tried, each with its error.
@@ -248,7 +248,7 @@ pub(crate) enum ControlError {
         "the leader {address} sent an unexpected response when asked to {what}: it runs a different version than \
         this cairnctl"
     )]
-    WrongAnswer {
+    WrongResponse {
         /// The leader.
         address: SocketAddr,
         /// A description of the request.
@@ -396,7 +396,7 @@ pub(crate) enum ControlError {
          first. If the server is really lost, move the directory elsewhere and run this command again.",
         path.display()
     )]
-    FolderInUse {
+    DirectoryInUse {
         /// The server.
         name: String,
         /// Its data directory.

@@ -15,16 +15,16 @@ use cairn_proto::protocol::redundancy::Redundancy;
 use clap::Args;
 use serde::Serialize;
 
-use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::admin_client::{AdminClient, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::progress::Progress;
 use crate::target::Target;
 
 /// The timeout for one page of a disk check or of the search for paths.
-const PAGE_WAIT: Duration = Duration::from_secs(20);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The exit code if the check finds a problem.
-const FOUND: u8 = 4;
+const EXIT_PROBLEM_FOUND: u8 = 4;
 
 /// `cairnctl fsck`
 #[derive(Args)]
@@ -87,7 +87,7 @@ impl DiskFindings {
         self.moved_bytes += page.moved_bytes;
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_intact(&self) -> bool {
         self.missing == 0 && self.damaged == 0 && self.problem.is_none()
     }
 }
@@ -148,8 +148,8 @@ impl fmt::Display for Findings {
 /// Checks the cluster. The exit code indicates whether a problem was found.
 pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlError> {
     let client = arguments.target.client()?;
-    let (leader, status) = client.status(STATUS_WAIT).await?;
-    let redundancy = client.details(leader, STATUS_WAIT).await.redundancy.unwrap_or_default();
+    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
+    let redundancy = client.details(leader, STATUS_TIMEOUT).await.redundancy.unwrap_or_default();
     let mut findings = Findings {
         lost_blocks: redundancy.blocks_by_copies.first().copied().unwrap_or(0),
         under_replicated: status.under_replicated_blocks,
@@ -167,13 +167,13 @@ pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlEr
         findings.files = paths(&client, &files).await?;
     }
     progress.finish();
-    findings.sound = findings.lost_blocks == 0 && findings.disks.iter().all(DiskFindings::is_sound);
+    findings.sound = findings.lost_blocks == 0 && findings.disks.iter().all(DiskFindings::is_intact);
     if arguments.json {
         output::line(json_text(&findings));
     } else {
         output::line(findings.to_string().trim_end());
     }
-    Ok(if findings.sound { ExitCode::SUCCESS } else { ExitCode::from(FOUND) })
+    Ok(if findings.sound { ExitCode::SUCCESS } else { ExitCode::from(EXIT_PROBLEM_FOUND) })
 }
 
 fn lost_files(redundancy: &Redundancy) -> BTreeSet<InodeId> {
@@ -200,7 +200,7 @@ async fn check(
     let mut findings = DiskFindings { disk: disk.0, server, ..DiskFindings::default() };
     let mut after = None;
     loop {
-        match client.check(disk, after, repair, PAGE_WAIT).await {
+        match client.check(disk, after, repair, PAGE_TIMEOUT).await {
             Ok(page) => {
                 findings.add(&page);
                 files.extend(page.findings.iter().flat_map(|finding| &finding.files));
@@ -224,7 +224,7 @@ async fn paths(client: &AdminClient, files: &BTreeSet<InodeId>) -> Result<Vec<St
     let mut found: BTreeMap<InodeId, Vec<String>> = BTreeMap::new();
     let mut after = None;
     loop {
-        let (page, next) = client.paths(wanted.clone(), after, PAGE_WAIT).await?;
+        let (page, next) = client.paths(wanted.clone(), after, PAGE_TIMEOUT).await?;
         for (inode, path) in page {
             found.entry(inode).or_default().push(String::from_utf8_lossy(&path).into_owned());
         }

@@ -89,7 +89,7 @@ impl GrantView {
         let grant = status.grant;
         Self {
             certificate: status.certificate,
-            folder: status.path.as_deref().map(output::folder_text),
+            folder: status.path.as_deref().map(output::directory_text),
             read_only: grant.is_some_and(|grant| grant.read_only),
             first_user: grant.map_or(0, |grant| grant.users.0),
             last_user: grant.map_or(0, |grant| grant.users.1),
@@ -123,7 +123,7 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             };
             let client = arguments.target.client()?;
             arguments.check.check(&client, Role::Mount, &arguments.certificate).await?;
-            client.tell("change the grant", &message).await?;
+            client.execute("change the grant", &message).await?;
             let (name, folder) = (&arguments.certificate, arguments.folder.display().to_string());
             output::line(format!(
                 "{name} now authorizes access to {}; its clients will start new \
@@ -137,14 +137,15 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             check.check(&client, Role::Mount, certificate).await?;
             let (certificate, folder) = (certificate.clone(), None);
             let message = AdminRequest::Grant { certificate, folder, read_only: false, users: (0, u32::MAX) };
-            client.tell("remove the grant", &message).await?;
+            client.execute("remove the grant", &message).await?;
             output::line("the certificate no longer authorizes any access");
             Ok(())
         }
         GrantCommand::List { target, json } => {
             let what = "list grants";
-            let AdminReply::Grants(grants) = target.client()?.ask_leader(what, &AdminRequest::Grants).await? else {
-                return Err(ControlError::UnexpectedAnswer { what });
+            let AdminReply::Grants(grants) = target.client()?.request_from_leader(what, &AdminRequest::Grants).await?
+            else {
+                return Err(ControlError::UnexpectedResponse { what });
             };
             let grants: Vec<GrantView> = grants.into_iter().map(GrantView::of).collect();
             output::write_list(&grants, *json, GrantView::text);

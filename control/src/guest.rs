@@ -20,8 +20,8 @@ pub(crate) const WHAT: &str = "join the cluster";
 /// The timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the metadata servers to elect a leader.
-const LEADER_WAIT: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(500);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A connection without a certificate.
 pub(crate) struct Guest {
@@ -36,13 +36,13 @@ impl Guest {
     }
 
     /// Sends a request to the leader. A request that may have been carried out is not repeated.
-    pub(crate) async fn ask(&self, message: &JoiningRequest) -> Result<JoiningReply, ControlError> {
-        let begun = Instant::now();
+    pub(crate) async fn request(&self, message: &JoiningRequest) -> Result<JoiningReply, ControlError> {
+        let started = Instant::now();
         loop {
             match self.try_all(message).await {
                 Ok(reply) => return Ok(reply),
-                Err((error, may_repeat)) if !may_repeat || begun.elapsed() > LEADER_WAIT => return Err(error),
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err((error, may_repeat)) if !may_repeat || started.elapsed() > LEADER_TIMEOUT => return Err(error),
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -55,10 +55,10 @@ impl Guest {
                 Ok((reply, _)) => return Ok(reply),
                 Err(error) => error,
             };
-            let told = reason(&error);
+            let description = reason(&error);
             match error {
                 TransportError::Refused { error: ServiceError::NotLeader { leader }, .. } => {
-                    tried.push((address, told));
+                    tried.push((address, description));
                     let known = |leader: &SocketAddr| tried.iter().any(|(address, _)| address == leader);
                     if let Some(leader) = leader.filter(|leader| !known(leader)) {
                         waiting.push_front(leader);
@@ -67,10 +67,12 @@ impl Guest {
                 TransportError::Refused { error, .. } => {
                     return Err((ControlError::Refused { address, what: WHAT, error }, false));
                 }
-                TransportError::Unreachable { .. } | TransportError::TooOld { .. } => tried.push((address, told)),
-                _ => return Err((ControlError::NoAnswer { what: WHAT, tried: vec![(address, told)] }, false)),
+                TransportError::Unreachable { .. } | TransportError::TooOld { .. } => {
+                    tried.push((address, description))
+                }
+                _ => return Err((ControlError::NoResponse { what: WHAT, tried: vec![(address, description)] }, false)),
             }
         }
-        Err((ControlError::NoAnswer { what: WHAT, tried }, true))
+        Err((ControlError::NoResponse { what: WHAT, tried }, true))
     }
 }

@@ -17,8 +17,8 @@ use crate::error::ControlError;
 use crate::machine::{Machine, OwnProgram};
 use crate::members::{Member, Members};
 use crate::pending::Pending;
-use crate::system::{give_like, run};
-use crate::units::{self, UNITS_WRITE};
+use crate::system::{copy_owner, run};
+use crate::units::{self, DATA_DIRECTORY};
 use crate::{dev, output};
 
 /// The plan of a command, apart from the content of the files that it writes.
@@ -96,7 +96,7 @@ fn create_directories(machine: &Machine, server: &OwnProgram) -> Result<(), Cont
         durable_file::create_folder(parent)?;
     }
     if let Some(files) = &config.joining {
-        give_to_server(machine, server, &files.key, false)?;
+        transfer_to_server_user(machine, server, &files.key, false)?;
     }
     if server.is_kept {
         return Ok(());
@@ -106,7 +106,7 @@ fn create_directories(machine: &Machine, server: &OwnProgram) -> Result<(), Cont
     for directory in data.into_iter().chain(&config.disks) {
         if is_unused(directory)? {
             durable_file::create_private_folder(directory)?;
-            give_to_server(machine, server, directory, false)?;
+            transfer_to_server_user(machine, server, directory, false)?;
         }
     }
     Ok(())
@@ -126,14 +126,19 @@ fn format(machine: &Machine, server: &OwnProgram, setup: &Setup, member: &Metada
         run(&member.name, &mut command)?;
     }
     durable_file::remove(&list)?;
-    give_to_server(machine, server, data, true)
+    transfer_to_server_user(machine, server, data, true)
 }
 
 /// Changes the owner of a path to the user that the units run as or, without units, to the owner of `--data-dir`.
-fn give_to_server(machine: &Machine, server: &OwnProgram, path: &Path, is_recursive: bool) -> Result<(), ControlError> {
+fn transfer_to_server_user(
+    machine: &Machine,
+    server: &OwnProgram,
+    path: &Path,
+    is_recursive: bool,
+) -> Result<(), ControlError> {
     let data = server.config.data()?;
-    let reference = if machine.uses_units() { Path::new(UNITS_WRITE) } else { data.parent().unwrap_or(data) };
-    give_like(path, reference, is_recursive)
+    let reference = if machine.uses_units() { Path::new(DATA_DIRECTORY) } else { data.parent().unwrap_or(data) };
+    copy_owner(path, reference, is_recursive)
 }
 
 /// Starts the programs and enables them at boot. Programs that are already running are not affected. If systemd units
@@ -157,7 +162,7 @@ pub(crate) fn start(machine: &Machine, setup: &Setup, programs: &[OwnProgram]) -
     for program in started {
         let (Some(unit), config) = (program.unit(), &program.config) else { continue };
         if !program.is_kept {
-            if let Some(data) = config.data.as_deref().filter(|data| data.parent() != Some(Path::new(UNITS_WRITE))) {
+            if let Some(data) = config.data.as_deref().filter(|data| data.parent() != Some(Path::new(DATA_DIRECTORY))) {
                 units::allow_data(&unit, data)?;
             }
             if !config.disks.is_empty() {

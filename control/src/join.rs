@@ -31,8 +31,8 @@ use crate::{join_plan, output, preflight};
 /// The timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a new metadata server to become a member of the group.
-const ENTERED_WITHIN: Duration = Duration::from_secs(600);
-const PAUSE: Duration = Duration::from_millis(500);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// `cairnctl join`
 #[derive(Args)]
@@ -50,7 +50,7 @@ pub(crate) async fn run(arguments: &JoinArguments) -> Result<(), ControlError> {
     let (machine, token) = (&arguments.machine, arguments.token.read()?);
     let record = format!("join-{}-{}", machine.host()?, token.cluster);
     let options = machine.options() + &arguments.mount.options();
-    let earlier = Pending::<Setup>::find(machine.folder(), &record, &options)?;
+    let earlier = Pending::<Setup>::find(machine.config_directory(), &record, &options)?;
     let is_repeated = earlier.is_some();
     if let Some(earlier) = earlier {
         let is_same_token = earlier.plan().token == Some(token.secret.id());
@@ -65,7 +65,7 @@ pub(crate) async fn run(arguments: &JoinArguments) -> Result<(), ControlError> {
         Err(ControlError::AlreadyJoined { .. }) if is_repeated => return Ok(()),
         decided => decided?,
     };
-    finish(machine, Pending::begin(machine.folder(), &record, &options, files, setup)?).await
+    finish(machine, Pending::begin(machine.config_directory(), &record, &options, files, setup)?).await
 }
 
 /// Checks the machine, uses the token, and returns what has to be installed. It changes nothing on this machine.
@@ -79,7 +79,7 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
         machine.check_options(&programs, mount.is_some())?;
         preflight::check(machine, &programs, token.cluster, mount.is_some()).map(|()| (programs, mount))
     };
-    let ask = async |message: JoiningRequest| match guest.ask(&message).await {
+    let send = async |message: JoiningRequest| match guest.request(&message).await {
         // The leader does not reveal the roles of an exhausted token, and this machine may have used it up itself.
         Err(error @ ControlError::Refused { error: ServiceError::Forbidden { .. }, .. }) => {
             Err(match join_plan::joined_names(machine, token, address) {
@@ -87,9 +87,9 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
                 None => error,
             })
         }
-        answer => answer,
+        response => response,
     };
-    let Certified { mut programs, mount, keys, joined } = obtain_certificates(token.secret, prepare, ask).await?;
+    let Certified { mut programs, mount, keys, joined } = obtain_certificates(token.secret, prepare, send).await?;
     for option in machine.unused_options(&programs) {
         output::line(format!("Note: {option} applies only to servers, and this command adds no server."));
     }
@@ -103,7 +103,7 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
     let mut files = Vec::new();
     for ((program, key), certificate) in programs.iter_mut().zip(&keys).zip(&joined.certificates) {
         program.config.metadata = joined.metadata.iter().copied().chain(own).collect();
-        files.extend(files_of(machine.folder(), program, key, certificate, &joined)?);
+        files.extend(files_of(machine.config_directory(), program, key, certificate, &joined)?);
     }
     files.extend(mount.as_ref().and_then(BootMount::file));
     let setup = Setup {
@@ -129,20 +129,20 @@ struct Certified {
 async fn obtain_certificates(
     secret: TokenSecret,
     prepare: impl Fn(&[Role]) -> Result<(Vec<OwnProgram>, Option<BootMount>), ControlError>,
-    ask: impl AsyncFn(JoiningRequest) -> Result<JoiningReply, ControlError>,
+    send: impl AsyncFn(JoiningRequest) -> Result<JoiningReply, ControlError>,
 ) -> Result<Certified, ControlError> {
-    let look = async || match ask(JoiningRequest::Look { secret }).await? {
+    let token_roles = async || match send(JoiningRequest::Look { secret }).await? {
         JoiningReply::Terms(terms) => Ok(terms.roles),
-        _ => Err(ControlError::UnexpectedAnswer { what: WHAT }),
+        _ => Err(ControlError::UnexpectedResponse { what: WHAT }),
     };
-    let mut roles = look().await?;
+    let mut roles = token_roles().await?;
     loop {
         let (programs, mount) = prepare(&roles)?;
         let keys = programs.iter().map(|_| MemberKey::generate()).collect::<Result<Vec<_>, _>>()?;
         let wanted = programs.iter().zip(&keys).map(|(own, key)| (own.role, own.config.name.clone(), key.public()));
-        let error = match ask(JoiningRequest::Join { secret, programs: wanted.collect() }).await {
+        let error = match send(JoiningRequest::Join { secret, programs: wanted.collect() }).await {
             Ok(JoiningReply::Joined(joined)) => return Ok(Certified { programs, mount, keys, joined: *joined }),
-            Ok(_) => ControlError::UnexpectedAnswer { what: WHAT },
+            Ok(_) => ControlError::UnexpectedResponse { what: WHAT },
             Err(error) => error,
         };
         if !matches!(error, ControlError::Refused { error: ServiceError::Unavailable { .. }, .. }) {
@@ -150,7 +150,7 @@ async fn obtain_certificates(
         }
         // Another machine may have taken the last place for a metadata server in the meantime. If the error has any
         // other cause, the token may have been used, so the request is not repeated.
-        match look().await {
+        match token_roles().await {
             Ok(fewer) if fewer.len() < roles.len() => roles = fewer,
             _ => return Err(error),
         }
@@ -193,11 +193,11 @@ fn files_of(
 }
 
 async fn finish(machine: &Machine, mut pending: Pending<Setup>) -> Result<(), ControlError> {
-    let outcome = carry_out(machine, &mut pending).await;
+    let outcome = execute(machine, &mut pending).await;
     pending.finish(outcome)
 }
 
-async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), ControlError> {
+async fn execute(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), ControlError> {
     let programs = installation::install(machine, pending)?;
     let setup = pending.plan();
     for program in programs.iter().filter(|program| !setup.starts(program.role)) {
@@ -213,29 +213,29 @@ async fn carry_out(machine: &Machine, pending: &mut Pending<Setup>) -> Result<()
         output::line(format!("{}: started, and enabled to start at boot", names.join(", ")));
     }
     match (programs.iter().find(|program| program.role == Role::Metadata), &setup.member) {
-        (Some(server), Some(new)) => enter(&server.config, &setup.metadata, new.clone()).await,
+        (Some(server), Some(new)) => join_group(&server.config, &setup.metadata, new.clone()).await,
         _ => Ok(()),
     }
 }
 
 /// Adds this machine's new metadata server to the group, using the server's own certificate. An existing configuration
 /// may list none of the current metadata servers, so the servers in the leader's response are contacted as well.
-async fn enter(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataMember) -> Result<(), ControlError> {
+async fn join_group(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataMember) -> Result<(), ControlError> {
     let others = metadata.iter().filter(|server| !config.metadata.contains(server));
     let client = connect(&config.identity, config.metadata.iter().chain(others).copied().collect())?;
-    let (begun, what) = (Instant::now(), "add the metadata server to the group");
+    let (started, what) = (Instant::now(), "add the metadata server to the group");
     let mut progress = Progress::new();
     progress.step(format!("waiting for {} to catch up and become a voting member", new.name));
     let message = AdminRequest::AddMetadata { new };
     loop {
-        match client.ask(what, &message, TIMEOUT).await {
+        match client.request(what, &message, TIMEOUT).await {
             Ok(AdminReply::Done) => break,
-            Ok(_) => return Err(ControlError::UnexpectedAnswer { what }),
+            Ok(_) => return Err(ControlError::UnexpectedResponse { what }),
             // A rejection is permanent, so retrying would not help.
             Err(error @ ControlError::Refused { .. }) => return Err(error),
-            Err(error) if begun.elapsed() > ENTERED_WITHIN => return Err(error),
+            Err(error) if started.elapsed() > MEMBERSHIP_TIMEOUT => return Err(error),
             // The new server has not started yet, or is still catching up.
-            Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
     progress.finish();

@@ -12,7 +12,7 @@ use clap::Args;
 use crate::error::ControlError;
 use crate::machine::{Machine, OwnProgram};
 use crate::pending::NewFile;
-use crate::units::{self, UNITS_READ};
+use crate::units::{self, CONFIG_DIRECTORY};
 use crate::{cairn_mounts, directories, output};
 
 /// The options of `cairnctl join` for a mount.
@@ -70,7 +70,8 @@ impl MountOptions {
         let program = programs.iter().find(|program| program.role == Role::Mount);
         let (Some(point), Some(program)) = (&self.mount, program) else { return Ok(None) };
         let file = machine.file(&program.instance, "env");
-        let (kept, others) = (durable_file::read_to_string(&file).ok(), other_environments(machine.folder(), &file));
+        let (kept, others) =
+            (durable_file::read_to_string(&file).ok(), other_environments(machine.config_directory(), &file));
         let metrics = machine.metrics_address(Role::Mount, address);
         let metrics = metrics.map(|first| metrics_address(first, kept.as_deref(), &others)).transpose()?;
         let flags = [
@@ -171,10 +172,10 @@ fn check_point(point: &Path, others: &[(PathBuf, String)]) -> Result<(), Control
 
 /// Prints how to mount the file system after a `join` without `--mount`.
 pub(crate) fn print_advice(machine: &Machine, name: &str) {
-    if machine.file(name, "env").exists() && units::are_used_for(machine.folder()) {
+    if machine.file(name, "env").exists() && units::are_used_for(machine.config_directory()) {
         return output::line(format!("Mount with:  systemctl restart cairn-mount@{name}"));
     }
-    let is_found_by_name = machine.folder() == Path::new(UNITS_READ);
+    let is_found_by_name = machine.config_directory() == Path::new(CONFIG_DIRECTORY);
     let source = if is_found_by_name { name.into() } else { machine.file(name, "toml") };
     output::line(format!("Mount with:  mount -t cairn -o nosuid,nodev {}:/ /mnt/cairn", ShellPath(&source)));
 }

@@ -96,7 +96,7 @@ fn program(machine: &Machine, token: &JoinToken, role: Role, address: IpAddr) ->
         return Ok(OwnProgram { role, instance, config, is_kept: true });
     }
     let mut program = machine.configure(role, address, &token.metadata)?;
-    let suffix = suffix(machine.folder(), token)?;
+    let suffix = suffix(machine.config_directory(), token)?;
     program.config.identity = identity_config(&instance, &[]).identity;
     program.config.identity.ca = format!("ca{suffix}.pem").into();
     program.config.joining = (role == Role::Metadata).then(|| joining_files(&suffix));

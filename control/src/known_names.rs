@@ -10,7 +10,7 @@ use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use clap::Args;
 
-use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::admin_client::{AdminClient, STATUS_TIMEOUT};
 use crate::create::AUTHORITY;
 use crate::error::ControlError;
 
@@ -31,11 +31,11 @@ impl Known {
     pub(crate) async fn fetch(client: &AdminClient) -> Result<Self, ControlError> {
         let what = "list the certificates";
         let (mut entries, mut names, mut version) = (Vec::new(), BTreeSet::new(), None);
-        let (leader, _) = client.status(STATUS_WAIT).await?;
+        let (leader, _) = client.status(STATUS_TIMEOUT).await?;
         loop {
             let message = AdminRequest::Identities { from: entries.len() as u64 };
-            let AdminReply::Identities(reply) = client.ask_newer(leader, what, &message).await? else {
-                return Err(ControlError::UnexpectedAnswer { what });
+            let AdminReply::Identities(reply) = client.request_if_supported(leader, what, &message).await? else {
+                return Err(ControlError::UnexpectedResponse { what });
             };
             if *version.get_or_insert(reply.page.version) != reply.page.version {
                 (entries, version) = (Vec::new(), None);

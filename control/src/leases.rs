@@ -15,7 +15,7 @@ use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::admin_client::STATUS_WAIT;
+use crate::admin_client::STATUS_TIMEOUT;
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -255,7 +255,7 @@ pub(crate) async fn show(arguments: &LeasesArguments) -> Result<(), ControlError
         (None, Some(session)) => LeasesOf::Session(SessionId(session)),
         (None, None) => LeasesOf::Cluster,
     };
-    let report = arguments.target.client()?.leases(&of, STATUS_WAIT).await?;
+    let report = arguments.target.client()?.leases(&of, STATUS_TIMEOUT).await?;
     let leases = Leases::of(report, arguments.session.is_some());
     if arguments.json {
         output::line(json_text(&leases));
@@ -270,11 +270,11 @@ pub(crate) async fn run(command: &SessionCommand) -> Result<(), ControlError> {
     match command {
         SessionCommand::List { target, json } => {
             let client = target.client()?;
-            let report = client.leases(&LeasesOf::Cluster, STATUS_WAIT).await?;
+            let report = client.leases(&LeasesOf::Cluster, STATUS_TIMEOUT).await?;
             let mut sessions = Leases::of(report, false).sessions;
             // An older leader supports neither of these requests.
-            let origins = client.ask_leader("sessions", &AdminRequest::Sessions).await;
-            let grants = client.ask_leader("grants", &AdminRequest::Grants).await;
+            let origins = client.request_from_leader("sessions", &AdminRequest::Sessions).await;
+            let grants = client.request_from_leader("grants", &AdminRequest::Grants).await;
             if let (Ok(AdminReply::Sessions(origins)), Ok(AdminReply::Grants(grants))) = (origins, grants) {
                 for session in &mut sessions {
                     if let Some(origin) = origins.iter().find(|origin| origin.session.0 == session.session) {
@@ -287,7 +287,7 @@ pub(crate) async fn run(command: &SessionCommand) -> Result<(), ControlError> {
         }
         SessionCommand::Evict { target, session } => {
             let client = target.client()?;
-            let (leader, _) = client.status(STATUS_WAIT).await?;
+            let (leader, _) = client.status(STATUS_TIMEOUT).await?;
             client.evict(leader, SessionId(*session)).await?;
             output::line(format!("evicted session {session}"));
             Ok(())

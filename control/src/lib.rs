@@ -190,7 +190,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
     };
     restrict_umask();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let outcome = check_token(&line, &arguments.command).and_then(|()| runtime.block_on(carry_out(arguments.command)));
+    let outcome = check_token(&line, &arguments.command).and_then(|()| runtime.block_on(execute(arguments.command)));
     // A thread may still be blocked in a probe of an unresponsive mount, so do not wait for it.
     runtime.shutdown_background();
     match outcome {
@@ -221,7 +221,7 @@ fn check_token(line: &CommandLine, command: &Command) -> Result<(), ControlError
     }
 }
 
-async fn carry_out(command: Command) -> Result<ExitCode, ControlError> {
+async fn execute(command: Command) -> Result<ExitCode, ControlError> {
     match command {
         Command::Fsck(arguments) => return fsck::run(&arguments).await,
         Command::Status(arguments) => return status::run(&arguments).await,

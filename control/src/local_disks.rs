@@ -16,8 +16,8 @@ use crate::chunk_restart::{ChunkUnit, RestartOptions};
 use crate::directories::{self, real};
 use crate::error::ControlError;
 use crate::machine::only_config;
-use crate::system::give_like;
-use crate::units::{self, UNITS_READ, UNITS_WRITE};
+use crate::system::copy_owner;
+use crate::units::{self, CONFIG_DIRECTORY, DATA_DIRECTORY};
 use crate::{disk_removal, output};
 
 /// `cairnctl disk add`
@@ -26,7 +26,7 @@ pub(crate) struct AddArguments {
     /// An empty directory on each new disk. If the server already has the disk, only the server's systemd unit is
     /// updated.
     #[arg(required = true, value_name = "DIR", value_parser = directories::parser())]
-    folders: Vec<PathBuf>,
+    directories: Vec<PathBuf>,
     /// The chunk server's configuration file [default: the only NAME-chunk.toml in /etc/cairn]
     #[arg(long, value_name = "FILE")]
     server: Option<PathBuf>,
@@ -42,7 +42,7 @@ pub(crate) struct AddArguments {
 pub(crate) struct RemoveArguments {
     /// The directory of the disk. Its contents are not deleted.
     #[arg(value_name = "DIR", value_parser = directories::absolute_parser())]
-    folder: PathBuf,
+    directory: PathBuf,
     /// The chunk server's configuration file [default: the only NAME-chunk.toml in /etc/cairn]
     #[arg(long, value_name = "FILE")]
     server: Option<PathBuf>,
@@ -56,14 +56,14 @@ pub(crate) async fn run_add(arguments: &AddArguments) -> Result<(), ControlError
     let (config, unit) = (load(&file)?, ChunkUnit::of(&file, &arguments.restart)?);
     let mut disks = config.disks()?;
     let known = disks.len();
-    for folder in &arguments.folders {
-        let folder = directories::configurable(&real(folder))?;
-        if !disks.iter().any(|disk| real(disk) == folder) {
+    for directory in &arguments.directories {
+        let directory = directories::configurable(&real(directory))?;
+        if !disks.iter().any(|disk| real(disk) == directory) {
             if unit.restarts() {
-                units::check_usable(&folder)?;
+                units::check_usable(&directory)?;
             }
-            check(&folder, &disks, &config, arguments.same_disk)?;
-            disks.push(folder);
+            check(&directory, &disks, &config, arguments.same_disk)?;
+            disks.push(directory);
         }
     }
     if disks.len() == known && !unit.is_restart_due() {
@@ -75,10 +75,11 @@ pub(crate) async fn run_add(arguments: &AddArguments) -> Result<(), ControlError
     unit.check_restart(&config).await?;
 
     // The data directory is missing if the server has never run.
-    let owner = Some(config.data()?).filter(|data| data.exists() || !unit.restarts()).unwrap_or(Path::new(UNITS_WRITE));
-    for folder in &disks[known..] {
-        durable_file::create_folder(folder)?;
-        give_like(folder, owner, false)?;
+    let owner =
+        Some(config.data()?).filter(|data| data.exists() || !unit.restarts()).unwrap_or(Path::new(DATA_DIRECTORY));
+    for directory in &disks[known..] {
+        durable_file::create_folder(directory)?;
+        copy_owner(directory, owner, false)?;
     }
     // The unit must never start with a disk in its configuration that it may not write to.
     unit.allow_disks(&disks)?;
@@ -95,8 +96,8 @@ pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), Contro
     let file = server_file(arguments.server.as_deref())?;
     let (config, unit) = (load(&file)?, ChunkUnit::of(&file, &arguments.restart)?);
     let mut disks = config.disks()?;
-    let refused = |reason| Err(ControlError::Failed { name: arguments.folder.display().to_string(), reason });
-    match disks.iter().position(|disk| real(disk) == real(&arguments.folder)) {
+    let refused = |reason| Err(ControlError::Failed { name: arguments.directory.display().to_string(), reason });
+    match disks.iter().position(|disk| real(disk) == real(&arguments.directory)) {
         Some(_) if disks.len() == 1 => {
             return refused(
                 "it is the last disk of the server: add another one first, or run `cairnctl node \
@@ -140,22 +141,22 @@ fn write(file: &Path, text: &str, config: &NodeConfig, disks: &[PathBuf]) -> Res
 /// Returns the path of the server's configuration file. The path is absolute, so that paths that are read from the file
 /// and written back are also absolute.
 fn server_file(named: Option<&Path>) -> Result<PathBuf, ControlError> {
-    named.map_or_else(|| only_config(Path::new(UNITS_READ), Role::Chunk, "--server"), directories::absolute)
+    named.map_or_else(|| only_config(Path::new(CONFIG_DIRECTORY), Role::Chunk, "--server"), directories::absolute)
 }
 
 /// Rejects a directory that is unsuitable as a new disk.
-fn check(folder: &Path, disks: &[PathBuf], config: &NodeConfig, same_disk: bool) -> Result<(), ControlError> {
+fn check(directory: &Path, disks: &[PathBuf], config: &NodeConfig, same_disk: bool) -> Result<(), ControlError> {
     let refused =
-        |reason: &str| Err(ControlError::Failed { name: folder.display().to_string(), reason: reason.to_owned() });
-    cairn_mounts::check_local(folder)?;
-    locked_storage::check(folder)?;
-    directories::check_unused(folder)?;
-    directories::check_writable(folder)?;
-    if disks.iter().any(|disk| folder.starts_with(real(disk))) {
+        |reason: &str| Err(ControlError::Failed { name: directory.display().to_string(), reason: reason.to_owned() });
+    cairn_mounts::check_local(directory)?;
+    locked_storage::check(directory)?;
+    directories::check_unused(directory)?;
+    directories::check_writable(directory)?;
+    if disks.iter().any(|disk| directory.starts_with(real(disk))) {
         return refused("it is inside another disk of the server: specify a different directory");
     }
     let mut others = disks.iter().map(PathBuf::as_path).chain([Path::new("/"), config.data()?]);
-    if !same_disk && others.any(|other| device_of(other) == device_of(folder)) {
+    if !same_disk && others.any(|other| device_of(other) == device_of(directory)) {
         return refused(
             "it shares a file system with the operating system or with another disk of the server, so both would fail \
              and fill up together. Check that the new disk is mounted. If this is intended, add --same-disk",
@@ -183,16 +184,21 @@ mod tests {
 
     use super::*;
 
-    async fn add(server: &Path, folder: &Path, same_disk: bool) -> Result<(), ControlError> {
-        let (folders, server) = (vec![folder.to_owned()], Some(server.to_owned()));
-        run_add(&AddArguments { folders, server, same_disk, restart: RestartOptions { no_start: true, force: false } })
-            .await
+    async fn add(server: &Path, directory: &Path, same_disk: bool) -> Result<(), ControlError> {
+        let (directories, server) = (vec![directory.to_owned()], Some(server.to_owned()));
+        run_add(&AddArguments {
+            directories,
+            server,
+            same_disk,
+            restart: RestartOptions { no_start: true, force: false },
+        })
+        .await
     }
 
     #[tokio::test]
     async fn a_disk_is_added_once_and_the_rest_of_the_file_stays() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().canonicalize().unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().canonicalize().unwrap();
         let server = path.join("a-chunk.toml");
         let text = format!(
             "# Ours since the flood\nname = \"a-chunk\"\ndata = \"{0}\"\nlisten = \"127.0.0.1:7101\"\nmetadata = \

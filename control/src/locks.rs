@@ -12,7 +12,7 @@ use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
 use clap::Args;
 use serde::Serialize;
 
-use crate::admin_client::STATUS_WAIT;
+use crate::admin_client::STATUS_TIMEOUT;
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -133,7 +133,7 @@ impl fmt::Display for Locks {
 /// Prints locks.
 pub(crate) async fn show(arguments: &LocksArguments) -> Result<(), ControlError> {
     let path = arguments.path.as_ref().map(|path| path.as_os_str().as_encoded_bytes().to_vec());
-    let locks = Locks::of(arguments.target.client()?.locks(path, STATUS_WAIT).await?, arguments.path.is_some());
+    let locks = Locks::of(arguments.target.client()?.locks(path, STATUS_TIMEOUT).await?, arguments.path.is_some());
     if arguments.json {
         output::line(json_text(&locks));
     } else {

@@ -11,7 +11,7 @@ use clap::Args;
 
 use crate::error::ControlError;
 use crate::identity_files::identity_config;
-use crate::units::{self, UNITS_READ, UNITS_WRITE};
+use crate::units::{self, CONFIG_DIRECTORY, DATA_DIRECTORY};
 use crate::{directories, server_address};
 
 /// The port on which metadata servers listen.
@@ -21,7 +21,7 @@ const CHUNK_PORT: u16 = 7101;
 /// The ports on which metadata servers, chunk servers and clients serve metrics.
 const METRICS_PORTS: [(Role, u16); 3] = [(Role::Metadata, 9001), (Role::Chunk, 9101), (Role::Mount, 9201)];
 /// An address that is reserved for documentation, used to find the route to other networks. Nothing is sent to it.
-const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+const ROUTE_PROBE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// The options that describe this machine.
 #[derive(Args)]
@@ -48,10 +48,10 @@ pub(crate) struct Machine {
     #[arg(long, help_heading = "Network")]
     metrics: bool,
     /// The directory for configuration files, certificates and keys.
-    #[arg(long, value_name = "DIR", default_value = UNITS_READ, value_parser = directories::absolute_parser())]
+    #[arg(long, value_name = "DIR", default_value = CONFIG_DIRECTORY, value_parser = directories::absolute_parser())]
     config_dir: PathBuf,
     /// The directory in which the servers' data directories are created.
-    #[arg(long, value_name = "DIR", default_value = UNITS_WRITE, value_parser = directories::parser())]
+    #[arg(long, value_name = "DIR", default_value = DATA_DIRECTORY, value_parser = directories::parser())]
     #[arg(help_heading = "Storage")]
     data_dir: PathBuf,
     /// Print the commands that start the services, instead of running them.
@@ -87,14 +87,14 @@ impl Machine {
             self.address.map(|address| format!(" --address {address}")),
             self.failure_domain.as_ref().map(|domain| path("--failure-domain", Path::new(domain))),
             self.metrics.then(|| " --metrics".to_owned()),
-            (self.data_dir != Path::new(UNITS_WRITE)).then(|| path("--data-dir", &self.data_dir)),
+            (self.data_dir != Path::new(DATA_DIRECTORY)).then(|| path("--data-dir", &self.data_dir)),
             self.no_start.then(|| " --no-start".to_owned()),
         ];
         options.into_iter().flatten().chain(self.disks.iter().map(|disk| path("--disk", disk))).collect()
     }
 
     /// Returns the directory for configuration files and keys.
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn config_directory(&self) -> &Path {
         &self.config_dir
     }
 
@@ -165,7 +165,7 @@ impl Machine {
     pub(crate) fn unused_options(&self, programs: &[OwnProgram]) -> Vec<&'static str> {
         let options = [
             self.address.filter(|_| !self.metrics).map(|_| "--address"),
-            (self.data_dir != Path::new(UNITS_WRITE)).then_some("--data-dir"),
+            (self.data_dir != Path::new(DATA_DIRECTORY)).then_some("--data-dir"),
         ];
         let has_server = programs.iter().any(|program| program.config.listen.is_some());
         options.into_iter().flatten().filter(|_| !has_server).collect()
@@ -178,7 +178,7 @@ impl Machine {
         let wanted = self.configure(program.role, self.address.unwrap_or(listen.ip()), &[])?.config;
         let options = [
             ("--address", wanted.listen.is_some_and(|wanted| wanted.ip() != listen.ip())),
-            ("--data-dir", self.data_dir != Path::new(UNITS_WRITE) && wanted.data != kept.data),
+            ("--data-dir", self.data_dir != Path::new(DATA_DIRECTORY) && wanted.data != kept.data),
             ("--disk", wanted.disks.iter().any(|disk| !kept.disks.contains(disk))),
             ("--failure-domain", wanted.failure_domain.is_some() && wanted.failure_domain != kept.failure_domain),
             ("--metrics", wanted.metrics.is_some() && kept.metrics.is_none()),
@@ -204,7 +204,7 @@ impl Machine {
         }
         let anywhere = if towards.is_some_and(|server| server.is_ipv6()) { "[::]:0" } else { "0.0.0.0:0" };
         let found = UdpSocket::bind(anywhere).and_then(|socket| {
-            socket.connect(towards.unwrap_or(ELSEWHERE))?;
+            socket.connect(towards.unwrap_or(ROUTE_PROBE_ADDRESS))?;
             socket.local_addr()
         });
         let address = found.ok().map(|address| address.ip());
@@ -259,16 +259,16 @@ fn name_ending(role: Role) -> String {
 
 /// Returns the configuration file that `cluster create` or `join` wrote into a directory for a role. If there is not
 /// exactly one, the error asks the user to select a file with `flag`.
-pub(crate) fn only_config(folder: &Path, role: Role, flag: &str) -> Result<PathBuf, ControlError> {
+pub(crate) fn only_config(directory: &Path, role: Role, flag: &str) -> Result<PathBuf, ControlError> {
     let ending = format!("{}.toml", name_ending(role));
-    let files = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut found = files.filter(|path| path.to_string_lossy().ends_with(&ending));
     match (found.next(), found.next()) {
         (Some(only), None) => Ok(only),
         (one, _) => {
             let count = if one.is_none() { "no file" } else { "several files" };
             let reason = format!("it contains {count} named NAME{ending}: specify the configuration with {flag}");
-            Err(ControlError::Failed { name: folder.display().to_string(), reason })
+            Err(ControlError::Failed { name: directory.display().to_string(), reason })
         }
     }
 }
@@ -290,13 +290,13 @@ pub(crate) mod tests {
 
     #[test]
     fn programs_and_their_files_are_named_after_their_machine() {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = folder.path().to_str().unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let dir = directory.path().to_str().unwrap();
         let own = machine(&["--name", "a", "--config-dir", dir]);
         assert_eq!(own.name(Role::Metadata).unwrap(), "a-meta");
         let chunk = own.configure(Role::Chunk, Ipv4Addr::LOCALHOST.into(), &[]).unwrap();
         assert_eq!(chunk.config.name, "a-chunk");
-        let files = ["a-chunk.pem", "a-chunk.key", "a-chunk.toml"].map(|name| folder.path().join(name));
+        let files = ["a-chunk.pem", "a-chunk.key", "a-chunk.toml"].map(|name| directory.path().join(name));
         assert_eq!(own.new_files(&chunk), files);
         let wrong = machine(&["--name", "a b", "--config-dir", dir]).name(Role::Mount).unwrap_err().to_string();
         assert!(wrong.contains("--name"), "{wrong}");
@@ -304,15 +304,15 @@ pub(crate) mod tests {
 
     #[test]
     fn a_configuration_is_found_only_if_there_is_no_choice() {
-        let folder = tempfile::tempdir().unwrap();
-        let found = || only_config(folder.path(), Role::Admin, "--config").map_err(|error| error.to_string());
-        std::fs::write(folder.path().join("a-chunk.toml"), "").unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let found = || only_config(directory.path(), Role::Admin, "--config").map_err(|error| error.to_string());
+        std::fs::write(directory.path().join("a-chunk.toml"), "").unwrap();
         assert!(
             found().unwrap_err().contains("no file named NAME-admin.toml: specify the configuration with --config")
         );
-        std::fs::write(folder.path().join("a-admin.toml"), "").unwrap();
-        assert_eq!(found().unwrap(), folder.path().join("a-admin.toml"));
-        std::fs::write(folder.path().join("b-admin.toml"), "").unwrap();
+        std::fs::write(directory.path().join("a-admin.toml"), "").unwrap();
+        assert_eq!(found().unwrap(), directory.path().join("a-admin.toml"));
+        std::fs::write(directory.path().join("b-admin.toml"), "").unwrap();
         assert!(found().unwrap_err().contains("several"));
     }
 

@@ -11,15 +11,15 @@ use cairn_proto::protocol::availability::Availability;
 use clap::Args;
 use serde::Serialize;
 
-use crate::admin_client::STATUS_WAIT;
+use crate::admin_client::STATUS_TIMEOUT;
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
 
 /// The exit code if the servers may not be stopped. Any other nonzero code means that the command itself failed.
-const NO: u8 = 3;
+const EXIT_UNSAFE: u8 = 3;
 /// A metadata server that lags by more than this many log entries cannot immediately take over from another server.
-const FAR_BEHIND: u64 = 10_000;
+const MAX_LAG_ENTRIES: u64 = 10_000;
 
 /// `cairnctl node may-stop`
 #[derive(Args)]
@@ -64,7 +64,7 @@ impl Reason {
 /// Prints whether the servers may be stopped, and returns the corresponding exit code.
 pub(crate) async fn run(arguments: &MayStopArguments) -> Result<ExitCode, ControlError> {
     let client = arguments.target.client()?;
-    let (leader, status) = client.status(STATUS_WAIT).await?;
+    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
     check_names(&status, &arguments.names)?;
     let mut reasons = metadata_reasons(&status, &arguments.names);
     let chunk = chunk_servers(&status, &arguments.names);
@@ -74,7 +74,7 @@ pub(crate) async fn run(arguments: &MayStopArguments) -> Result<ExitCode, Contro
     }
     let verdict = Verdict { may_stop: reasons.is_empty(), servers: arguments.names.clone(), has_data, reasons };
     output::show(&verdict, arguments.json);
-    Ok(if verdict.may_stop { ExitCode::SUCCESS } else { ExitCode::from(NO) })
+    Ok(if verdict.may_stop { ExitCode::SUCCESS } else { ExitCode::from(EXIT_UNSAFE) })
 }
 
 fn check_names(status: &ClusterStatus, names: &[String]) -> Result<(), ControlError> {
@@ -117,7 +117,7 @@ fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
         );
         return vec![Reason::new("metadata-quorum", text)];
     }
-    let is_near = |server: &&&MetadataStatus| server.lag_entries.is_none_or(|lag| lag <= FAR_BEHIND);
+    let is_near = |server: &&&MetadataStatus| server.lag_entries.is_none_or(|lag| lag <= MAX_LAG_ENTRIES);
     if left.iter().filter(is_near).count() < majority {
         let text = "another metadata server is needed for a majority but is still catching up: wait until `cairnctl \
             status` shows that it is 0 entries behind";

@@ -14,14 +14,14 @@ use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::admin_client::{AdminClient, STATUS_TIMEOUT};
 use crate::backup_output::BackupOutput;
 use crate::dev::program;
 use crate::error::{ControlError, FileContext};
 use crate::progress::Progress;
-use crate::system::give_like;
+use crate::system::copy_owner;
 use crate::target::Target;
-use crate::units::{self, UNITS_WRITE};
+use crate::units::{self, DATA_DIRECTORY};
 use crate::{cairn_mounts, directories, output};
 
 const BACKUP: &str = "back up the metadata";
@@ -124,9 +124,10 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
         MetaCommand::Backup(arguments) => backup(arguments).await,
         MetaCommand::Backups { target, json } => {
             let what = "list backups";
-            let AdminReply::Backups(backups, kept) = target.client()?.ask_leader(what, &AdminRequest::Backups).await?
+            let AdminReply::Backups(backups, kept) =
+                target.client()?.request_from_leader(what, &AdminRequest::Backups).await?
             else {
-                return Err(ControlError::UnexpectedAnswer { what });
+                return Err(ControlError::UnexpectedResponse { what });
             };
             let views: Vec<_> = backups.iter().map(BackupView::of).collect();
             output::write_list(&views, *json, BackupView::text);
@@ -139,7 +140,7 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
         }
         MetaCommand::Forget { target, backup } => {
             let message = AdminRequest::ForgetBackup { backup: BackupId(*backup) };
-            target.client()?.tell("forget the backup", &message).await?;
+            target.client()?.execute("forget the backup", &message).await?;
             output::line("the cluster no longer retains data for this backup");
             Ok(())
         }
@@ -150,7 +151,7 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
 async fn backup(arguments: &BackupArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
     if let Some(device) = BackupOutput::device(&arguments.file).filter(|device| cairn_mounts::is_cairn(*device))
-        && cairn_mounts::has_session(device, &client.status(STATUS_WAIT).await?.1.sessions)
+        && cairn_mounts::has_session(device, &client.status(STATUS_TIMEOUT).await?.1.sessions)
     {
         let reason =
             "it is on a mount of this cluster, so the backup would be lost with the metadata: write it elsewhere";
@@ -168,16 +169,18 @@ async fn backup(arguments: &BackupArguments) -> Result<(), ControlError> {
 /// Writes the backup. The leader is notified that the backup is complete only after all of it has reached the
 /// destination.
 async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32) -> Result<Timestamp, ControlError> {
-    let (path, unexpected) = (destination.name(), ControlError::UnexpectedAnswer { what: BACKUP });
+    let (path, unexpected) = (destination.name(), ControlError::UnexpectedResponse { what: BACKUP });
     let mut progress = Progress::new();
     progress.step("reading the metadata");
     let begin = AdminRequest::BeginBackup { keep_s: u64::from(keep_days) * SECONDS_PER_DAY };
-    let AdminReply::BackupBegun(head) = client.ask_leader(BACKUP, &begin).await? else { return Err(unexpected) };
+    let AdminReply::BackupBegun(head) = client.request_from_leader(BACKUP, &begin).await? else {
+        return Err(unexpected);
+    };
     let mut writer = BackupWriter::new(BufWriter::new(destination.file()), &head).doing("write", path)?;
     let (backup, mut from) = (head.backup, Some(Default::default()));
     while let Some(next) = from {
         let message = AdminRequest::ReadBackup { backup, from: next };
-        let AdminReply::BackupPage(page) = client.ask(BACKUP, &message, STATUS_WAIT).await? else {
+        let AdminReply::BackupPage(page) = client.request(BACKUP, &message, STATUS_TIMEOUT).await? else {
             return Err(unexpected);
         };
         writer.page(&page.records).doing("write", path)?;
@@ -185,7 +188,7 @@ async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32)
     }
     writer.finish().doing("write", path)?;
     destination.finish().await?;
-    client.tell(BACKUP, &AdminRequest::EndBackup { backup }).await?;
+    client.execute(BACKUP, &AdminRequest::EndBackup { backup }).await?;
     destination.publish()?;
     progress.finish();
     Ok(head.made)
@@ -197,7 +200,7 @@ fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(),
     let program = program("cairn-meta")?;
     let data = config::load(config)?.data()?.to_owned();
     let owner = match directories::absolute(config)?.parent().is_some_and(units::are_used_for) {
-        true => Path::new(UNITS_WRITE),
+        true => Path::new(DATA_DIRECTORY),
         false => Some(&*data).filter(|data| data.exists()).or(data.parent()).unwrap_or(&data),
     };
     let mut command = Command::new(&program);
@@ -209,7 +212,7 @@ fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(),
     let status = status.map_err(|source| ControlError::Spawn { name: "cairn-meta".to_owned(), program, source })?;
     // This also completes an earlier restore that was interrupted just before this step.
     if data.join("identity.toml").exists() {
-        give_like(&data, owner, true)?;
+        copy_owner(&data, owner, true)?;
     }
     match status.success() {
         true => Ok(()),

@@ -9,7 +9,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, MetadataMember};
 use clap::Args;
 
-use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::admin_client::{AdminClient, STATUS_TIMEOUT};
 use crate::cluster::parse_server;
 use crate::error::ControlError;
 use crate::output;
@@ -17,9 +17,9 @@ use crate::progress::Progress;
 use crate::target::Target;
 
 /// The interval between retries, and between polls for the new server.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long to wait for a group that has no leader.
-const PATIENCE: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between progress messages during a long operation.
 const NOTE_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -54,7 +54,7 @@ pub(crate) struct LeadArguments {
 /// Adds a new metadata server to the group, and prints the commands to run on that server.
 pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
-    let (leader, status) = client.status(STATUS_WAIT).await?;
+    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
     let (name, address) = arguments.metadata.clone();
     let member = |node, incarnation| MetadataMember { node, incarnation, name: name.clone(), address };
     let new = match (arguments.node_id, arguments.incarnation) {
@@ -66,7 +66,7 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
                 return Err(ControlError::Taken { name, address, by: taken.member.name.clone() });
             }
             let new = member(client.allocate(leader).await?, Incarnation::random());
-            say_how_to_start(&new, status.cluster);
+            print_start_commands(&new, status.cluster);
             output::line("This command waits for the new server. If you interrupt it, resume with:");
             output::line(format!(
                 "  cairnctl node add {} --metadata {name}={address} --node-id {} --incarnation {}",
@@ -77,13 +77,13 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
     };
     let mut progress = Progress::new();
     progress.step(format!("waiting for {name} to start at {address}"));
-    while client.local(address, STATUS_WAIT).await.is_none_or(|local| local.member != new) {
-        tokio::time::sleep(PAUSE).await;
+    while client.local(address, STATUS_TIMEOUT).await.is_none_or(|local| local.member != new) {
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     progress.step(format!("waiting for {name} to catch up and become a voting member"));
     until_done(&client, "add the metadata server", &AdminRequest::AddMetadata { new }).await?;
     progress.finish();
-    let (_, status) = client.status(STATUS_WAIT).await?;
+    let (_, status) = client.status(STATUS_TIMEOUT).await?;
     output::line(format!("{name} is now one of {} metadata servers", status.metadata.len()));
     if status.metadata.len().is_multiple_of(2) {
         output::line(
@@ -95,7 +95,7 @@ pub(crate) async fn add(arguments: &AddArguments) -> Result<(), ControlError> {
 }
 
 /// Prints the commands to run on the machine of a new member.
-pub(crate) fn say_how_to_start(new: &MetadataMember, cluster: ClusterId) {
+pub(crate) fn print_start_commands(new: &MetadataMember, cluster: ClusterId) {
     let MetadataMember { node, incarnation, name, address: _ } = new;
     output::line(format!(
         "{name} is node {node}. On the new server, run these commands in the directory that contains \
@@ -110,7 +110,7 @@ pub(crate) fn say_how_to_start(new: &MetadataMember, cluster: ClusterId) {
 /// Transfers the leadership to another metadata server.
 pub(crate) async fn lead(arguments: &LeadArguments) -> Result<(), ControlError> {
     let (client, name) = (arguments.target.client()?, &arguments.name);
-    let (_, status) = client.status(STATUS_WAIT).await?;
+    let (_, status) = client.status(STATUS_TIMEOUT).await?;
     let node = member_of(&status, name)?;
     if status.leader != node {
         until_done(&client, "transfer the leadership", &AdminRequest::LeadMetadata { node }).await?;
@@ -137,9 +137,9 @@ pub(crate) async fn replace(
 async fn until_done(client: &AdminClient, what: &'static str, message: &AdminRequest) -> Result<(), ControlError> {
     let (mut heard, mut noted) = (Instant::now(), Instant::now());
     loop {
-        match client.ask_leader(what, message).await {
+        match client.request_from_leader(what, message).await {
             Ok(AdminReply::Done) => return Ok(()),
-            Ok(_) => return Err(ControlError::UnexpectedAnswer { what }),
+            Ok(_) => return Err(ControlError::UnexpectedResponse { what }),
             // The change is in progress, and there is no limit on how long it may take.
             Err(ControlError::Refused { error: ServiceError::Unavailable { reason }, .. }) => {
                 heard = Instant::now();
@@ -149,11 +149,11 @@ async fn until_done(client: &AdminClient, what: &'static str, message: &AdminReq
                 }
             }
             Err(
-                ControlError::Refused { error: ServiceError::NotLeader { .. }, .. } | ControlError::NoAnswer { .. },
-            ) if heard.elapsed() < PATIENCE => {}
+                ControlError::Refused { error: ServiceError::NotLeader { .. }, .. } | ControlError::NoResponse { .. },
+            ) if heard.elapsed() < LEADER_TIMEOUT => {}
             Err(error) => return Err(error),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

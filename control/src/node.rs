@@ -11,12 +11,12 @@ use cairn_proto::protocol::admin::MetadataMember;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
-use crate::admin_client::STATUS_WAIT;
+use crate::admin_client::STATUS_TIMEOUT;
 use crate::cluster::parse_server;
 use crate::drain::{self, DrainArguments, UndrainArguments, WeightArguments};
 use crate::error::ControlError;
 use crate::may_stop::{self, MayStopArguments};
-use crate::metadata_group::{self, AddArguments, LeadArguments, member_of, say_how_to_start};
+use crate::metadata_group::{self, AddArguments, LeadArguments, member_of, print_start_commands};
 use crate::output;
 use crate::target::{Target, configured, own_administrator};
 
@@ -122,8 +122,8 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, ControlError>
     match command {
         NodeCommand::List(arguments) => {
             let client = arguments.target.client()?;
-            let (leader, status) = client.status(STATUS_WAIT).await?;
-            let report = Report::of(&status, &client.details(leader, STATUS_WAIT).await);
+            let (leader, status) = client.status(STATUS_TIMEOUT).await?;
+            let report = Report::of(&status, &client.details(leader, STATUS_TIMEOUT).await);
             if arguments.json {
                 output::line(json_text(&report.nodes));
             } else {
@@ -133,7 +133,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, ControlError>
         NodeCommand::MayStop(arguments) => return may_stop::run(arguments).await,
         NodeCommand::Drain(arguments) => drain::drain(arguments).await?,
         NodeCommand::Undrain(arguments) => drain::undrain(arguments).await?,
-        NodeCommand::Weight(arguments) => drain::weigh(arguments).await?,
+        NodeCommand::Weight(arguments) => drain::set_weight(arguments).await?,
         NodeCommand::Remove(arguments) => remove(arguments).await?,
         NodeCommand::Add(arguments) => metadata_group::add(arguments).await?,
         NodeCommand::Lead(arguments) => metadata_group::lead(arguments).await?,
@@ -144,7 +144,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, ControlError>
 
 async fn remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
     let (client, name) = (arguments.target.client()?, &arguments.name);
-    let (_, status) = client.status(STATUS_WAIT).await?;
+    let (_, status) = client.status(STATUS_TIMEOUT).await?;
     let is_chunk_server = status.chunk.iter().any(|server| server.name == *name);
     match status.metadata.iter().find(|server| server.member.name == *name) {
         Some(_) if is_chunk_server => return Err(ControlError::Ambiguous { name: name.clone() }),
@@ -162,7 +162,7 @@ async fn remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
 async fn replace(arguments: &ReplaceArguments) -> Result<(), ControlError> {
     let config = arguments.config.clone().map_or_else(own_administrator, Ok)?;
     let client = configured(&config)?;
-    let (leader, status) = client.status(STATUS_WAIT).await?;
+    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
     let lost = member_of(&status, &arguments.lost)?;
     let (name, address) = arguments.new.clone();
     let member = |node, incarnation| MetadataMember { node, incarnation, name: name.clone(), address };
@@ -175,7 +175,7 @@ async fn replace(arguments: &ReplaceArguments) -> Result<(), ControlError> {
         return Ok(());
     }
     let new = member(client.allocate(leader).await?, Incarnation::random());
-    say_how_to_start(&new, status.cluster);
+    print_start_commands(&new, status.cluster);
     let MetadataMember { node, incarnation, .. } = new;
     output::line("Then run on this machine:");
     output::line(format!(

@@ -32,6 +32,6 @@ pub(crate) fn quantity(count: u64, singular: &str, plural: &str) -> String {
 }
 
 /// Formats a directory path from the leader for display. The empty path stands for the root.
-pub(crate) fn folder_text(path: &[u8]) -> String {
+pub(crate) fn directory_text(path: &[u8]) -> String {
     String::from_utf8_lossy(if path.is_empty() { b"/" } else { path }).into_owned()
 }

@@ -21,7 +21,7 @@ pub(crate) fn check(
     has_mount_point: bool,
 ) -> Result<(), ControlError> {
     pending::check_absent(programs.iter().flat_map(|program| machine.new_files(program)).collect())?;
-    cairn_mounts::check_local(machine.folder())?;
+    cairn_mounts::check_local(machine.config_directory())?;
     for program in programs {
         let config = &program.config;
         config.check(&machine.file(&program.instance, "toml"))?;
@@ -38,7 +38,7 @@ pub(crate) fn check(
             program.unit().iter().try_for_each(|unit| units::check_installed(unit))?;
         }
     }
-    check_writable(machine.folder())
+    check_writable(machine.config_directory())
 }
 
 fn check_storage(machine: &Machine, server: &OwnProgram, data: &Path, cluster: ClusterId) -> Result<(), ControlError> {

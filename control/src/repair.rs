@@ -5,7 +5,7 @@ use cairn_admin::cluster_report::{counted, some_of};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use clap::Args;
 
-use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::admin_client::{AdminClient, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -28,10 +28,10 @@ pub(crate) async fn run(arguments: &RepairArguments) -> Result<(), ControlError>
 
 async fn start(client: &AdminClient, servers: Vec<String>) -> Result<String, ControlError> {
     let what = "start repair early";
-    let (leader, _) = client.status(STATUS_WAIT).await?;
-    let reply = client.ask_newer(leader, what, &AdminRequest::StartRepair { servers }).await?;
+    let (leader, _) = client.status(STATUS_TIMEOUT).await?;
+    let reply = client.request_if_supported(leader, what, &AdminRequest::StartRepair { servers }).await?;
     let AdminReply::RepairStarted(servers) = reply else {
-        return Err(ControlError::WrongAnswer { address: leader, what });
+        return Err(ControlError::WrongResponse { address: leader, what });
     };
     if servers.is_empty() {
         return Ok("There is nothing to start. `cairnctl status` shows whether any replicas are missing.".to_owned());
@@ -41,7 +41,7 @@ async fn start(client: &AdminClient, servers: Vec<String>) -> Result<String, Con
         "Repair has started: the data of {servers} is being re-replicated to other servers. `cairnctl status` shows \
          the progress.\nA server that comes back online receives its share of the data again."
     );
-    let redundancy = client.details(leader, STATUS_WAIT).await.redundancy;
+    let redundancy = client.details(leader, STATUS_TIMEOUT).await.redundancy;
     Ok(match redundancy.and_then(|copies| copies.blocks_by_copies.first().copied()) {
         None | Some(0) => started,
         Some(lost) => format!(

@@ -14,7 +14,7 @@ use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::admin_client::{AdminClient, LOOK_INTERVAL, STATUS_WAIT};
+use crate::admin_client::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::progress::Progress;
@@ -34,14 +34,14 @@ pub(crate) enum ReplicasCommand {
     ]))]
     Set {
         #[command(flatten)]
-        folder: Folder,
+        folder: DirectoryArguments,
         /// The number of replicas. Each replica is stored on a different chunk server.
         #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_REPLICAS)))]
         replicas: u8,
     },
     /// Make a directory inherit the replication factor of its parent again.
     #[command(after_help = examples(&[("Remove the setting of a directory", "cairnctl replicas unset /scratch")]))]
-    Unset(Folder),
+    Unset(DirectoryArguments),
     /// List the directories that have their own replication factor, and show the progress of the conversion.
     #[command(after_help = examples(&[("Show all settings", "cairnctl replicas list")]))]
     List {
@@ -55,7 +55,7 @@ pub(crate) enum ReplicasCommand {
 
 /// The directory whose replication factor is changed.
 #[derive(Args)]
-pub(crate) struct Folder {
+pub(crate) struct DirectoryArguments {
     #[command(flatten)]
     target: Target,
     /// The directory, given as a path from the root of the Cairn file system.
@@ -68,7 +68,7 @@ pub(crate) struct Folder {
 #[derive(Serialize)]
 struct ReplicasView {
     default: u8,
-    folders: Vec<FolderView>,
+    folders: Vec<DirectoryView>,
     /// A lower bound on the number of files and directories that the conversion still has to examine.
     pending: u64,
     converted_bytes: u64,
@@ -76,14 +76,14 @@ struct ReplicasView {
 }
 
 #[derive(Serialize)]
-struct FolderView {
+struct DirectoryView {
     folder: String,
     replicas: u8,
 }
 
 impl fmt::Display for ReplicasView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for FolderView { folder, replicas } in &self.folders {
+        for DirectoryView { folder, replicas } in &self.folders {
             writeln!(f, "{replicas}  {}", Printable(folder))?;
         }
         writeln!(f, "{}  (all other files)", self.default)?;
@@ -105,24 +105,24 @@ pub(crate) async fn run(command: &ReplicasCommand) -> Result<(), ControlError> {
         ReplicasCommand::Set { folder, replicas } => change(folder, Some(*replicas)).await,
         ReplicasCommand::Unset(folder) => change(folder, None).await,
         ReplicasCommand::List { target, json } => {
-            output::show(&view_of(target.client()?.ask_leader(LIST, &AdminRequest::Replicas).await?)?, *json);
+            output::show(&view_of(target.client()?.request_from_leader(LIST, &AdminRequest::Replicas).await?)?, *json);
             Ok(())
         }
     }
 }
 
-async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlError> {
+async fn change(folder: &DirectoryArguments, replicas: Option<u8>) -> Result<(), ControlError> {
     let (client, path) = (folder.target.client()?, folder.path.as_os_str().as_encoded_bytes().to_vec());
-    let (message, begun) = (AdminRequest::SetReplicas { folder: path, replicas }, Instant::now());
+    let (message, started) = (AdminRequest::SetReplicas { folder: path, replicas }, Instant::now());
     loop {
-        match client.tell("change the replication factor", &message).await {
+        match client.execute("change the replication factor", &message).await {
             // A client that has just connected takes a second to report its version.
             Err(ControlError::Refused { error: ServiceError::Unavailable { .. }, .. })
-                if begun.elapsed() < STATUS_WAIT =>
+                if started.elapsed() < STATUS_TIMEOUT =>
             {
-                tokio::time::sleep(LOOK_INTERVAL).await
+                tokio::time::sleep(POLL_INTERVAL).await
             }
-            answer => break answer?,
+            response => break response?,
         }
     }
     if replicas == Some(1) {
@@ -131,20 +131,22 @@ async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlErro
             disk fails",
         );
     }
-    let mut view = look(&client).await?;
+    let mut view = fetch_view(&client).await?;
     if folder.wait {
-        let (mut progress, mut converted, mut said) = (Progress::new(), 0, None);
+        let (mut progress, mut converted, mut reported) = (Progress::new(), 0, None);
         progress.step("copying");
         while view.pending > 0 {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            let before = std::mem::replace(&mut view, look(&client).await?);
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let before = std::mem::replace(&mut view, fetch_view(&client).await?);
             // The counter restarts from zero when the leader changes.
             converted += view.converted_bytes.saturating_sub(before.converted_bytes);
             let pending = output::quantity(view.pending, "file or directory", "files and directories");
             progress.detail(&format!("{} done, {pending} remaining", bytes(converted)));
-            if view.waits_for == before.waits_for && view.waits_for != said {
-                said.clone_from(&view.waits_for);
-                said.iter().for_each(|reason| progress.note(&format!("part of the conversion is waiting: {reason}")));
+            if view.waits_for == before.waits_for && view.waits_for != reported {
+                reported.clone_from(&view.waits_for);
+                reported
+                    .iter()
+                    .for_each(|reason| progress.note(&format!("part of the conversion is waiting: {reason}")));
             }
         }
         progress.finish();
@@ -153,14 +155,14 @@ async fn change(folder: &Folder, replicas: Option<u8>) -> Result<(), ControlErro
     Ok(())
 }
 
-async fn look(client: &AdminClient) -> Result<ReplicasView, ControlError> {
+async fn fetch_view(client: &AdminClient) -> Result<ReplicasView, ControlError> {
     view_of(client.follow(LIST, &AdminRequest::Replicas).await?)
 }
 
 fn view_of(reply: AdminReply) -> Result<ReplicasView, ControlError> {
-    let AdminReply::Replicas(report) = reply else { return Err(ControlError::UnexpectedAnswer { what: LIST }) };
+    let AdminReply::Replicas(report) = reply else { return Err(ControlError::UnexpectedResponse { what: LIST }) };
     let folder =
-        |(path, replicas): &(Vec<u8>, u8)| FolderView { folder: output::folder_text(path), replicas: *replicas };
+        |(path, replicas): &(Vec<u8>, u8)| DirectoryView { folder: output::directory_text(path), replicas: *replicas };
     Ok(ReplicasView {
         default: report.default,
         folders: report.folders.iter().map(folder).collect(),

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use cairn_admin::cluster_report::{Assessed, Health, Report, assess};
 use clap::Args;
 
-use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::admin_client::{AdminClient, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
 
 /// The interval between retries while the result of a check is still inconclusive.
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// `cairnctl status`
 #[derive(Args)]
@@ -42,34 +42,34 @@ pub(crate) async fn run(arguments: &StatusArguments) -> Result<ExitCode, Control
 }
 
 async fn report(client: &AdminClient, target: &Target) -> Result<Report, ControlError> {
-    let (leader, status) = client.status(STATUS_WAIT).await?;
-    let details = client.details(leader, STATUS_WAIT).await;
+    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
+    let details = client.details(leader, STATUS_TIMEOUT).await;
     Ok(Report { target: target.to_string(), ..Report::of(&status, &details) })
 }
 
 /// Assesses the health of the cluster. A newly elected leader is given time to receive reports from all servers.
 async fn check(client: &AdminClient, target: &Target) -> Result<Health, ControlError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let report = match report(client, target).await {
-            Err(error @ ControlError::NoAnswer { .. }) => leaderless(client, error).await?,
+            Err(error @ ControlError::NoResponse { .. }) => leaderless(client, error).await?,
             other => other?,
         };
         let health = assess(&report);
-        if !health.has("copies-unknown") || begun.elapsed() > STATUS_WAIT {
+        if !health.has("copies-unknown") || started.elapsed() > STATUS_TIMEOUT {
             return Ok(health);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Returns the report for a cluster without a leader, provided that at least one metadata server responds. If none
 /// responds, it returns `error`, because this machine may be the one that is disconnected.
 async fn leaderless(client: &AdminClient, error: ControlError) -> Result<Report, ControlError> {
-    let locals = client.locals(STATUS_WAIT).await;
-    if locals.iter().all(|(_, local)| local.is_err()) {
+    let local_statuses = client.local_statuses(STATUS_TIMEOUT).await;
+    if local_statuses.iter().all(|(_, local)| local.is_err()) {
         return Err(error);
     }
-    let locals = locals.into_iter().map(|(address, local)| (address, local.ok()));
-    Ok(Report::without_leader(locals, error.to_string()))
+    let local_statuses = local_statuses.into_iter().map(|(address, local)| (address, local.ok()));
+    Ok(Report::without_leader(local_statuses, error.to_string()))
 }

@@ -7,7 +7,7 @@ use crate::error::{ControlError, FileContext};
 
 /// Changes the owner of `path` to the owner of `directory`, if that directory exists. This is needed because servers do
 /// not run as root.
-pub(crate) fn give_like(path: &Path, directory: &Path, is_recursive: bool) -> Result<(), ControlError> {
+pub(crate) fn copy_owner(path: &Path, directory: &Path, is_recursive: bool) -> Result<(), ControlError> {
     if !directory.exists() {
         return Ok(());
     }
@@ -27,6 +27,6 @@ pub(crate) fn output_of(name: &str, command: &mut Command) -> Result<String, Con
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(ControlError::Failed { name: name.to_owned(), reason: format!("{}: {said}", output.status) })
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(ControlError::Failed { name: name.to_owned(), reason: format!("{}: {stderr}", output.status) })
 }

@@ -13,7 +13,7 @@ use crate::connect::connect;
 use crate::dev;
 use crate::error::ControlError;
 use crate::machine::only_config;
-use crate::units::UNITS_READ;
+use crate::units::CONFIG_DIRECTORY;
 
 /// The options that select a cluster.
 #[derive(Args)]
@@ -58,7 +58,7 @@ impl Target {
 /// Returns the path of the administrator's configuration file on this machine.
 pub(crate) fn own_administrator() -> Result<PathBuf, ControlError> {
     only_config(
-        Path::new(UNITS_READ),
+        Path::new(CONFIG_DIRECTORY),
         Role::Admin,
         "--config FILE, or the directory of a local cluster with --data \
         DIR",

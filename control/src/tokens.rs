@@ -21,10 +21,10 @@ use crate::target::Target;
 
 const CREATE: &str = "create a token";
 /// The number of uses and the lifetime in hours of each token that `cluster create` prints.
-const FIRST: (u32, u32) = (100, 24);
+const INITIAL_TOKEN_LIMITS: (u32, u32) = (100, 24);
 /// How long to wait for a new cluster to elect a leader.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(500);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// `cairnctl token …`
 #[derive(Subcommand)]
@@ -61,7 +61,7 @@ pub(crate) enum TokenCommand {
 
 /// The role of the machines that join with a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Programs {
+pub(crate) enum TokenRole {
     /// A chunk server, and also a metadata server if the cluster has fewer than three.
     Server,
     /// A metadata server.
@@ -74,7 +74,7 @@ pub(crate) enum Programs {
     Admin,
 }
 
-impl Programs {
+impl TokenRole {
     fn roles(self) -> Vec<Role> {
         match self {
             Self::Server => vec![Role::Metadata, Role::Chunk],
@@ -93,7 +93,7 @@ pub(crate) struct CreateArguments {
     target: Target,
     /// The role of the machines that join with the token.
     #[arg(long = "for", alias = "role", value_name = "ROLE")]
-    programs: Programs,
+    programs: TokenRole,
     /// The number of machines that may join with the token.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     uses: u32,
@@ -131,7 +131,7 @@ impl TokenView {
             roles: status.terms.roles.iter().map(|role| role.as_str()).collect(),
             uses: status.terms.uses,
             until_s: status.terms.until.seconds,
-            folder: status.path.as_deref().map(output::folder_text),
+            folder: status.path.as_deref().map(output::directory_text),
             read_only: status.terms.grant.read_only,
         }
     }
@@ -164,15 +164,16 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
         }
         TokenCommand::List { target, json } => {
             let what = "list tokens";
-            let AdminReply::Tokens(tokens) = target.client()?.ask_leader(what, &AdminRequest::Tokens).await? else {
-                return Err(ControlError::UnexpectedAnswer { what });
+            let AdminReply::Tokens(tokens) = target.client()?.request_from_leader(what, &AdminRequest::Tokens).await?
+            else {
+                return Err(ControlError::UnexpectedResponse { what });
             };
             let tokens: Vec<TokenView> = tokens.into_iter().map(TokenView::of).collect();
             output::write_list(&tokens, *json, TokenView::text);
             Ok(())
         }
         TokenCommand::Remove { target, token } => {
-            target.client()?.tell("remove the token", &AdminRequest::RemoveToken { token: *token }).await?;
+            target.client()?.execute("remove the token", &AdminRequest::RemoveToken { token: *token }).await?;
             output::line("the token can no longer be used to join the cluster");
             Ok(())
         }
@@ -190,20 +191,20 @@ fn parse_identifier(text: &str) -> Result<TokenId, String> {
 }
 
 async fn create(client: &AdminClient, message: &AdminRequest) -> Result<String, ControlError> {
-    match client.ask_leader(CREATE, message).await? {
+    match client.request_from_leader(CREATE, message).await? {
         AdminReply::Token(token) => Ok(token.to_string()),
-        _ => Err(ControlError::UnexpectedAnswer { what: CREATE }),
+        _ => Err(ControlError::UnexpectedResponse { what: CREATE }),
     }
 }
 
 /// Creates a token for a new cluster as soon as the cluster has a leader.
-pub(crate) async fn first(client: &AdminClient, programs: Programs) -> Result<String, ControlError> {
-    let (begun, (uses, hours)) = (Instant::now(), FIRST);
+pub(crate) async fn first(client: &AdminClient, programs: TokenRole) -> Result<String, ControlError> {
+    let (started, (uses, hours)) = (Instant::now(), INITIAL_TOKEN_LIMITS);
     let (roles, folder, users) = (programs.roles(), b"/".to_vec(), (0, u32::MAX));
     let message = AdminRequest::CreateToken { roles, uses, valid_s: hours * 3600, folder, read_only: false, users };
     loop {
         match create(client, &message).await {
-            Err(_) if begun.elapsed() < PATIENCE => tokio::time::sleep(PAUSE).await,
+            Err(_) if started.elapsed() < LEADER_TIMEOUT => tokio::time::sleep(RETRY_DELAY).await,
             created => return created,
         }
     }

@@ -13,9 +13,9 @@ use crate::error::ControlError;
 use crate::system::{output_of, run};
 
 /// The directory in which the units look for configurations.
-pub(crate) const UNITS_READ: &str = "/etc/cairn";
+pub(crate) const CONFIG_DIRECTORY: &str = "/etc/cairn";
 /// The directory in which servers may write without a drop-in. It belongs to the user that they run as.
-pub(crate) const UNITS_WRITE: &str = "/var/lib/cairn";
+pub(crate) const DATA_DIRECTORY: &str = "/var/lib/cairn";
 /// The drop-in with the disks of a chunk server.
 const DISKS: &str = "disks.conf";
 /// The drop-in with the data directory of a server.
@@ -30,7 +30,7 @@ const HOMES: [&str; 2] = ["/home", "/root"];
 
 /// Returns whether units run the programs whose configurations are in this directory.
 pub(crate) fn are_used_for(directory: &Path) -> bool {
-    directory == Path::new(UNITS_READ) && Path::new(SYSTEMD).exists()
+    directory == Path::new(CONFIG_DIRECTORY) && Path::new(SYSTEMD).exists()
 }
 
 /// Returns the name of the binary for a role, which is also the name of its unit template.
@@ -72,7 +72,7 @@ pub(crate) fn check_usable(directory: &Path) -> Result<(), ControlError> {
         return Err(ControlError::unusable(directory, reason));
     }
     let above = directory.ancestors().skip(1).find(|path| path.exists());
-    let (Some(above), Ok(home)) = (above, Path::new(UNITS_WRITE).metadata()) else { return Ok(()) };
+    let (Some(above), Ok(home)) = (above, Path::new(DATA_DIRECTORY).metadata()) else { return Ok(()) };
     let mut command = Command::new("setpriv");
     command.args([format!("--reuid={}", home.uid()), format!("--regid={}", home.gid())]);
     // Only a silent failure comes from `test` itself. A missing program or user causes an error message, and says

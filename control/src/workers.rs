@@ -10,7 +10,7 @@ use cairn_proto::protocol::workers::{WorkerError, WorkerRun, WorkerStatus};
 use clap::Args;
 use serde::Serialize;
 
-use crate::admin_client::{AdminClient, STATUS_WAIT};
+use crate::admin_client::{AdminClient, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -52,10 +52,10 @@ pub(crate) async fn run(arguments: &WorkersArguments) -> Result<(), ControlError
 
 async fn fetch(client: &AdminClient) -> Result<Vec<Worker>, ControlError> {
     let what = "list its background workers";
-    let (leader, _) = client.status(STATUS_WAIT).await?;
-    match client.ask_newer(leader, what, &AdminRequest::Workers).await? {
+    let (leader, _) = client.status(STATUS_TIMEOUT).await?;
+    match client.request_if_supported(leader, what, &AdminRequest::Workers).await? {
         AdminReply::Workers(workers) => Ok(workers.into_iter().map(Worker::from).collect()),
-        _ => Err(ControlError::WrongAnswer { address: leader, what }),
+        _ => Err(ControlError::WrongResponse { address: leader, what }),
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::layout::Layout;
 use super::mount_point::{Unmounted, unmount_bounded};
-use super::process::{self, STOP_WAIT};
+use super::process::{self, STOP_TIMEOUT};
 use super::settings::Settings;
 use crate::error::ControlError;
 use crate::output;
@@ -38,10 +38,10 @@ pub(crate) fn down(data: &Path) -> Result<(), ControlError> {
 
 fn stop(layout: &Layout, progress: &mut Progress, what: &str, names: &[String]) -> Result<(), ControlError> {
     progress.step(format!("stopping the {what}"));
-    for name in process::stop(layout, names, STOP_WAIT)? {
+    for name in process::stop(layout, names, STOP_TIMEOUT)? {
         progress.note(&format!(
             "{name}: killed, because it did not stop within {}s; see {}",
-            STOP_WAIT.as_secs(),
+            STOP_TIMEOUT.as_secs(),
             layout.log(&name).display()
         ));
     }

@@ -11,7 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 use crate::error::{ControlError, FileContext};
 
 /// How long a command waits for another command on the same cluster to finish.
-const LOCK_WAIT: Duration = Duration::from_secs(120);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The directory of a local cluster.
 #[derive(Clone, Debug)]
@@ -36,8 +36,8 @@ impl Layout {
     pub(crate) fn create(dir: &Path) -> Result<Self, ControlError> {
         fs::create_dir_all(dir).doing("create", dir)?;
         let layout = Self { dir: fs::canonicalize(dir).doing("find", dir)? };
-        for folder in [layout.dir.join("run"), layout.dir.join("log"), layout.dir.join("config")] {
-            fs::create_dir_all(&folder).doing("create", folder)?;
+        for directory in [layout.dir.join("run"), layout.dir.join("log"), layout.dir.join("config")] {
+            fs::create_dir_all(&directory).doing("create", directory)?;
         }
         Ok(layout)
     }
@@ -95,11 +95,11 @@ impl Layout {
         loop {
             match flock(&file, FlockOperation::NonBlockingLockExclusive) {
                 Ok(()) => return Ok(LayoutLock { _file: file }),
-                Err(rustix::io::Errno::WOULDBLOCK) if start.elapsed() < LOCK_WAIT => {
+                Err(rustix::io::Errno::WOULDBLOCK) if start.elapsed() < LOCK_TIMEOUT => {
                     std::thread::sleep(Duration::from_millis(100));
                 }
                 Err(rustix::io::Errno::WOULDBLOCK) => {
-                    return Err(ControlError::Locked { path: self.dir.clone(), waited: LOCK_WAIT });
+                    return Err(ControlError::Locked { path: self.dir.clone(), waited: LOCK_TIMEOUT });
                 }
                 Err(other) => return Err(io::Error::from(other)).doing("lock", path),
             }

@@ -21,7 +21,7 @@ use clap::{Args, Subcommand};
 
 use self::layout::Layout;
 pub(crate) use self::process::program;
-use self::settings::{Settings, Sizes, Wishes};
+use self::settings::{RequestedSettings, Settings, Sizes};
 use crate::admin_client::AdminClient;
 use crate::connect::connect;
 use crate::error::ControlError;
@@ -44,7 +44,7 @@ pub(crate) enum DevCommand {
     ]))]
     Up {
         #[command(flatten)]
-        data: DataFolder,
+        data: DataDirectory,
         /// The mount point, which is created if necessary. Mount points from earlier runs are also mounted again
         /// [default: only those from earlier runs]
         #[arg(long, value_name = "DIR")]
@@ -69,7 +69,7 @@ pub(crate) enum DevCommand {
     ]))]
     Mount {
         #[command(flatten)]
-        data: DataFolder,
+        data: DataDirectory,
         /// The mount point, which is created if necessary.
         #[arg(long, value_name = "DIR")]
         mount: PathBuf,
@@ -78,7 +78,7 @@ pub(crate) enum DevCommand {
     #[command(after_help = examples(&[("Show the state of a local cluster", "cairnctl dev status --data /tmp/cairn")]))]
     Status {
         #[command(flatten)]
-        data: DataFolder,
+        data: DataDirectory,
         /// Print the output as JSON.
         #[arg(long)]
         json: bool,
@@ -89,7 +89,7 @@ pub(crate) enum DevCommand {
     #[command(after_help = examples(&[("Stop a local cluster", "cairnctl dev down --data /tmp/cairn")]))]
     Down {
         #[command(flatten)]
-        data: DataFolder,
+        data: DataDirectory,
     },
     /// Replace a metadata server whose data directory was lost.
     ///
@@ -97,7 +97,7 @@ pub(crate) enum DevCommand {
     #[command(after_help = examples(&[("Replace the server meta2", "cairnctl dev replace --data /tmp/cairn meta2")]))]
     Replace {
         #[command(flatten)]
-        data: DataFolder,
+        data: DataDirectory,
         /// The name of the server, such as meta1.
         name: String,
     },
@@ -105,7 +105,7 @@ pub(crate) enum DevCommand {
 
 /// The directory of a local cluster.
 #[derive(Args)]
-pub(crate) struct DataFolder {
+pub(crate) struct DataDirectory {
     /// The directory that contains the local cluster's data, logs, certificates and settings.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
@@ -116,7 +116,7 @@ pub(crate) async fn run(command: DevCommand) -> Result<(), ControlError> {
     match command {
         DevCommand::Up { data, mount, meta, chunk, replicas, address } => {
             let sizes = Sizes { meta, chunk, replicas };
-            up::up(&data.data, mount.as_deref(), Wishes { sizes, address }).await
+            up::up(&data.data, mount.as_deref(), RequestedSettings { sizes, address }).await
         }
         DevCommand::Mount { data, mount } => up::mount(&data.data, &mount).await,
         DevCommand::Status { data, json } => status::status(&data.data, json).await,
@@ -141,7 +141,7 @@ pub(crate) fn forget_server(data: &std::path::Path, name: &str) -> Result<(), Co
     settings.chunk.retain(|server| server.name != name);
     settings.metadata.retain(|server| server.name != name);
     settings.save(&layout)?;
-    process::stop(&layout, &[name.to_owned()], process::STOP_WAIT).map(drop)
+    process::stop(&layout, &[name.to_owned()], process::STOP_TIMEOUT).map(drop)
 }
 
 fn admin_client(layout: &Layout, settings: &Settings) -> Result<AdminClient, ControlError> {

@@ -17,11 +17,11 @@ use rustix::mount::{UnmountFlags, unmount};
 use crate::error::{ControlError, FileContext};
 
 /// How long to wait for a normal unmount before falling back to a lazy unmount.
-const UNMOUNT_WAIT: Duration = Duration::from_secs(10);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the last processes to stop using a busy mount.
-const BUSY_WAIT: Duration = Duration::from_secs(3);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time within which a working mount must respond.
-const PROBE_WAIT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The outcome of an unmount.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,37 +115,38 @@ pub(crate) enum Probe {
     /// The client has exited (ENOTCONN).
     Dead,
     /// The call timed out or failed with another error.
-    Silent,
+    Unresponsive,
 }
 
-/// Requests the attributes of a mount's root from its client, and waits at most [`PROBE_WAIT`]. A plain stat would not
-/// be enough, because the kernel can serve it from its cache after the client has died. If the call hangs, its thread
+/// Requests the attributes of a mount's root from its client, and waits at most [`PROBE_TIMEOUT`]. A plain stat would
+/// not be enough, because the kernel can serve it from its cache after the client has died. If the call hangs, its
+/// thread
 /// is abandoned.
 pub(crate) fn probe(path: &Path) -> Probe {
     let (sender, receiver) = mpsc::channel();
     let path = path.to_owned();
     let probe = move || statx(CWD, &path, AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS).map(|_| ());
     std::thread::spawn(move || sender.send(probe()));
-    match receiver.recv_timeout(PROBE_WAIT) {
+    match receiver.recv_timeout(PROBE_TIMEOUT) {
         Ok(Ok(())) => Probe::Alive,
         Ok(Err(Errno::NOTCONN)) => Probe::Dead,
-        _ => Probe::Silent,
+        _ => Probe::Unresponsive,
     }
 }
 
-/// Unmounts a file system normally if possible, and lazily otherwise. Each attempt waits at most [`UNMOUNT_WAIT`].
+/// Unmounts a file system normally if possible, and lazily otherwise. Each attempt waits at most [`UNMOUNT_TIMEOUT`].
 pub(crate) fn unmount_bounded(path: &Path) -> Result<Unmounted, ControlError> {
     if !is_mounted(path) {
         return Ok(Unmounted::Nothing);
     }
     let start = Instant::now();
     let why = loop {
-        match try_unmount(path, UNMOUNT_WAIT) {
+        match try_unmount(path, UNMOUNT_TIMEOUT) {
             Some(Ok(())) => return Ok(Unmounted::Cleanly),
             Some(Err(_)) if !is_mounted(path) => return Ok(Unmounted::Cleanly),
-            Some(Err(reason)) if start.elapsed() > BUSY_WAIT => break format!("{reason}{}", users(path)),
+            Some(Err(reason)) if start.elapsed() > BUSY_TIMEOUT => break format!("{reason}{}", users(path)),
             Some(Err(_)) => std::thread::sleep(Duration::from_millis(200)),
-            None => break format!("umount did not return within {}s", UNMOUNT_WAIT.as_secs()),
+            None => break format!("umount did not return within {}s", UNMOUNT_TIMEOUT.as_secs()),
         }
     };
     detach(path, UnmountFlags::DETACH).doing("unmount", path)?;
@@ -182,8 +183,8 @@ fn unmount_once(path: &Path, flags: UnmountFlags) -> io::Result<()> {
         .stdin(Stdio::null())
         .output()
         .map_err(|error| io::Error::other(format!("fusermount3: {error}")))?;
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if output.status.success() { Ok(()) } else { Err(io::Error::other(said)) }
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    if output.status.success() { Ok(()) } else { Err(io::Error::other(stderr)) }
 }
 
 /// Lists the processes that use the mount according to /proc, for an error message.

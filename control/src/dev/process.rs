@@ -16,11 +16,11 @@ use super::layout::Layout;
 use crate::error::{ControlError, Failure, FileContext};
 
 /// How long a process may take to exit after SIGTERM before it is killed.
-pub(crate) const STOP_WAIT: Duration = Duration::from_secs(15);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a process may take to exit after SIGKILL before it is considered stuck in the kernel.
-const KILL_WAIT: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a program to be loaded, which can be slow on a busy machine.
-const EXEC_WAIT: Duration = Duration::from_secs(30);
+const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of log lines that an error message shows.
 const LAST_LINES: usize = 12;
 /// The number of bytes that are read from the end of a log to find those lines.
@@ -65,8 +65,9 @@ pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&P
     durable_file::write(&pid_file, format!("{}\n", child.id()).as_bytes())?;
     // `spawn` returns before exec(2) has finished. Until then, the process has no command line and would appear to have
     // exited.
-    let begun = Instant::now();
-    while !is_ours(layout, name, child.id()) && matches!(child.try_wait(), Ok(None)) && begun.elapsed() < EXEC_WAIT {
+    let started = Instant::now();
+    while !is_ours(layout, name, child.id()) && matches!(child.try_wait(), Ok(None)) && started.elapsed() < EXEC_TIMEOUT
+    {
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(child.id())
@@ -95,11 +96,11 @@ pub(crate) fn stop(layout: &Layout, names: &[String], wait: Duration) -> Result<
         // A suspended process handles the signal only after it resumes.
         signal(*pid, Signal::CONT);
     }
-    let left = wait_gone(layout, &targets, wait);
+    let left = wait_for_exit(layout, &targets, wait);
     for (_, pid) in &left {
         signal(*pid, Signal::KILL);
     }
-    if let Some((name, pid)) = wait_gone(layout, &left, KILL_WAIT).first() {
+    if let Some((name, pid)) = wait_for_exit(layout, &left, KILL_TIMEOUT).first() {
         return Err(ControlError::Unkillable { name: (*name).clone(), pid: *pid });
     }
     for name in names {
@@ -109,7 +110,7 @@ pub(crate) fn stop(layout: &Layout, names: &[String], wait: Duration) -> Result<
 }
 
 /// Waits for the processes to exit, and returns those that are still running.
-fn wait_gone<'a>(layout: &Layout, targets: &[(&'a String, u32)], wait: Duration) -> Vec<(&'a String, u32)> {
+fn wait_for_exit<'a>(layout: &Layout, targets: &[(&'a String, u32)], wait: Duration) -> Vec<(&'a String, u32)> {
     let start = Instant::now();
     loop {
         let left: Vec<_> = targets.iter().copied().filter(|(name, pid)| is_ours(layout, name, *pid)).collect();
@@ -180,7 +181,7 @@ mod tests {
         let (_dir, layout) = layout();
         fs::write(layout.pid_file("meta1"), format!("{}\n", std::process::id())).unwrap();
         assert_eq!(running(&layout, "meta1"), None);
-        let killed = stop(&layout, &["meta1".to_owned()], STOP_WAIT).unwrap();
+        let killed = stop(&layout, &["meta1".to_owned()], STOP_TIMEOUT).unwrap();
         assert!(killed.is_empty(), "this test process would have been the victim");
         assert!(!layout.pid_file("meta1").exists());
     }

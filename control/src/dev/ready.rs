@@ -13,12 +13,12 @@ use crate::admin_client::AdminClient;
 use crate::error::{ControlError, Failure};
 
 /// The time that a cluster has to elect a leader, register its chunk servers and create its partition table.
-const CLUSTER_WAIT: Duration = Duration::from_secs(60);
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time that a new mount has to start responding.
-const MOUNT_WAIT: Duration = Duration::from_secs(30);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of one status request.
-const STATUS_WAIT: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(50);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until the cluster has a leader and a partition table, and the leader sees every running server. `lost` lists
 /// the servers that were not started, with the reasons. Returns the failures of individual servers if the cluster works
@@ -31,33 +31,33 @@ pub(crate) async fn cluster(
 ) -> Result<Vec<Failure>, ControlError> {
     let start = Instant::now();
     loop {
-        let failures = ended(layout, settings, &lost);
+        let failures = exited_servers(layout, settings, &lost);
         let dead = |name: &str| failures.iter().any(|failure| failure.name == name);
         let metadata_alive = settings.metadata.iter().filter(|server| !dead(&server.name)).count();
         let chunk_alive = settings.chunk.iter().filter(|server| !dead(&server.name)).count();
         if metadata_alive * 2 <= settings.metadata.len() || chunk_alive == 0 {
             return Err(ControlError::NotReady(failures));
         }
-        let waiting_for = match client.status(STATUS_WAIT).await {
+        let waiting_for = match client.status(STATUS_TIMEOUT).await {
             Ok((_, status)) => missing(settings, &status, &dead),
             Err(error) => vec![("the cluster".to_owned(), error.to_string())],
         };
         if waiting_for.is_empty() {
             return Ok(failures);
         }
-        if start.elapsed() > CLUSTER_WAIT {
+        if start.elapsed() > CLUSTER_TIMEOUT {
             let late = waiting_for.into_iter().map(|(name, reason)| match name.as_str() {
                 "the cluster" => Failure { name, reason, log: None, last_lines: Vec::new() },
-                server => failure(layout, server, format!("{reason} within {}s", CLUSTER_WAIT.as_secs())),
+                server => failure(layout, server, format!("{reason} within {}s", CLUSTER_TIMEOUT.as_secs())),
             });
             return Err(ControlError::NotReady(failures.into_iter().chain(late).collect()));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the servers that are not running, each with the end of its log.
-fn ended(layout: &Layout, settings: &Settings, lost: &[Failure]) -> Vec<Failure> {
+fn exited_servers(layout: &Layout, settings: &Settings, lost: &[Failure]) -> Vec<Failure> {
     let metadata = settings.metadata.iter().map(|server| &server.name);
     metadata
         .chain(settings.chunk.iter().map(|server| &server.name))
@@ -101,10 +101,10 @@ pub(crate) async fn mount(layout: &Layout, mount: &MountEntry) -> Result<(), Fai
         if is_mounted(&mount.path) && probe(&mount.path) == Probe::Alive {
             return Ok(());
         }
-        if start.elapsed() > MOUNT_WAIT {
-            let reason = format!("{} did not respond within {}s", mount.path.display(), MOUNT_WAIT.as_secs());
+        if start.elapsed() > MOUNT_TIMEOUT {
+            let reason = format!("{} did not respond within {}s", mount.path.display(), MOUNT_TIMEOUT.as_secs());
             return Err(failure(layout, &mount.name, reason));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -17,7 +17,7 @@ use crate::members::Members;
 use crate::output;
 use crate::progress::Progress;
 
-const STATUS_WAIT: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Replaces the lost metadata server of this name with a new, empty one.
 pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError> {
@@ -34,14 +34,14 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
     let mut progress = Progress::new();
     progress.step(format!("looking for {name} in the group"));
     let client = admin_client(&layout, &settings)?;
-    let (leader, status) = client.status(STATUS_WAIT).await?;
+    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
     let Some(lost) = status.metadata.iter().map(|seen| &seen.member).find(|member| member.name == name) else {
         let known = status.metadata.iter().map(|seen| seen.member.name.as_str()).collect::<Vec<_>>().join(", ");
         return Err(ControlError::NoSuchServer { name: name.to_owned(), known });
     };
     let lost = lost.node;
-    let folder = layout.data(name);
-    if is_empty(&folder)? {
+    let directory = layout.data(name);
+    if is_empty(&directory)? {
         let node = client.allocate(leader).await?;
         progress.step(format!("formatting {name} as node {node}"));
         let entry = &mut settings.metadata[index];
@@ -52,7 +52,7 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
         let cluster = settings.cluster.to_string();
         servers::format(&layout, &settings.metadata[index], &cluster, &layout.no_members())?;
     } else if settings.metadata[index].node == lost.0 {
-        return Err(ControlError::FolderInUse { name: name.to_owned(), path: folder });
+        return Err(ControlError::DirectoryInUse { name: name.to_owned(), path: directory });
     }
     let entry = settings.metadata[index].clone();
     let node = MetadataNodeId(entry.node);

@@ -26,7 +26,7 @@ const FORMATTED_FILE: &str = "identity.toml";
 
 /// Whether a metadata server can be started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Folder {
+pub(crate) enum DirectoryState {
     /// The data directory is formatted.
     Ready,
     /// The data directory was formatted but is now empty, so the server is lost and must be replaced.
@@ -114,23 +114,23 @@ fn server_config(
 }
 
 /// Formats the metadata directories that have never been formatted. Returns for each server whether it can start.
-pub(crate) fn format_new(layout: &Layout, settings: &mut Settings) -> Result<Vec<Folder>, ControlError> {
+pub(crate) fn format_new(layout: &Layout, settings: &mut Settings) -> Result<Vec<DirectoryState>, ControlError> {
     if settings.metadata.iter().any(|server| !server.formatted) {
         let member = settings.metadata.iter().map(|m| Member::new(m.node, m.incarnation, &m.name, m.address));
         Members { member: member.collect() }.write(&layout.members())?;
     }
     let cluster = settings.cluster.to_string();
-    let mut folders = Vec::with_capacity(settings.metadata.len());
+    let mut directories = Vec::with_capacity(settings.metadata.len());
     for server in &mut settings.metadata {
         let data = layout.data(&server.name);
         if !server.formatted && !data.join(FORMATTED_FILE).exists() {
             format(layout, server, &cluster, &layout.members())?;
         }
-        folders.push(if is_empty(&data)? { Folder::Wiped } else { Folder::Ready });
+        directories.push(if is_empty(&data)? { DirectoryState::Wiped } else { DirectoryState::Ready });
         server.formatted = true;
     }
     settings.save(layout)?;
-    Ok(folders)
+    Ok(directories)
 }
 
 /// Runs `cairn-meta format` for one server.
@@ -156,8 +156,8 @@ pub(crate) fn format(
     if output.status.success() && formatted.exists() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     let left = if output.status.success() { " but created no identity file" } else { "" };
-    let reason = format!("cairn-meta format exited ({}){left}: {}", output.status, said.trim());
+    let reason = format!("cairn-meta format exited ({}){left}: {}", output.status, stderr.trim());
     Err(ControlError::Format { name: server.name.clone(), reason })
 }

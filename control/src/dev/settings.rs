@@ -28,7 +28,7 @@ pub(crate) struct Sizes {
 
 /// The settings requested for a new cluster.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Wishes {
+pub(crate) struct RequestedSettings {
     /// The numbers of servers and replicas.
     pub(crate) sizes: Sizes,
     /// The address on which the servers listen. `None` selects a loopback address.
@@ -95,8 +95,8 @@ pub(crate) struct MountEntry {
 
 impl Settings {
     /// Returns the settings for a new cluster, with addresses that are currently free. It writes nothing.
-    pub(crate) fn new(wishes: Wishes) -> Result<Self, ControlError> {
-        let sizes = wishes.sizes;
+    pub(crate) fn new(requested: RequestedSettings) -> Result<Self, ControlError> {
+        let sizes = requested.sizes;
         let meta = sizes.meta.unwrap_or(3);
         let chunk = sizes.chunk.unwrap_or(3);
         let replicas = sizes.replicas.unwrap_or_else(|| chunk.min(3));
@@ -115,7 +115,7 @@ impl Settings {
                 its own chunk server",
             );
         }
-        let host = wishes.address.unwrap_or_else(random_host);
+        let host = requested.address.unwrap_or_else(random_host);
         let mut addresses = free_addresses(host, (meta + chunk) as usize * 2, &[])?.into_iter();
         let mut next = || addresses.next().ok_or(ControlError::NoPorts { host, wanted: 1, low: 0, high: 0 });
         let metadata = (1..=meta)
@@ -154,8 +154,8 @@ impl Settings {
     }
 
     /// Refuses flags that contradict the settings.
-    pub(crate) fn check(&self, wishes: Wishes, layout: &Layout) -> Result<(), ControlError> {
-        let Wishes { sizes, address } = wishes;
+    pub(crate) fn check(&self, requested: RequestedSettings, layout: &Layout) -> Result<(), ControlError> {
+        let RequestedSettings { sizes, address } = requested;
         let kept = self.metadata.first().map(|server| server.address.ip());
         if let (Some(kept), Some(wanted)) = (kept, address)
             && kept != wanted
@@ -225,15 +225,15 @@ mod text {
 mod tests {
     use super::*;
 
-    fn of(sizes: Sizes) -> Wishes {
-        Wishes { sizes, address: None }
+    fn of(sizes: Sizes) -> RequestedSettings {
+        RequestedSettings { sizes, address: None }
     }
 
     #[test]
     fn settings_survive_their_file() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::create(dir.path()).unwrap();
-        let mut settings = Settings::new(Wishes::default()).unwrap();
+        let mut settings = Settings::new(RequestedSettings::default()).unwrap();
         assert_eq!(settings.remember_mount(Path::new("/mnt/a b")).unwrap(), "mount1");
         assert_eq!(settings.remember_mount(Path::new("/mnt/c")).unwrap(), "mount2");
         assert_eq!(settings.remember_mount(Path::new("/mnt/a b")).unwrap(), "mount1");
@@ -270,13 +270,14 @@ mod tests {
     fn contradicting_flags_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::create(dir.path()).unwrap();
-        let settings = Settings::new(Wishes::default()).unwrap();
+        let settings = Settings::new(RequestedSettings::default()).unwrap();
         assert!(settings.check(of(Sizes { meta: Some(3), chunk: Some(3), replicas: Some(3) }), &layout).is_ok());
         let refused = settings.check(of(Sizes { replicas: Some(2), ..Sizes::default() }), &layout);
         assert!(matches!(refused, Err(ControlError::Contradiction { flag: "replicas", kept: 3, wanted: 2, .. })));
-        let elsewhere = Wishes { address: Some([192, 0, 2, 1].into()), ..Wishes::default() };
+        let elsewhere = RequestedSettings { address: Some([192, 0, 2, 1].into()), ..RequestedSettings::default() };
         assert!(matches!(settings.check(elsewhere, &layout), Err(ControlError::OtherAddress { .. })));
-        let kept = Wishes { address: Some(settings.metadata[0].address.ip()), ..Wishes::default() };
+        let kept =
+            RequestedSettings { address: Some(settings.metadata[0].address.ip()), ..RequestedSettings::default() };
         assert!(settings.check(kept, &layout).is_ok());
     }
 }

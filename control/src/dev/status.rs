@@ -17,7 +17,7 @@ use cairn_admin::cluster_report::{Assessed, MountReport, NodeReport, Report};
 use cairn_proto::printable::ShellPath;
 
 /// The timeout of a request to a server.
-const ANSWER_WAIT: Duration = Duration::from_millis(1800);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1800);
 
 /// Prints the state of the cluster in `data`.
 pub(crate) async fn status(data: &Path, json: bool) -> Result<(), ControlError> {
@@ -29,7 +29,7 @@ pub(crate) async fn status(data: &Path, json: bool) -> Result<(), ControlError> 
 
 /// Returns the state of a local cluster.
 pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Report, ControlError> {
-    let (mut report, answering) = request_report(layout, settings).await?;
+    let (mut report, responding) = request_report(layout, settings).await?;
     let seen = std::mem::take(&mut report.nodes);
     let has_leader = report.leader.is_some();
     let mut used = HashSet::new();
@@ -46,7 +46,7 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
         entry.state = match (entry.pid, role) {
             (None, _) => "down",
             (Some(_), _) if has_leader && index.is_some() => entry.state,
-            (Some(_), "metadata") if answering.contains(&address) => "up",
+            (Some(_), "metadata") if responding.contains(&address) => "up",
             (Some(_), "chunk") if !has_leader => "unknown",
             (Some(_), _) => "starting",
         };
@@ -71,14 +71,15 @@ async fn request_report(layout: &Layout, settings: &Settings) -> Result<(Report,
         return Ok((Report { problem, ..empty }, HashSet::new()));
     }
     let client = admin_client(layout, settings)?;
-    let (status, locals) = tokio::join!(client.status(ANSWER_WAIT), client.locals(ANSWER_WAIT));
-    let answering = locals.into_iter().filter(|(_, local)| local.is_ok()).map(|(address, _)| address).collect();
+    let (status, local_statuses) = tokio::join!(client.status(REQUEST_TIMEOUT), client.local_statuses(REQUEST_TIMEOUT));
+    let responding =
+        local_statuses.into_iter().filter(|(_, local)| local.is_ok()).map(|(address, _)| address).collect();
     Ok(match status {
         Ok((leader, status)) => {
-            let details = client.details(leader, ANSWER_WAIT).await;
-            (Report::of(&status, &details), answering)
+            let details = client.details(leader, REQUEST_TIMEOUT).await;
+            (Report::of(&status, &details), responding)
         }
-        Err(error) => (Report { problem: Some(error.to_string()), ..empty }, answering),
+        Err(error) => (Report { problem: Some(error.to_string()), ..empty }, responding),
     })
 }
 
@@ -102,13 +103,13 @@ fn mount_report(layout: &Layout, mount: &MountEntry) -> MountReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dev::settings::Wishes;
+    use crate::dev::settings::RequestedSettings;
 
     #[tokio::test]
     async fn a_stopped_cluster_is_shown_as_down() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::create(dir.path()).unwrap();
-        let mut settings = Settings::new(Wishes::default()).unwrap();
+        let mut settings = Settings::new(RequestedSettings::default()).unwrap();
         settings.remember_mount(Path::new("/nonexistent/cairn")).unwrap();
         let report = report(&layout, &settings).await.unwrap();
         assert_eq!(report.leader, None);

@@ -12,34 +12,34 @@ use cairn_proto::printable::ShellPath;
 use super::layout::{Layout, is_empty};
 use super::mount_point::{self, is_mounted};
 use super::process::{self, program, raise_file_limit, running};
-use super::servers::{self, Folder};
-use super::settings::{MountEntry, Settings, Wishes};
+use super::servers::{self, DirectoryState};
+use super::settings::{MountEntry, RequestedSettings, Settings};
 use super::{admin_client, ready};
 use crate::error::{ControlError, Failure};
 use crate::output;
 use crate::progress::Progress;
 
 /// How long to wait for a killed server to release its address.
-const PORT_WAIT: Duration = Duration::from_secs(10);
+const PORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the processes of the cluster in `data` that are not running. Creates the cluster if it does not exist.
-pub(crate) async fn up(data: &Path, mount: Option<&Path>, wishes: Wishes) -> Result<(), ControlError> {
+pub(crate) async fn up(data: &Path, mount: Option<&Path>, requested: RequestedSettings) -> Result<(), ControlError> {
     let mut progress = Progress::new();
     let existing = data.join("cluster.toml").exists();
     // Sizes are checked before anything is written.
-    let fresh = if existing { None } else { Some(Settings::new(wishes)?) };
+    let fresh = if existing { None } else { Some(Settings::new(requested)?) };
     let layout = Layout::create(data)?;
     let _lock = layout.lock()?;
     let mut settings = match fresh {
         // Another command may have created the cluster while this one waited for the lock.
         Some(_) if layout.cluster_file().exists() => Settings::load(&layout)?,
         Some(fresh) => {
-            refuse_strangers(&layout)?;
+            reject_unrelated_files(&layout)?;
             fresh
         }
         None => Settings::load(&layout)?,
     };
-    settings.check(wishes, &layout)?;
+    settings.check(requested, &layout)?;
     if let Some(path) = mount {
         settings.remember_mount(&mount_point::absolute(path)?)?;
     }
@@ -92,7 +92,7 @@ pub(crate) async fn mount(data: &Path, path: &Path) -> Result<(), ControlError> 
 
 /// Rejects a directory that contains unrelated files. Empty data directories for servers are allowed, because disks may
 /// be mounted on them.
-fn refuse_strangers(layout: &Layout) -> Result<(), ControlError> {
+fn reject_unrelated_files(layout: &Layout) -> Result<(), ControlError> {
     for entry in std::fs::read_dir(layout.dir()).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let name = name.to_string_lossy();
@@ -108,13 +108,13 @@ fn refuse_strangers(layout: &Layout) -> Result<(), ControlError> {
 /// Starts the servers that are not running. Returns those that cannot be started, with the reasons.
 fn start_servers(layout: &Layout, settings: &mut Settings) -> Result<Vec<Failure>, ControlError> {
     let (meta, chunk) = (program("cairn-meta")?, program("cairn-chunk")?);
-    let folders = servers::format_new(layout, settings)?;
+    let directories = servers::format_new(layout, settings)?;
     let mut lost = Vec::new();
-    for (server, folder) in settings.metadata.iter().zip(folders) {
+    for (server, directory) in settings.metadata.iter().zip(directories) {
         if running(layout, &server.name).is_some() {
             continue;
         }
-        if folder == Folder::Wiped {
+        if directory == DirectoryState::Wiped {
             let reason = format!(
                 "its data directory {} is empty, and a metadata server that has lost its Raft votes must not rejoin \
                  the group. Replace it with: cairnctl dev replace --data {} {}",
@@ -148,10 +148,10 @@ pub(crate) fn start_server(
 /// Waits until an address is free. A killed server holds its address while any of its threads is blocked on disk I/O,
 /// even though the process appears to have exited.
 fn wait_until_free(address: std::net::SocketAddr) -> std::io::Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match UdpSocket::bind(address) {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && begun.elapsed() < PORT_WAIT => {
+            Err(error) if error.kind() == ErrorKind::AddrInUse && started.elapsed() < PORT_TIMEOUT => {
                 std::thread::sleep(Duration::from_millis(20));
             }
             tried => return tried.map(drop),
@@ -172,7 +172,7 @@ async fn mount_one(layout: &Layout, entry: &MountEntry) -> Result<(), Failure> {
             return ready::mount(layout, entry).await;
         }
         // The file system was unmounted manually, so the client is already exiting or must be stopped.
-        process::stop(layout, std::slice::from_ref(&entry.name), process::STOP_WAIT).map_err(failed)?;
+        process::stop(layout, std::slice::from_ref(&entry.name), process::STOP_TIMEOUT).map_err(failed)?;
     }
     mount_point::prepare(&entry.path).map_err(failed)?;
     let program = program("cairn-mount").map_err(failed)?;

@@ -1,4 +1,4 @@
-//! The figures of `docs/performance.md`, "Over links": this file system beside sshfs, both behind the same link. Needs root,
+//! Compares Cairn with sshfs over the same link, for "Slow network links" in `docs/performance.md`. It needs root,
 //! sshfs, an SSH server, git and rsync.
 #![allow(clippy::print_stdout, reason = "a program that prints a table")]
 

@@ -37,7 +37,7 @@ pub(crate) enum MetaCommand {
     #[command(after_help = examples(&[
         (
             "Write a backup whose data is retained for 30 days",
-            "cairnctl meta backup --keep-days 30 /backup/cairn-metadata",
+            "cairnctl meta backup --keep-days 30 /backup/cairn",
         ),
     ]))]
     Backup(BackupArguments),
@@ -66,7 +66,7 @@ pub(crate) enum MetaCommand {
     #[command(after_help = examples(&[
         (
             "Restore a backup, and keep the revocations and grants that are newer",
-            "cairnctl meta restore /backup/cairn-metadata --config /etc/cairn/meta1.toml --access-list access-list.json",
+            "cairnctl meta restore /backup/cairn --config /etc/cairn/meta1.toml --access-list access-list.json",
         ),
     ]))]
     Restore {

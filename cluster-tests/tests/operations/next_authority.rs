@@ -1,4 +1,4 @@
-//! Tokens work at every step of "Another authority" in docs/operations.md.
+//! Tokens work at every step of "Replace the CA" in docs/operations.md.
 
 use std::fs;
 use std::process::{Command, Output};

@@ -19,7 +19,7 @@ use cairn_meta::raft::node_identity::{self, IdentityError};
 use cairn_meta::raft::{GroupError, GroupOptions, GroupTimings, MetadataGroup, NodeIdentity};
 use cairn_meta::raft::{recovery, restore};
 use cairn_meta::service::{
-    DataFolder, JoiningAuthority, MetadataService, ServiceOptions, ServiceTimings, TEST_TIMEOUTS, TestTimeoutsError,
+    DataDirectory, JoiningAuthority, MetadataService, ServiceOptions, ServiceTimings, TEST_TIMEOUTS, TestTimeoutsError,
 };
 use cairn_net::exit_status::{self, Misconfigured};
 use cairn_net::identity::{ACCESS_FILE, AccessList, Identity};
@@ -272,15 +272,15 @@ impl Server {
             ServiceOptions { cluster: node.cluster, partitions: config.partitions, replicas: config.replicas, timings };
         let service = MetadataService::start(group.clone(), transport.clone(), clock, options);
         service.report_certificates(identity.known());
-        let folder = DataFolder::new(data.to_path_buf());
+        let folder = DataDirectory::new(data.to_path_buf());
         folder.watch();
-        service.report_room(folder);
+        service.report_free_space(folder);
         if let Some(path) = &config.audit_log {
             let log = AuditLog::open(path);
             service.audit_to(log.with_context(|| format!("cannot write the audit log {}", path.display()))?);
         }
         if let Some(files) = &config.joining {
-            service.let_join(JoiningAuthority::load(files, &identity)?);
+            service.enable_joining(JoiningAuthority::load(files, &identity)?);
         }
         if let Some(metrics) = &metrics {
             metrics.show(service.status_page(), config.status_page_hosts.as_deref());

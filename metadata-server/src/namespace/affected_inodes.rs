@@ -15,11 +15,11 @@ pub(crate) struct AffectedInodes {
     /// The inodes whose records are written or removed.
     pub(super) changed: BTreeSet<InodeId>,
     /// The inodes that the command creates, which no client can have cached.
-    pub(super) made: BTreeSet<InodeId>,
+    pub(super) created: BTreeSet<InodeId>,
     /// The inodes that have a mutation fence.
     pub(super) fenced: BTreeSet<InodeId>,
     /// The inodes that appear in the result.
-    pub(super) shown: BTreeSet<InodeId>,
+    pub(super) returned: BTreeSet<InodeId>,
     /// The files that have lost their last link.
     pub(super) last_names: BTreeSet<InodeId>,
 }
@@ -28,25 +28,25 @@ impl AffectedInodes {
     /// Returns whether the session may take the exclusive lease on the inode, because no other session can hold a
     /// lease.
     pub(crate) fn may_take(&self, inode: InodeId) -> bool {
-        self.fenced.contains(&inode) || self.made.contains(&inode)
+        self.fenced.contains(&inode) || self.created.contains(&inode)
     }
 
     /// Rejects the command if it changes an inode without a mutation fence, or affects one that another session holds
-    /// exclusively. Also rejects the removal of a file's last link unless the leader has `asked` which sessions have
-    /// the file open.
-    pub(super) fn check(&self, view: &dyn ReadView, session: SessionId, asked: bool) -> Result<(), Fault> {
-        let changes = || self.changed.iter().filter(|inode| !self.made.contains(inode)).copied();
+    /// exclusively. Also rejects the removal of a file's last link unless the leader has determined which sessions have
+    /// the file open (`has_openers`).
+    pub(super) fn check(&self, view: &dyn ReadView, session: SessionId, has_openers: bool) -> Result<(), Fault> {
+        let changes = || self.changed.iter().filter(|inode| !self.created.contains(inode)).copied();
         let mut refused: BTreeSet<InodeId> = changes().filter(|inode| !self.fenced.contains(inode)).collect();
-        for inode in changes().chain(self.shown.iter().copied()) {
-            if held_by_another(view, session, inode)? {
+        for inode in changes().chain(self.returned.iter().copied()) {
+            if is_leased_to_another(view, session, inode)? {
                 refused.insert(inode);
             }
         }
-        refused.extend(self.last_names.iter().filter(|inode| !asked && !self.made.contains(inode)));
+        refused.extend(self.last_names.iter().filter(|inode| !has_openers && !self.created.contains(inode)));
         if refused.is_empty() { Ok(()) } else { Err(Fault::OutsideFence(refused.into_iter().collect())) }
     }
 }
 
-fn held_by_another(view: &dyn ReadView, session: SessionId, inode: InodeId) -> Result<bool, StorageError> {
+fn is_leased_to_another(view: &dyn ReadView, session: SessionId, inode: InodeId) -> Result<bool, StorageError> {
     Ok(read::exclusive_holder(view, inode)?.is_some_and(|holder| holder != session))
 }

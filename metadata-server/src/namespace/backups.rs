@@ -13,7 +13,7 @@ use super::records::{self, Backup, KeptBlock};
 use crate::storage::{ReadView, StorageError};
 
 /// The placeholder for the last commit of a backup that is still being taken.
-pub(super) const NOT_YET: CommitSequence = CommitSequence(u64::MAX);
+pub(super) const INCOMPLETE: CommitSequence = CommitSequence(u64::MAX);
 
 impl Backup {
     /// Returns whether the backup may reference a block, given the range of commits in which files referenced it.
@@ -34,8 +34,12 @@ pub(super) fn records(view: &dyn ReadView) -> Result<Vec<(BackupId, Backup)>, St
 
 /// Returns the status of each backup, for display.
 pub fn all(view: &dyn ReadView) -> Result<Vec<BackupStatus>, StorageError> {
-    let status =
-        |(backup, Backup { made, until, last, .. })| BackupStatus { backup, made, until, is_complete: last != NOT_YET };
+    let status = |(backup, Backup { made, until, last, .. })| BackupStatus {
+        backup,
+        made,
+        until,
+        is_complete: last != INCOMPLETE,
+    };
     Ok(records(view)?.into_iter().map(status).collect())
 }
 

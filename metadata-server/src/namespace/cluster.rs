@@ -255,7 +255,7 @@ pub fn held_exclusively(view: &dyn ReadView, session: SessionId, limit: usize) -
 }
 
 /// Returns a directory that is delegated to the session and that `is_wanted` accepts.
-pub fn held_directory(
+pub fn delegated_directory(
     view: &dyn ReadView,
     session: SessionId,
     is_wanted: &dyn Fn(InodeId) -> Result<bool, StorageError>,

@@ -227,7 +227,8 @@ pub enum Action {
         pool: PoolId,
     },
     // The following actions require feature level 6. Below that level they change nothing.
-    /// Records keys. Outcome: `Done`; `BadSequence` if the access list has changed; `Fenced` if the token cannot be used.
+    /// Records keys. Outcome: `Done`; `BadSequence` if the access list has changed; `Fenced` if the token cannot be
+    /// used.
     RecordKeys {
         /// The change count of the access list at the time when the leader checked the keys.
         base: u64,

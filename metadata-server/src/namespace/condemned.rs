@@ -36,7 +36,7 @@ pub(crate) fn recorded(view: &dyn ReadView, block: &BlockId) -> Result<Option<Ge
 
 /// Decides whether a commit may reference a block. `put` is the generation of the oldest replica that the commit relies
 /// on. Call this before the commit changes anything, because it may replace the only extent that references the block.
-pub(crate) fn judge(
+pub(crate) fn check_reference(
     view: &dyn ReadView,
     watermark: &Watermark,
     block: &BlockId,

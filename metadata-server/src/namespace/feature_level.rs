@@ -1,8 +1,8 @@
 //! Feature levels define what `apply` may do and store. All members apply the same log, so a server uses the features
 //! of a level only once the whole cluster has reached that level.
 //!
-//! Level 1 is the first release. From level 2 on, the state may contain data from `cairn/2`. [`Feature`] lists what else
-//! each level adds. Levels 1 to 5 are released and frozen. A new command or record, or a change to a command's
+//! Level 1 is the first release. From level 2 on, the state may contain data from `cairn/2`. [`Feature`] lists what
+//! else each level adds. Levels 1 to 5 are released and frozen. A new command or record, or a change to a command's
 //! behaviour, belongs to level 6.
 
 use super::keys;

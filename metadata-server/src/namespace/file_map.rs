@@ -47,7 +47,7 @@ pub(crate) fn visit(
     read::scan(view, range, Direction::Forward, &mut |key, value| {
         let offset = offset_of(key)?;
         let (sequence, stored) = records::decode_versioned::<StoredExtent>(value)?;
-        if !inode.shows(offset, sequence) {
+        if !inode.is_live_extent(offset, sequence) {
             return Ok(ControlFlow::Continue(()));
         }
         // If an extent begins at `from`, no earlier extent reaches into the range. Skip the backward scan in that case,
@@ -70,7 +70,7 @@ fn before(view: &dyn ReadView, id: InodeId, inode: &Inode, offset: u64) -> Resul
     read::scan(view, range, Direction::Reverse, &mut |key, value| {
         let offset = offset_of(key)?;
         let (sequence, stored) = records::decode_versioned::<StoredExtent>(value)?;
-        if !inode.shows(offset, sequence) {
+        if !inode.is_live_extent(offset, sequence) {
             return Ok(ControlFlow::Continue(()));
         }
         found = Some(stored.at(offset));
@@ -115,10 +115,10 @@ pub(crate) fn forget(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) ->
     if let ExtentContent::Block(reference) = &extent.content {
         let newest = state.newest_backup()?;
         if newest > CommitSequence(0)
-            && let Some((made, _)) = read::latest::<StoredExtent>(state.view(), &key)?
-            && made <= newest
+            && let Some((written_at, _)) = read::latest::<StoredExtent>(state.view(), &key)?
+            && written_at <= newest
         {
-            kept_blocks::keep(state, &reference.block, made)?;
+            kept_blocks::keep(state, &reference.block, written_at)?;
         }
         state.delete(keys::backref(&reference.block, id, extent.offset));
         // Other files may still reference the block. The command that condemns it checks this.
@@ -169,12 +169,12 @@ pub(crate) fn replace(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode,
     let (from, to) = (extent.offset, extent.end());
     // No visible extent lies beyond the end of the file, so an append needs no lookup.
     let old = if from < inode.size { touching(state.view(), id, inode, (from, to))? } else { Vec::new() };
-    take_out(state, id, inode, &old, (from, to))?;
+    remove_range(state, id, inode, &old, (from, to))?;
     insert(state, id, inode, extent)
 }
 
 /// Removes `[from, to)` from these extents, which overlap it, and keeps their parts outside the range.
-fn take_out(
+fn remove_range(
     state: &mut State<'_, '_>,
     id: InodeId,
     inode: &mut Inode,
@@ -203,7 +203,7 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
         remove(state, id, inode, &last)?;
         insert(state, id, inode, &kept)?;
     }
-    let most = match inode.trim {
+    let limit = match inode.trim {
         // The new trim starts no later than the old one, so it covers the old one completely.
         Some(trim) if size <= trim.from => {
             hide(state, id, inode, size);
@@ -216,9 +216,9 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
     let mut cut = Vec::new();
     visit(state.view(), id, inode, (size, u64::MAX), &mut |extent| {
         cut.push(extent);
-        if cut.len() > most { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if cut.len() > limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    if cut.len() > most {
+    if cut.len() > limit {
         hide(state, id, inode, size);
         return Ok(());
     }
@@ -235,30 +235,30 @@ fn hide(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, from: u64) {
     state.put(keys::garbage(id), &Garbage { cursor: from });
 }
 
-/// Punches a hole in `[from, to)`, processing at most `most` extents, and returns the offset that it reached. The
+/// Punches a hole in `[from, to)`, processing at most `limit` extents, and returns the offset that it reached. The
 /// caller stores the inode.
 pub(crate) fn clear(
     state: &mut State<'_, '_>,
     id: InodeId,
     inode: &mut Inode,
     (from, to): (u64, u64),
-    most: usize,
+    limit: usize,
 ) -> Result<u64, Fault> {
-    let (extents, to) = some_touching(state.view(), id, inode, (from, to), most)?;
-    take_out(state, id, inode, &extents, (from, to))?;
+    let (extents, to) = some_touching(state.view(), id, inode, (from, to), limit)?;
+    remove_range(state, id, inode, &extents, (from, to))?;
     Ok(to)
 }
 
-/// Allocates the holes in `[from, to)`, processing at most `most` extents, and returns the offset that it reached. The
+/// Allocates the holes in `[from, to)`, processing at most `limit` extents, and returns the offset that it reached. The
 /// caller stores the inode.
 pub(crate) fn fill(
     state: &mut State<'_, '_>,
     id: InodeId,
     inode: &mut Inode,
     (from, to): (u64, u64),
-    most: usize,
+    limit: usize,
 ) -> Result<u64, Fault> {
-    let (extents, to) = some_touching(state.view(), id, inode, (from, to), most)?;
+    let (extents, to) = some_touching(state.view(), id, inode, (from, to), limit)?;
     let mut at = from;
     let taken = extents.iter().map(|extent| (extent.offset.max(from), extent.end().min(to)));
     for (begin, end) in taken.chain([(to, to)]) {
@@ -271,17 +271,17 @@ pub(crate) fn fill(
     Ok(to)
 }
 
-/// Returns the first `most` extents that overlap `[from, to)`, and the offset up to which this list is complete.
+/// Returns the first `limit` extents that overlap `[from, to)`, and the offset up to which this list is complete.
 pub(crate) fn some_touching(
     view: &dyn ReadView,
     id: InodeId,
     inode: &Inode,
     (from, to): (u64, u64),
-    most: usize,
+    limit: usize,
 ) -> Result<(Vec<Extent>, u64), StorageError> {
     let (mut extents, mut end) = (Vec::new(), to);
     visit(view, id, inode, (from, to), &mut |extent| {
-        if extents.len() == most {
+        if extents.len() == limit {
             end = extent.offset;
             return ControlFlow::Break(());
         }

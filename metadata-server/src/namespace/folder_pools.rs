@@ -17,7 +17,7 @@ use crate::storage::{ReadView, StorageError};
 const NAMES_MAX: usize = 64;
 
 /// Returns the directories that have their own replication factor.
-pub fn folders(view: &dyn ReadView) -> Result<Vec<(InodeId, u8)>, StorageError> {
+pub fn directories_with_replicas(view: &dyn ReadView) -> Result<Vec<(InodeId, u8)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::FolderReplicas, VOLUME), Direction::Forward, &mut |key, value| {
         all.push((InodeId(KeyFields::of(key).u64()?), records::decode::<Number>(value)?.0 as u8));
@@ -27,8 +27,8 @@ pub fn folders(view: &dyn ReadView) -> Result<Vec<(InodeId, u8)>, StorageError> 
 }
 
 /// Returns a directory's own replication factor, if it has one.
-pub(super) fn own_replicas(view: &dyn ReadView, folder: InodeId) -> Result<Option<u8>, StorageError> {
-    Ok(read::plain::<Number>(view, &keys::folder_replicas(folder))?.map(|replicas| replicas.0 as u8))
+pub(super) fn own_replicas(view: &dyn ReadView, directory: InodeId) -> Result<Option<u8>, StorageError> {
+    Ok(read::plain::<Number>(view, &keys::folder_replicas(directory))?.map(|replicas| replicas.0 as u8))
 }
 
 /// Returns the pool of a file, or of the files in a directory. For a file with several hard links, the highest
@@ -37,22 +37,22 @@ pub fn pool_of(view: &dyn ReadView, id: InodeId) -> Result<Option<PoolId>, Stora
     let (Some(inode), Some(cluster)) = (read::inode(view, id)?, read::plain::<Cluster>(view, &keys::cluster())?) else {
         return Ok(None);
     };
-    let folders = match inode.is_directory() {
+    let directories = match inode.is_directory() {
         true => vec![id],
         false => ancestry::entries_of(view, id, NAMES_MAX)?.into_iter().map(|(parent, _)| parent).collect(),
     };
-    let mut most = None;
-    for folder in folders {
-        let inherited = ancestry::search(view, folder, |at| own_replicas(view, at))?.found();
-        most = most.max(inherited.or(Some(cluster.replicas)));
+    let mut highest = None;
+    for directory in directories {
+        let inherited = ancestry::search(view, directory, |at| own_replicas(view, at))?.found();
+        highest = highest.max(inherited.or(Some(cluster.replicas)));
     }
-    Ok(most
+    Ok(highest
         .map(|replicas| if replicas == cluster.replicas { PoolId::DEFAULT } else { PoolId::with_replicas(replicas) }))
 }
 
 /// Returns whether no directory requires the pool and none of its blocks is referenced or awaits deletion or repair.
 pub fn is_unused(view: &dyn ReadView, pool: PoolId) -> Result<bool, StorageError> {
-    if folders(view)?.iter().any(|(_, replicas)| pool.replicas() == Some(*replicas)) {
+    if directories_with_replicas(view)?.iter().any(|(_, replicas)| pool.replicas() == Some(*replicas)) {
         return Ok(false);
     }
     for table in [Table::Condemned, Table::Backref, Table::Unreferenced, Table::Repair] {
@@ -68,19 +68,19 @@ pub fn is_converting(view: &dyn ReadView) -> Result<bool, StorageError> {
     read::any(view, keys::table_range(Table::Conversion, VOLUME))
 }
 
-/// Returns up to `most` directories or files that are waiting for conversion, in inode order starting at `from`.
+/// Returns up to `limit` directories or files that are waiting for conversion, in inode order starting at `from`.
 pub fn queued(
     view: &dyn ReadView,
     directories: bool,
     from: InodeId,
-    most: usize,
+    limit: usize,
 ) -> Result<Vec<InodeId>, StorageError> {
     let (mut inodes, (_, to)) = (Vec::new(), keys::conversions(directories));
     read::scan(view, (keys::conversion(directories, from), to), Direction::Forward, &mut |key, _| {
         let mut fields = KeyFields::of(key);
         fields.u8()?;
         inodes.push(InodeId(fields.u64()?));
-        Ok(if inodes.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        Ok(if inodes.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     Ok(inodes)
 }
@@ -100,8 +100,9 @@ impl Target {
         if let Some(pool) = pool_of(view, id)? {
             return Ok(Some(Self { pool, tolerated: BTreeSet::new() }));
         }
-        let asked = folders(view)?.into_iter().map(|(_, replicas)| PoolId::with_replicas(replicas));
-        let tolerated = asked.chain([PoolId::DEFAULT]).collect();
+        let required =
+            directories_with_replicas(view)?.into_iter().map(|(_, replicas)| PoolId::with_replicas(replicas));
+        let tolerated = required.chain([PoolId::DEFAULT]).collect();
         Ok(pool_of(view, InodeId::ROOT)?.map(|pool| Self { pool, tolerated }))
     }
 

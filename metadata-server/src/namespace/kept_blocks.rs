@@ -12,15 +12,15 @@ use super::records::{KeptBlock, Marker};
 use super::state::State;
 use crate::storage::StorageError;
 
-/// Retains a block when a file drops a reference to it. `made` is the command that wrote the reference.
-pub(crate) fn keep(state: &mut State<'_, '_>, block: &BlockId, made: CommitSequence) -> Result<(), StorageError> {
+/// Retains a block when a file drops a reference to it. `written_at` is the command that wrote the reference.
+pub(crate) fn keep(state: &mut State<'_, '_>, block: &BlockId, written_at: CommitSequence) -> Result<(), StorageError> {
     let key = keys::kept_block(block);
     let from = match read::plain::<KeptBlock>(state.view(), &key)? {
-        Some(kept) => kept.from.min(made),
+        Some(kept) => kept.from.min(written_at),
         None => {
             state.next(Counter::KeptBlocks, 0)?;
             state.put(keys::backups_reference(block), &Marker);
-            made
+            written_at
         }
     };
     let to = state.sequence;

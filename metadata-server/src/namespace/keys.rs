@@ -521,8 +521,8 @@ pub(crate) fn of_pool(table: Table, pool: PoolId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(table, CLUSTER_WIDE, &[&pool.0.to_be_bytes()]))
 }
 
-pub(crate) fn folder_replicas(folder: InodeId) -> Vec<u8> {
-    key(Table::FolderReplicas, VOLUME, &[&folder.0.to_be_bytes()])
+pub(crate) fn folder_replicas(directory: InodeId) -> Vec<u8> {
+    key(Table::FolderReplicas, VOLUME, &[&directory.0.to_be_bytes()])
 }
 
 pub(crate) fn conversion(is_directory: bool, inode: InodeId) -> Vec<u8> {

@@ -34,7 +34,7 @@ pub fn all(view: &dyn ReadView, limit: usize) -> Result<Vec<(InodeId, HeldLock)>
 }
 
 /// Returns the lock with the lowest start offset among those that conflict with a session's lock request.
-pub(crate) fn in_the_way(
+pub(crate) fn conflicting_lock(
     view: &dyn ReadView,
     session: SessionId,
     lock: &LockRequest,

@@ -26,10 +26,10 @@ pub fn in_partitions(
 
 /// Visits the queued blocks from `first` to `last`.
 pub fn between(view: &dyn ReadView, first: &BlockId, last: &BlockId, visit: Visit<'_>) -> Result<(), StorageError> {
-    by_block(view, (keys::repair(first, DiskId(0)), behind(last)), visit)
+    by_block(view, (keys::repair(first, DiskId(0)), key_after(last)), visit)
 }
 
-fn behind(block: &BlockId) -> Vec<u8> {
+fn key_after(block: &BlockId) -> Vec<u8> {
     keys::end_of(&keys::repair(block, DiskId(u32::MAX)))
 }
 

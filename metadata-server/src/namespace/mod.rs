@@ -96,7 +96,7 @@ fn apply_within(tx: &mut Transaction<'_>, command: &Command, max_removals: usize
         Action::SetReplicas { folder, replicas } => {
             ops::set_replicas(state, *folder, *replicas).map(|()| Outcome::Done)
         }
-        Action::WalkFolders => ops::walk_folders(state).map(|()| Outcome::Done),
+        Action::WalkFolders => ops::walk_directories(state).map(|()| Outcome::Done),
         Action::ConvertFiles { files, stored } => ops::convert_files(state, files, stored).map(|()| Outcome::Done),
         Action::RemovePool { pool } => ops::remove_pool(state, *pool).map(|()| Outcome::Done),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),

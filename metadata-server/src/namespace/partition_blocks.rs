@@ -10,7 +10,7 @@ use super::read::{self, Direction};
 use crate::storage::{ReadView, StorageError};
 
 /// The number of references to one block that a scan steps over before it seeks to the next block.
-const PASSED_OVER: usize = 16;
+const MAX_SKIPPED: usize = 16;
 
 /// Returns up to `limit` referenced blocks of the partition, in order, starting after `after`. `partitions` is the
 /// cluster's partition count.
@@ -34,12 +34,12 @@ pub fn blocks_of_partitions(
 ) -> Result<Vec<BlockId>, StorageError> {
     let to = before(&first_block(PartitionId(range.end), partitions));
     let mut from = match after {
-        Some(block) => behind(&block),
+        Some(block) => key_after(&block),
         None => before(&first_block(PartitionId(range.start), partitions)),
     };
     let mut blocks: Vec<BlockId> = Vec::new();
     loop {
-        let (mut passed_over, mut jump) = (0, None);
+        let (mut skipped, mut jump) = (0, None);
         read::scan(view, (from, to.clone()), Direction::Forward, &mut |key, _| {
             let block = KeyFields::of(key).block()?;
             if blocks.last() != Some(&block) {
@@ -47,12 +47,12 @@ pub fn blocks_of_partitions(
                     return Ok(ControlFlow::Break(()));
                 }
                 blocks.push(block);
-                passed_over = 0;
+                skipped = 0;
                 return Ok(ControlFlow::Continue(()));
             }
-            passed_over += 1;
-            if passed_over > PASSED_OVER {
-                jump = Some(behind(&block));
+            skipped += 1;
+            if skipped > MAX_SKIPPED {
+                jump = Some(key_after(&block));
                 return Ok(ControlFlow::Break(()));
             }
             Ok(ControlFlow::Continue(()))
@@ -67,7 +67,7 @@ pub fn blocks_of_partitions(
 /// Returns up to `limit` files that reference a block, in inode order. The list is empty if only backups reference it.
 pub fn users_of(view: &dyn ReadView, block: &BlockId, limit: usize) -> Result<Vec<InodeId>, StorageError> {
     let mut users: Vec<InodeId> = Vec::new();
-    read::scan(view, (before(block), behind(block)), Direction::Forward, &mut |key, _| {
+    read::scan(view, (before(block), key_after(block)), Direction::Forward, &mut |key, _| {
         let mut fields = KeyFields::of(key);
         fields.block()?;
         fields.u32()?;
@@ -101,7 +101,7 @@ fn before(block: &BlockId) -> Vec<u8> {
 }
 
 /// Returns a key that sorts after all references to the block.
-fn behind(block: &BlockId) -> Vec<u8> {
+fn key_after(block: &BlockId) -> Vec<u8> {
     keys::end_of(&keys::backref(block, InodeId(u64::MAX), u64::MAX))
 }
 

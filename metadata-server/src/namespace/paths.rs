@@ -26,12 +26,12 @@ pub struct Paths {
     pub next: Option<(InodeId, Name)>,
 }
 
-/// Examines up to `most` entries after `after`, and returns the paths of those that refer to a wanted inode.
+/// Examines up to `limit` entries after `after`, and returns the paths of those that refer to a wanted inode.
 pub fn paths_of(
     view: &dyn ReadView,
     wanted: &BTreeSet<InodeId>,
     after: Option<(InodeId, &Name)>,
-    most: usize,
+    limit: usize,
 ) -> Result<Paths, StorageError> {
     let (mut from, to) = keys::table_range(Table::Entry, VOLUME);
     if let Some((parent, name)) = after {
@@ -48,7 +48,7 @@ pub fn paths_of(
             names.push((entry.inode, parent, name.to_vec()));
         }
         seen += 1;
-        if seen < most {
+        if seen < limit {
             return Ok(ControlFlow::Continue(()));
         }
         last = Some((parent, name.to_vec()));

@@ -30,9 +30,9 @@ pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: In
     match inode.kind {
         NodeKind::Symlink => state.delete(keys::symlink(id)),
         NodeKind::File if inode.allocated > 0 => {
-            let most = if inode.trim.is_some() { 0 } else { state.removals_left };
-            let (extents, _) = stored(state, id, 0, most.saturating_add(1))?;
-            if extents.len() > most {
+            let limit = if inode.trim.is_some() { 0 } else { state.removals_left };
+            let (extents, _) = stored(state, id, 0, limit.saturating_add(1))?;
+            if extents.len() > limit {
                 state.put(keys::garbage(id), &Garbage { cursor: 0 });
             } else {
                 state.removals_left -= extents.len();
@@ -80,7 +80,7 @@ pub(crate) fn collect(state: &mut State<'_, '_>, limit: usize) -> Result<(), Sto
         match live {
             Some(mut inode) => {
                 for (extent, sequence) in &extents {
-                    if !inode.shows(extent.offset, *sequence) {
+                    if !inode.is_live_extent(extent.offset, *sequence) {
                         file_map::remove(state, id, &mut inode, extent)?;
                     }
                 }

@@ -14,13 +14,17 @@ use super::{backups, cluster, ops, read, tokens};
 use crate::storage::{StorageError, Transaction};
 
 /// The maximum number of IDs of one kind that one group is assumed to have allocated.
-const GIVEN_SINCE: u64 = 1 << 32;
+const MAX_IDS_PER_GROUP: u64 = 1 << 32;
 /// The same limit for servers and disks, whose IDs have fewer bits.
-const SERVERS_SINCE: u64 = 10_000;
+const MAX_SERVERS_PER_GROUP: u64 = 10_000;
 
 /// Ends all sessions and advances the counters past every ID that may have been allocated after the backup. Returns a
 /// node ID for the first member. `lineages` is the number of groups that have run since the backup was made.
-pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp, lineages: u64) -> Result<MetadataNodeId, StorageError> {
+pub fn start_new_group(
+    tx: &mut Transaction<'_>,
+    now: Timestamp,
+    lineages: u64,
+) -> Result<MetadataNodeId, StorageError> {
     let state = &mut State::new(tx, now, tunables().removals_per_command)?;
     for session in cluster::sessions(state.view())? {
         ops::end_session(state, session.session)?;
@@ -32,24 +36,24 @@ pub fn begin_anew(tx: &mut Transaction<'_>, now: Timestamp, lineages: u64) -> Re
     for (token, _) in tokens::all(state.view())? {
         state.delete(keys::token(token));
     }
-    for (counter, given) in [
-        (Counter::LastInode, GIVEN_SINCE),
-        (Counter::LastSession, GIVEN_SINCE),
-        (Counter::CommitSequence, GIVEN_SINCE),
-        (Counter::TableEpoch, GIVEN_SINCE),
-        (Counter::Revocations, GIVEN_SINCE),
-        (Counter::LastBackup, GIVEN_SINCE),
-        (Counter::LastMetadataNode, SERVERS_SINCE),
-        (Counter::LastChunkNode, SERVERS_SINCE),
-        (Counter::LastDisk, SERVERS_SINCE),
+    for (counter, allocated) in [
+        (Counter::LastInode, MAX_IDS_PER_GROUP),
+        (Counter::LastSession, MAX_IDS_PER_GROUP),
+        (Counter::CommitSequence, MAX_IDS_PER_GROUP),
+        (Counter::TableEpoch, MAX_IDS_PER_GROUP),
+        (Counter::Revocations, MAX_IDS_PER_GROUP),
+        (Counter::LastBackup, MAX_IDS_PER_GROUP),
+        (Counter::LastMetadataNode, MAX_SERVERS_PER_GROUP),
+        (Counter::LastChunkNode, MAX_SERVERS_PER_GROUP),
+        (Counter::LastDisk, MAX_SERVERS_PER_GROUP),
     ] {
         let last = read::counter(state.view(), counter, 0)?;
-        state.set_counter(counter, last.saturating_add(given.saturating_mul(lineages)));
+        state.set_counter(counter, last.saturating_add(allocated.saturating_mul(lineages)));
     }
     // Blocks may have been condemned after the backup, and their replicas deleted.
     let Generation(newest) = watermark(state.view())?.generation;
     for counter in [Counter::Generation, Counter::GenerationFloor] {
-        state.set_counter(counter, newest.saturating_add(GIVEN_SINCE.saturating_mul(lineages)));
+        state.set_counter(counter, newest.saturating_add(MAX_IDS_PER_GROUP.saturating_mul(lineages)));
     }
     ops::allocate_metadata_node(state)
 }

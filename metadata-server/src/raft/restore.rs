@@ -99,7 +99,7 @@ pub async fn restore(
         }
         namespace::restored::update_access(&mut tx, head.made, list)?;
     }
-    let node = namespace::restored::begin_anew(&mut tx, head.made, latest - of_backup + 1)?;
+    let node = namespace::restored::start_new_group(&mut tx, head.made, latest - of_backup + 1)?;
     let changes = tx.into_changes();
     let incarnation = Incarnation::random();
     applied.membership = StoredMembership::new(last, alone(MetadataMember { node, incarnation, name, address })?);

@@ -52,7 +52,7 @@ pub(super) async fn grant(
     let grant = match &wanted.folder {
         None => None,
         Some(path) => Some(Grant {
-            folder: folder(context, leader, path).await?,
+            folder: resolve_directory(context, leader, path).await?,
             read_only: wanted.read_only,
             users: wanted.users,
         }),
@@ -66,7 +66,11 @@ pub(super) async fn grant(
 }
 
 /// Resolves the path of a directory for a setting that applies to its whole subtree.
-pub(super) async fn folder(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
+pub(super) async fn resolve_directory(
+    context: &Context,
+    leader: &Arc<Leader>,
+    path: &[u8],
+) -> Result<InodeId, ServiceError> {
     let view = context.fresh_view().await?;
     if !ancestry::names_are_indexed(&*view).map_err(broken)? {
         let reason = "the leader is still indexing the directory entries of older files; try again later".to_owned();

@@ -70,7 +70,7 @@ pub(super) async fn handle(
         AdminRequest::Abilities => Ok(AdminReply::Abilities(feature_level::abilities(context))),
         AdminRequest::Redundancy => {
             let leader = current.get()?;
-            Ok(AdminReply::Redundancy(Box::new(leader.copies.report(context).await)))
+            Ok(AdminReply::Redundancy(Box::new(leader.replica_counter.report(context).await)))
         }
         AdminRequest::Certificates => {
             let leader = current.get()?;
@@ -123,7 +123,7 @@ pub(super) async fn handle(
             Ok(AdminReply::Grants(access_report::grants(&*context.fresh_view().await?)?))
         }
         AdminRequest::Describe => {
-            Ok(AdminReply::Described { program: members::own_program(), room: members::own_room(context).await })
+            Ok(AdminReply::Described { program: members::own_program(), room: members::own_disk_space(context).await })
         }
         AdminRequest::Members => Ok(AdminReply::Members(members::list(context, &*current.get()?).await?)),
         AdminRequest::Availability { without } => {
@@ -143,6 +143,7 @@ pub(super) async fn handle(
             }
             Ok(AdminReply::RepairStarted(servers))
         }
+        AdminRequest::Workers => Ok(AdminReply::Workers(current.get()?.workers.list(context.clock.monotonic()))),
         AdminRequest::Weights => Ok(AdminReply::Weights(drain::list(context, &*current.get()?).await?)),
         AdminRequest::RemoveChunkServer { name } => {
             let leader = current.get()?;
@@ -220,7 +221,7 @@ pub(super) async fn handle(
         }
         AdminRequest::SetReplicas { folder, replicas } => {
             let leader = current.get()?;
-            let folder = access_report::folder(context, &leader, &folder).await?;
+            let folder = access_report::resolve_directory(context, &leader, &folder).await?;
             tracing::warn!(
                 request = incoming.request.0, by = peer.name, %folder, ?replicas,
                 "setting the replication factor of a directory"

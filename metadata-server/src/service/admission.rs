@@ -31,11 +31,11 @@ const DISKS_MAX: usize = 1024;
 
 /// The result of probing an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answering {
+enum Responder {
     /// A chunk server with this incarnation.
     Server(Incarnation),
     /// A server responds but does not identify itself. It runs an older version, or is still starting.
-    Somebody,
+    Unidentified,
     /// No server of this cluster responds.
     Nobody,
 }
@@ -73,39 +73,39 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
     }
     for known in servers.iter().filter(|known| known.record.address != new.address) {
         let record = &known.record;
-        let patience = match record.incarnation == new.incarnation {
+        let timeout = match record.incarnation == new.incarnation {
             true => timings.chunk_lost,
             // The new server has different disks, so the cluster will not assume that it has the old server's blocks.
             false if record.name == new.name => timings.chunk_timeout,
             false => continue,
         };
-        let is_silent = known.silence(context.clock.monotonic()) > patience;
-        if !is_silent || ask(context, record.address).await == Answering::Server(record.incarnation) {
-            return Err(taken(new, record.address, record.incarnation, patience));
+        let is_unresponsive = known.silence(context.clock.monotonic()) > timeout;
+        if !is_unresponsive || identify(context, record.address).await == Responder::Server(record.incarnation) {
+            return Err(duplicate_server(new, record.address, record.incarnation, timeout));
         }
     }
-    match ask(context, new.address).await {
-        Answering::Nobody => Err(ServiceError::Forbidden {
+    match identify(context, new.address).await {
+        Responder::Nobody => Err(ServiceError::Forbidden {
             reason: format!(
                 "{} is registering with the address {}, but the metadata leader cannot reach it there; allow UDP \
                  traffic to that address, or correct `listen` in the server's configuration",
                 new.name, new.address
             ),
         }),
-        Answering::Server(incarnation) if incarnation != new.incarnation => Err(ServiceError::Forbidden {
+        Responder::Server(incarnation) if incarnation != new.incarnation => Err(ServiceError::Forbidden {
             reason: format!(
                 "{} is registering with the address {}, but another chunk server responds there; correct `listen` in \
                  its configuration",
                 new.name, new.address
             ),
         }),
-        Answering::Server(_) | Answering::Somebody => begin_anew(context, leader, new).await,
+        Responder::Server(_) | Responder::Unidentified => reset_partitions(context, leader, new).await,
     }
 }
 
 /// Removes all partitions from the disks of a server that registers from a new address, as far as the cluster can
 /// tolerate that. The disks then receive partitions like empty disks, and the presence of every block is checked.
-async fn begin_anew(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
+async fn reset_partitions(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
     let known = {
         let view = context.group.view();
         cluster::chunk_servers(&*view).map_err(broken)?.into_iter().find(|known| known.incarnation == new.incarnation)
@@ -150,7 +150,12 @@ fn check_address(address: SocketAddr, group_is_local: bool) -> Result<(), Servic
     Ok(())
 }
 
-fn taken(new: &Registration, other: SocketAddr, incarnation: Incarnation, patience: Duration) -> ServiceError {
+fn duplicate_server(
+    new: &Registration,
+    other: SocketAddr,
+    incarnation: Incarnation,
+    timeout: Duration,
+) -> ServiceError {
     let reason = match incarnation == new.incarnation {
         true => format!(
             "{} is running at {other} with the same data directory as this server at {}, so one is a copy of the \
@@ -159,7 +164,7 @@ fn taken(new: &Registration, other: SocketAddr, incarnation: Incarnation, patien
              unresponsive for {} s",
             new.name,
             new.address,
-            patience.as_secs()
+            timeout.as_secs()
         ),
         false => format!(
             "another server with the name {} is running at {other}; issue a certificate with a different name for \
@@ -170,8 +175,8 @@ fn taken(new: &Registration, other: SocketAddr, incarnation: Incarnation, patien
     ServiceError::Forbidden { reason }
 }
 
-async fn ask(context: &Context, address: SocketAddr) -> Answering {
-    let question = request::<_, ChunkReply>(
+async fn identify(context: &Context, address: SocketAddr) -> Responder {
+    let call = request::<_, ChunkReply>(
         &*context.transport,
         address,
         Service::Chunk,
@@ -180,16 +185,16 @@ async fn ask(context: &Context, address: SocketAddr) -> Answering {
         &ChunkRequest::Identify,
         Vec::new(),
     );
-    match tokio::time::timeout(ANSWER_TIMEOUT, question).await {
-        Ok(Ok((ChunkReply::Identified { incarnation }, _))) => Answering::Server(incarnation),
+    match tokio::time::timeout(ANSWER_TIMEOUT, call).await {
+        Ok(Ok((ChunkReply::Identified { incarnation }, _))) => Responder::Server(incarnation),
         Ok(
             Ok(_)
             | Err(TransportError::Refused { .. } | TransportError::Invalid { .. } | TransportError::TooOld { .. }),
-        ) => Answering::Somebody,
+        ) => Responder::Unidentified,
         Ok(Err(
             TransportError::Unreachable { .. } | TransportError::Identity { .. } | TransportError::NoAnswer { .. },
         ))
-        | Err(_) => Answering::Nobody,
+        | Err(_) => Responder::Nobody,
     }
 }
 

@@ -20,7 +20,7 @@ use crate::namespace::{partition_blocks, paths};
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of directory entries that one request scans.
-const NAMES_AT_ONCE: usize = 200_000;
+const ENTRIES_PER_PAGE: usize = 200_000;
 
 /// Returns the space that blocks use on all disks.
 pub(super) fn space(context: &Context, leader: &Leader) -> Result<SpaceReport, ServiceError> {
@@ -47,12 +47,13 @@ pub(super) async fn check(
         .ok_or_else(|| ServiceError::Invalid { reason: format!("no chunk server has disk {disk}") })?;
     // The view is taken before the page is read. A block that is committed in between is either on the disk or in the
     // repair queue.
-    let (view, table, going) = (context.fresh_view().await?, context.partition_table()?, leader.collection.going());
+    let (view, table, deleting) =
+        (context.fresh_view().await?, context.partition_table()?, leader.collection.deleting());
     let (held, end) = inventory::page(context, address, disk, after)
         .await
         .map_err(|error| ServiceError::Unavailable { reason: error.to_string() })?;
     let next = if end { None } else { held.last().map(|last| last.block) };
-    let compare = move || compare(&*view, &table, disk, (&held, &going), (after, next));
+    let compare = move || compare(&*view, &table, disk, (&held, &deleting), (after, next));
     let (page, lacking) = read_state(compare).await?;
     if repair {
         let lacking = lacking.into_iter().map(|block| (block, disk)).collect();
@@ -66,10 +67,10 @@ fn compare(
     view: &dyn ReadView,
     table: &PartitionTable,
     disk: DiskId,
-    (held, going): (&[HeldBlock], &BTreeSet<Generation>),
+    (held, deleting): (&[HeldBlock], &BTreeSet<Generation>),
     (after, next): (Option<BlockId>, Option<BlockId>),
 ) -> Result<(CheckedPage, Vec<BlockId>), StorageError> {
-    let differences = inventory::differences(view, table, disk, (held, going), (after, next), usize::MAX)?;
+    let differences = inventory::differences(view, table, disk, (held, deleting), (after, next), usize::MAX)?;
     let by_name: BTreeMap<BlockId, &HeldBlock> = held.iter().map(|held| (held.block, held)).collect();
     let bytes = |blocks: &[&HeldBlock]| blocks.iter().map(|held| u64::from(held.stored_bytes)).sum();
     let is_moved =
@@ -107,11 +108,11 @@ pub(super) async fn paths(
 ) -> Result<AdminReply, ServiceError> {
     inodes.truncate(MAX_FINDINGS);
     let view = context.fresh_view().await?;
-    let look = move || {
+    let find_paths = move || {
         let wanted = inodes.into_iter().collect();
         let after = after.as_ref().map(|after| (after.parent, &after.name));
-        paths::paths_of(&*view, &wanted, after, NAMES_AT_ONCE)
+        paths::paths_of(&*view, &wanted, after, ENTRIES_PER_PAGE)
     };
-    let paths::Paths { found, next } = read_state(look).await?;
+    let paths::Paths { found, next } = read_state(find_paths).await?;
     Ok(AdminReply::Paths { paths: found, next: next.map(|(parent, name)| NamePosition { parent, name }) })
 }

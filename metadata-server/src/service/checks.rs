@@ -14,7 +14,7 @@ use cairn_proto::tunables::tunables;
 /// The maximum number of owners that a commit can report as lacking a block. No block has this many owners.
 const MISSED_MAX: usize = 64;
 /// The maximum number of expected dentries in one mutation. A rename has two.
-const TAKEN_FOR_MAX: usize = 16;
+const EXPECTED_DENTRIES_MAX: usize = 16;
 /// The maximum number of metadata servers that a client may report, including former members of the group.
 const SERVERS_MAX: usize = 64;
 /// The maximum space reservation that a client can report or request. No disk is this large, and the sum for 65,536
@@ -26,7 +26,7 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
     match request {
         MetadataRequest::Mutate { mutation, covered, taken_for, .. } => {
             at_most("suspended cache entries", covered.len(), tunables().leases_per_message)?;
-            at_most("expected directories", taken_for.len(), TAKEN_FOR_MAX)?;
+            at_most("expected directories", taken_for.len(), EXPECTED_DENTRIES_MAX)?;
             check_mutation(mutation)
         }
         MetadataRequest::PoolOf { inodes, .. } => at_most("inodes", inodes.len(), MAX_POOL_OF_INODES),
@@ -51,8 +51,8 @@ fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
         Mutation::Release { opens } => at_most("released open references", opens.len(), tunables().leases_per_message),
         Mutation::Unlock { owners, .. } => at_most("lock owners", owners.len(), tunables().leases_per_message),
         Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. } => {
-            let most = extents.iter().map(|new| new.missed.len()).max().unwrap_or(0);
-            at_most("disks that lack a block", most, MISSED_MAX)
+            let largest = extents.iter().map(|new| new.missed.len()).max().unwrap_or(0);
+            at_most("disks that lack a block", largest, MISSED_MAX)
         }
         Mutation::Batch { operations } => {
             at_most("operations", operations.len(), tunables().operations_per_batch)?;
@@ -87,11 +87,11 @@ fn check_lock(lock: &LockRequest) -> Result<(), ServiceError> {
     Err(ServiceError::Invalid { reason })
 }
 
-fn at_most(what: &str, count: usize, most: usize) -> Result<(), ServiceError> {
-    if count <= most {
+fn at_most(what: &str, count: usize, limit: usize) -> Result<(), ServiceError> {
+    if count <= limit {
         return Ok(());
     }
-    Err(ServiceError::Invalid { reason: format!("the message contains {count} {what}, but the limit is {most}") })
+    Err(ServiceError::Invalid { reason: format!("the message contains {count} {what}, but the limit is {limit}") })
 }
 
 /// Returns the report with its numbers limited, so that their sums cannot overflow.
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn reports_of_all_mounts_can_be_added_up() {
-        let most = bounded(ReserveReport { number: 1, held: u64::MAX, wanted: u64::MAX, full: false });
-        assert!(most.held.checked_mul(1 << 16).is_some() && most.wanted.checked_mul(1 << 16).is_some());
+        let largest = bounded(ReserveReport { number: 1, held: u64::MAX, wanted: u64::MAX, full: false });
+        assert!(largest.held.checked_mul(1 << 16).is_some() && largest.wanted.checked_mul(1 << 16).is_some());
     }
 }

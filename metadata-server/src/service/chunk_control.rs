@@ -38,7 +38,7 @@ pub(super) async fn handle(
             drain::check_disk_removal(context, &leader, &peer.name, uuid).await?;
             Ok(ChunkControlReply::Removable)
         }
-        ChunkControlRequest::MayStop => without(context, &leader, &peer.name).await,
+        ChunkControlRequest::MayStop => check_stop(context, &leader, &peer.name).await,
         ChunkControlRequest::WholeTable { known } => Ok(match table(context, &leader, known)? {
             Some(table) => ChunkControlReply::WholeTable(Box::new(table.into())),
             None => ChunkControlReply::Table(None),
@@ -56,7 +56,7 @@ pub(super) async fn handle(
 }
 
 /// Reports what would happen if the chunk server with this name were stopped.
-async fn without(context: &Arc<Context>, leader: &Leader, name: &str) -> Result<ChunkControlReply, ServiceError> {
+async fn check_stop(context: &Arc<Context>, leader: &Leader, name: &str) -> Result<ChunkControlReply, ServiceError> {
     let status = status::cluster_status(context, leader).await?;
     let own = status.chunk.iter().filter(|server| server.name == name && server.state != NodeState::Down);
     let own: Vec<_> = own.map(|server| server.node).collect();

@@ -29,9 +29,9 @@ pub(super) async fn set(
     replicas: Option<u8>,
 ) -> Result<(), ServiceError> {
     context.require(Feature::DirectoryPools)?;
-    let folders = folder_pools::folders(&*context.group.view()).map_err(broken)?;
+    let folders = folder_pools::directories_with_replicas(&*context.group.view()).map_err(broken)?;
     if replicas.is_some() && folders.iter().filter(|(other, _)| *other != folder).count() >= MAX_FOLDERS {
-        return refuse(format!(
+        return reject(format!(
             "the limit of {MAX_FOLDERS} directories with their own replication factor is reached; set the factor \
              on a common parent directory instead"
         ));
@@ -45,18 +45,18 @@ pub(super) async fn set(
     Ok(())
 }
 
-fn refuse(reason: String) -> Result<(), ServiceError> {
+fn reject(reason: String) -> Result<(), ServiceError> {
     Err(ServiceError::Invalid { reason })
 }
 
 fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), ServiceError> {
     if !(1..=MAX_REPLICAS).contains(&replicas) {
-        return refuse(format!("the replication factor must be between 1 and {MAX_REPLICAS}, not {replicas}"));
+        return reject(format!("the replication factor must be between 1 and {MAX_REPLICAS}, not {replicas}"));
     }
     let (disks, table) = (drain::placement_disks(context, leader)?, context.partition_table()?);
     let servers = disks.iter().filter(|disk| disk.weight > 0).map(|disk| disk.node).collect::<BTreeSet<_>>().len();
     if servers < replicas.into() || table.rows.is_empty() {
-        return refuse(format!(
+        return reject(format!(
             "only {servers} chunk servers accept data, but each replica needs its own server; add chunk servers \
              first"
         ));
@@ -64,7 +64,7 @@ fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), S
     // The table needs space for the new pool, and the same amount again for moves.
     let pool = PoolId::with_replicas(replicas);
     if table.rows_of(pool).is_empty() && table.room_for_owners(disks.len()) < 2 * table.room_of_pool(pool) {
-        return refuse(
+        return reject(
             "the partition table has no space for another replication factor; choose a factor that other directories \
              already use, or wait until no partitions are moving"
                 .to_owned(),
@@ -78,7 +78,7 @@ pub(super) async fn report(context: &Context, leader: &Leader) -> Result<Replica
     let view = context.fresh_view().await?;
     let (folders, pending) = read_state(move || {
         let mut folders = Vec::new();
-        for (folder, replicas) in folder_pools::folders(&*view)? {
+        for (folder, replicas) in folder_pools::directories_with_replicas(&*view)? {
             folders.extend(ancestry::path_of(&*view, folder)?.map(|path| (path, replicas)));
         }
         folders.sort();

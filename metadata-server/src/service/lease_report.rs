@@ -19,7 +19,7 @@ use crate::namespace::{self, cluster};
 use crate::storage::ReadView;
 
 /// The timeout for a client to send the namespace operations or locks that it has handled locally.
-pub(super) const TOLD_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const RECALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the leader's current lease state.
 pub(super) async fn report(
@@ -115,7 +115,7 @@ pub(super) async fn resolve(context: &Context, leader: &Arc<Leader>, path: &[u8]
     for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
         let name = Name::new(name.to_vec()).map_err(|_| unknown())?;
         if let Some(holder) = cluster::exclusive_holder(&*view, parent).map_err(broken)? {
-            recall_exclusive(context, leader, Instant::now() + TOLD_WITHIN, None, parent, holder).await?;
+            recall_exclusive(context, leader, Instant::now() + RECALL_TIMEOUT, None, parent, holder).await?;
             view = context.fresh_view().await?;
         }
         match namespace::answer(&*view, &Query::Lookup { parent, name }).map_err(broken)? {

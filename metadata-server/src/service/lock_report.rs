@@ -9,7 +9,7 @@ use cairn_proto::protocol::admin::LockReport;
 
 use tokio::time::Instant;
 
-use super::lease_report::{TOLD_WITHIN, resolve};
+use super::lease_report::{RECALL_TIMEOUT, resolve};
 use super::queries::recall_exclusive;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
@@ -29,7 +29,7 @@ pub(super) async fn report(
     if let Some(inode) = inode
         && let Some(holder) = cluster::exclusive_holder(&*view, inode).map_err(broken)?
     {
-        recall_exclusive(context, leader, Instant::now() + TOLD_WITHIN, None, inode, holder).await?;
+        recall_exclusive(context, leader, Instant::now() + RECALL_TIMEOUT, None, inode, holder).await?;
         view = context.fresh_view().await?;
     }
     let mut held = match inode {

@@ -51,7 +51,7 @@ fn holders(view: &dyn ReadView, leader: &Leader, rename: &Mutation) -> Result<Ve
     if !losers.is_empty() {
         for session in cluster::sessions(view)?.into_iter().map(|record| record.session) {
             if access::session_owner(view, session)?.is_some_and(|owner| losers.contains(&owner)) {
-                let held = cluster::held_directory(view, session, &|_| Ok(true))?;
+                let held = cluster::delegated_directory(view, session, &|_| Ok(true))?;
                 holders.extend(held.map(|directory| (session, directory)));
             }
         }

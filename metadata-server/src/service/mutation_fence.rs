@@ -84,12 +84,12 @@ impl MutationFence {
             };
             let now = Instant::now();
             if now >= deadline {
-                return Err(late());
+                return Err(deadline_missed());
             }
-            let pause = until.map_or(deadline, |until| now + until.saturating_sub(context.clock.monotonic()));
+            let wake_at = until.map_or(deadline, |until| now + until.saturating_sub(context.clock.monotonic()));
             tokio::select! {
                 () = notify.notified() => {}
-                () = tokio::time::sleep_until(pause.min(deadline)) => {}
+                () = tokio::time::sleep_until(wake_at.min(deadline)) => {}
                 () = &mut ended => return Err(ServiceError::NotLeader { leader: None }),
             }
         }
@@ -124,6 +124,6 @@ impl Drop for MutationFence {
 }
 
 /// Returns the error for a missed deadline. By then, the caller has timed out and will retry.
-fn late() -> ServiceError {
+fn deadline_missed() -> ServiceError {
     ServiceError::Unavailable { reason: "another client did not release its leases in time; try again".into() }
 }

@@ -29,7 +29,7 @@ use crate::namespace::{self, cluster};
 use crate::storage::{ReadView, StorageError};
 
 /// The interval between attempts to determine the outcome of a command.
-const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
+const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A mutation as the client sent it.
 pub(super) struct MutationRequest {
@@ -215,7 +215,7 @@ async fn propose(
             Ok(outcome) => Ok((fence, outcome)),
             Err(error @ ServiceError::Invalid { .. }) => Err(error),
             Err(error) => {
-                tokio::spawn(async move { settle(&context, &leader, fence).await });
+                tokio::spawn(async move { await_outcome(&context, &leader, fence).await });
                 Err(error)
             }
         }
@@ -224,10 +224,10 @@ async fn propose(
 }
 
 /// Keeps the fence of a command until the command has been applied, or can no longer be applied.
-async fn settle(context: &Context, leader: &Leader, fence: MutationFence) {
+async fn await_outcome(context: &Context, leader: &Leader, fence: MutationFence) {
     let settled = async {
         while context.propose(Action::barrier()).await.is_err() {
-            tokio::time::sleep(SETTLE_INTERVAL).await;
+            tokio::time::sleep(OUTCOME_POLL_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -278,7 +278,7 @@ fn answer(
         match attributes(&*view, inode)? {
             Some(attributes) => held.push(attributes),
             // The inode was deleted and its number is never reused, so no response will ever include it.
-            None => fence.leader().leases.with(|table| table.give_back(session, &[inode])),
+            None => fence.leader().leases.with(|table| table.release(session, &[inode])),
         }
     }
     metrics::counter!(names::LEASE_GRANTS).increment(held.len() as u64);
@@ -315,7 +315,7 @@ fn not_held(
         }
     }
     fence.leader().leases.with(|table| {
-        table.give_back(session, &gone);
+        table.release(session, &gone);
         // The sender has treated the files that it created as leased, and may have opened them for reading.
         table.record_open(session, &not_held, context.clock.monotonic());
     });

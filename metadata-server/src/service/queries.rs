@@ -40,7 +40,8 @@ pub(super) async fn answer(
     // kernel discards a response for an entry that was invalidated in the meantime. The state may be stale here, so it
     // is checked again below.
     if let Some(inode) = needs_of_holder(sent.query)
-        && let Some(holder) = held_by_another(&*context.group.view(), sent.session, Some(inode)).map_err(broken)?
+        && let Some(holder) =
+            other_exclusive_holder(&*context.group.view(), sent.session, Some(inode)).map_err(broken)?
     {
         recall_exclusive(context, leader, deadline, Some(sent.session), inode, holder).await?;
     }
@@ -108,13 +109,13 @@ enum Read {
 
 fn read(context: &Context, grants: &mut Grants<'_>, mut view: View) -> Result<Read, StorageError> {
     let QueryRequest { session, query, lease } = *grants.sent;
-    let mut answer = namespace::answer(&*view, &first_look(query, lease))?;
+    let mut answer = namespace::answer(&*view, &first_query(query, lease))?;
     if lease {
         // Some inodes are known only from the result. Leases on them are granted first, and then the read is repeated.
-        let mut found = shown(query, &answer);
+        let mut found = returned_inodes(query, &answer);
         if found.iter().any(|inode| !grants.granted.contains(inode)) {
             for inode in found.clone() {
-                if held_by_another(&*view, session, holdable(query, &answer, inode))?.is_some() {
+                if other_exclusive_holder(&*view, session, exclusive_candidate(query, &answer, inode))?.is_some() {
                     found.remove(&inode);
                 }
             }
@@ -124,12 +125,14 @@ fn read(context: &Context, grants: &mut Grants<'_>, mut view: View) -> Result<Re
         }
     }
     if let Query::LockInTheWay { lock, .. } = query
-        && let Some(holder) = held_by_another(&*view, session, Some(lock.inode))?
+        && let Some(holder) = other_exclusive_holder(&*view, session, Some(lock.inode))?
     {
         return Ok(Read::Exclusive { inode: lock.inode, holder });
     }
-    for inode in shown(query, &answer) {
-        let Some(holder) = held_by_another(&*view, session, holdable(query, &answer, inode))? else { continue };
+    for inode in returned_inodes(query, &answer) {
+        let Some(holder) = other_exclusive_holder(&*view, session, exclusive_candidate(query, &answer, inode))? else {
+            continue;
+        };
         if shows_state(query, inode) {
             return Ok(Read::Exclusive { inode, holder });
         }
@@ -149,7 +152,7 @@ fn subject(query: &Query) -> Option<InodeId> {
 
 /// Returns the query for the first read. If leases are requested, a directory listing is read twice, and the first read
 /// only finds its inodes.
-fn first_look(query: &Query, lease: bool) -> std::borrow::Cow<'_, Query> {
+fn first_query(query: &Query, lease: bool) -> std::borrow::Cow<'_, Query> {
     use std::borrow::Cow;
     match query {
         Query::ReadDirectory { inode, after, up_to, limit, attributes: true } if lease => {
@@ -161,20 +164,20 @@ fn first_look(query: &Query, lease: bool) -> std::borrow::Cow<'_, Query> {
 }
 
 /// Returns all inodes that appear in a response.
-fn shown(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
-    let mut shown: BTreeSet<InodeId> = subject(query).into_iter().collect();
+fn returned_inodes(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
+    let mut returned: BTreeSet<InodeId> = subject(query).into_iter().collect();
     match (query, answer) {
-        (_, Ok(QueryResult::Attributes(found))) => drop(shown.insert(found.inode)),
+        (_, Ok(QueryResult::Attributes(found))) => drop(returned.insert(found.inode)),
         (Query::ReadDirectory { attributes: true, .. }, Ok(QueryResult::Entries { entries, .. })) => {
-            shown.extend(entries.iter().map(|entry| entry.inode));
+            returned.extend(entries.iter().map(|entry| entry.inode));
         }
         _ => {}
     }
-    shown
+    returned
 }
 
 /// Returns the inode if it can have an exclusive lease, which only regular files and directories can.
-fn holdable(query: &Query, answer: &Answer, inode: InodeId) -> Option<InodeId> {
+fn exclusive_candidate(query: &Query, answer: &Answer, inode: InodeId) -> Option<InodeId> {
     let can_be = |kind| matches!(kind, NodeKind::File | NodeKind::Directory);
     let is_holdable = match answer {
         Ok(QueryResult::Attributes(found)) if found.inode == inode => can_be(found.kind),
@@ -187,7 +190,7 @@ fn holdable(query: &Query, answer: &Answer, inode: InodeId) -> Option<InodeId> {
 }
 
 /// Returns the other session that holds a file exclusively, if there is one.
-fn held_by_another(
+fn other_exclusive_holder(
     view: &dyn ReadView,
     session: SessionId,
     file: Option<InodeId>,
@@ -246,12 +249,12 @@ impl<'a> Grants<'a> {
         let leases = &self.leader.leases;
         if let (Some(inode), Err(FsError::Stale)) = (subject(self.sent.query), answer) {
             // The inode is permanently deleted, so no response will ever include it.
-            leases.with(|table| table.give_back(self.sent.session, &[inode]));
+            leases.with(|table| table.release(self.sent.session, &[inode]));
             return None;
         }
-        let shown = shown(self.sent.query, answer);
-        let refused: Vec<InodeId> = shown.difference(&self.granted).copied().collect();
-        metrics::counter!(names::LEASE_GRANTS).increment((shown.len() - refused.len()) as u64);
+        let returned = returned_inodes(self.sent.query, answer);
+        let refused: Vec<InodeId> = returned.difference(&self.granted).copied().collect();
+        metrics::counter!(names::LEASE_GRANTS).increment((returned.len() - refused.len()) as u64);
         let epoch = leases.with(|table| table.epoch(self.sent.session))?;
         Some(LeaseGrant { generation: epoch, refused })
     }

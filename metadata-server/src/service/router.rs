@@ -16,7 +16,7 @@ use super::{JoiningAuthority, admin, chunk_control, joining, metadata};
 use crate::leader::access::access_lists;
 use crate::leader::access::audit_trail::{AuditTrail, SeenRequests};
 use crate::leader::background;
-use crate::leader::cluster::data_directory::DataFolder;
+use crate::leader::cluster::data_directory::DataDirectory;
 use crate::leader::context::Context;
 use crate::leader::leadership::CurrentLeader;
 use crate::leader::options::ServiceOptions;
@@ -67,13 +67,13 @@ impl MetadataService {
     }
 
     /// Enables reporting the free space of this server's data directory to administrators.
-    pub fn report_room(&self, folder: DataFolder) {
+    pub fn report_free_space(&self, folder: DataDirectory) {
         // A server has only one data directory, so this is set only once.
         let _ = self.context.data.set(folder);
     }
 
     /// Allows machines to join with tokens. Must be called before the server accepts requests.
-    pub fn let_join(&self, authority: JoiningAuthority) {
+    pub fn enable_joining(&self, authority: JoiningAuthority) {
         // A server has only one joining CA, so this is set only once.
         let _ = self.context.joining.set(authority);
     }

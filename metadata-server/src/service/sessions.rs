@@ -208,10 +208,10 @@ pub(super) async fn poll(
         if !events.is_empty() || Instant::now() >= deadline {
             return Ok(events);
         }
-        let pause = deadline.min(Instant::now() + redeliver);
+        let wake_at = deadline.min(Instant::now() + redeliver);
         tokio::select! {
             () = notified => {}
-            () = tokio::time::sleep_until(pause) => {}
+            () = tokio::time::sleep_until(wake_at) => {}
             () = &mut ended => return Err(ServiceError::NotLeader { leader: None }),
         }
     }

@@ -26,19 +26,19 @@ pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result
     let group = context.group.status();
     let members = group.members.iter().map(|member| metadata_status(context, member, &group));
     let metadata = join_all(members).await;
-    let redundancy = leader.copies.report(context).await;
+    let redundancy = leader.replica_counter.report(context).await;
     let now = context.clock.monotonic();
     let view = context.group.view();
     let record = cluster::cluster(&*view).map_err(broken)?.unwrap_or_else(|| leader.cluster.clone());
     let table = context.table.table(&*view).map_err(broken)?;
     let mut sessions = Vec::new();
     for session in cluster::sessions(&*view).map_err(broken)? {
-        let silent = leader.sessions.silence(session.session, now);
+        let idle = leader.sessions.silence(session.session, now);
         sessions.push(SessionStatus {
             session: session.session,
             open_files: cluster::open_files(&*view, session.session).map_err(broken)?,
             client: session.client,
-            silent_ms: silent.map(|silence| silence.as_millis() as u64),
+            silent_ms: idle.map(|silence| silence.as_millis() as u64),
         });
     }
     let timeout = context.options.timings.chunk_timeout;
@@ -98,7 +98,7 @@ async fn metadata_status(context: &Context, member: &MemberStatus, group: &Group
 
 /// Returns how far the member's wall clock is ahead of this server's. The error is at most half the round-trip time.
 async fn clock_skew_ms(context: &Context, member: &MemberStatus) -> Option<i64> {
-    let (asked, wall) = (context.clock.monotonic(), context.clock.wall().as_nanos());
+    let (sent_at, wall) = (context.clock.monotonic(), context.clock.wall().as_nanos());
     let answer = transport::request::<_, AdminReply>(
         &*context.transport,
         member.member.address,
@@ -109,7 +109,7 @@ async fn clock_skew_ms(context: &Context, member: &MemberStatus) -> Option<i64> 
         Vec::new(),
     );
     let Ok((AdminReply::Local(status), _)) = answer.await else { return None };
-    let took = context.clock.monotonic().saturating_sub(asked).as_nanos() as i128;
+    let took = context.clock.monotonic().saturating_sub(sent_at).as_nanos() as i128;
     Some(((i128::from(status.wall_nanos) - wall - took / 2) / 1_000_000) as i64)
 }
 

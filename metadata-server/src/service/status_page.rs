@@ -20,9 +20,9 @@ use crate::leader::context::Context;
 const PAGE: &str = include_str!("status_page.html");
 
 /// The time for which the status data is cached, so that concurrent browsers share one report.
-const FRESH: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 /// The timeout for a request to the leader, or to another server if there is no leader.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves the page and its data.
 pub(super) struct StatusPage {
@@ -35,14 +35,14 @@ impl StatusPage {
         Self { context, newest: Mutex::default() }
     }
 
-    async fn figures(&self) -> String {
+    async fn status_json(&self) -> String {
         let mut newest = self.newest.lock().await;
         match &*newest {
-            Some((made, figures)) if made.elapsed() < FRESH => figures.clone(),
+            Some((created, status_json)) if created.elapsed() < CACHE_TTL => status_json.clone(),
             _ => {
-                let figures = json_text(&Assessed::of(&self.report().await));
-                *newest = Some((Instant::now(), figures.clone()));
-                figures
+                let status_json = json_text(&Assessed::of(&self.report().await));
+                *newest = Some((Instant::now(), status_json.clone()));
+                status_json
             }
         }
     }
@@ -72,8 +72,8 @@ impl StatusPage {
 
     async fn ask(&self, server: SocketAddr, message: &AdminRequest) -> Result<AdminReply, TransportError> {
         let (transport, id) = (&*self.context.transport, RequestId::random());
-        let asked = request(transport, server, Service::Admin, id, ANSWER_TIMEOUT, message, Vec::new());
-        asked.await.map(|(reply, _)| reply)
+        let call = request(transport, server, Service::Admin, id, REQUEST_TIMEOUT, message, Vec::new());
+        call.await.map(|(reply, _)| reply)
     }
 }
 
@@ -82,7 +82,7 @@ impl Pages for StatusPage {
     async fn page(&self, path: &str) -> Option<Page> {
         match path {
             "/" => Some(Page { content_type: "text/html; charset=utf-8", body: PAGE.to_owned() }),
-            "/status.json" => Some(Page { content_type: "application/json", body: self.figures().await }),
+            "/status.json" => Some(Page { content_type: "application/json", body: self.status_json().await }),
             _ => None,
         }
     }

@@ -9,7 +9,7 @@ use cairn_proto::protocol::join_token::{JoinToken, TokenSecret};
 use cairn_proto::protocol::joining::{TokenStatus, TokenTerms};
 use cairn_proto::protocol::{Role, ServiceError};
 
-use super::access_report::{check_users, folder, invalid};
+use super::access_report::{check_users, invalid, resolve_directory};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
@@ -43,7 +43,7 @@ pub(super) async fn create(
     if roles.is_empty() || roles.contains(&Role::Guest) || uses == 0 {
         return Err(invalid("a token must allow at least one role and one use, and cannot be for guests".to_owned()));
     }
-    let grant = Grant { folder: folder(context, leader, &wanted.folder).await?, read_only, users };
+    let grant = Grant { folder: resolve_directory(context, leader, &wanted.folder).await?, read_only, users };
     let mut until = context.group.clock().now();
     until.seconds += i64::from(valid_s);
     let secret = TokenSecret::random();

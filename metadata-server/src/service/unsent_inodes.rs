@@ -14,35 +14,37 @@ use crate::leader::leadership::Leader;
 use crate::namespace::cluster;
 use crate::storage::{ReadView, StorageError};
 
-/// Makes the clients that may have created these absent inodes send their operation logs. `folder` is the granted
+/// Makes the clients that may have created these absent inodes send their operation logs. `granted` is the granted
 /// directory of the requesting session. No lease outside that directory is recalled.
-pub(super) async fn reveal(
+pub(super) async fn flush_creators(
     context: &Context,
     leader: &Arc<Leader>,
     deadline: Instant,
-    (session, folder): (SessionId, InodeId),
+    (session, granted): (SessionId, InodeId),
     absent: &[InodeId],
 ) -> Result<(), ServiceError> {
-    let makers: BTreeSet<_> = {
+    let creators: BTreeSet<_> = {
         let view = context.group.view();
-        let makers = absent.iter().map(|inode| maker(&*view, leader, (session, folder), *inode));
-        makers.filter_map(Result::transpose).collect::<Result<_, _>>().map_err(broken)?
+        let creators = absent.iter().map(|inode| creator(&*view, leader, (session, granted), *inode));
+        creators.filter_map(Result::transpose).collect::<Result<_, _>>().map_err(broken)?
     };
-    for (maker, directory) in makers {
-        recall_exclusive(context, leader, deadline, Some(session), directory, maker).await?;
+    for (creator, directory) in creators {
+        recall_exclusive(context, leader, deadline, Some(session), directory, creator).await?;
     }
     Ok(())
 }
 
 /// Returns the session that may have created an inode, and a directory that is delegated to it. Recalling one
 /// delegation makes the client send its whole operation log.
-fn maker(
+fn creator(
     view: &dyn ReadView,
     leader: &Leader,
-    (session, folder): (SessionId, InodeId),
+    (session, granted): (SessionId, InodeId),
     inode: InodeId,
 ) -> Result<Option<(SessionId, InodeId)>, StorageError> {
-    let Some(maker) = cluster::reserved_by(view, inode)?.filter(|maker| *maker != session) else { return Ok(None) };
-    let is_granted = |directory| leader.access.lies_within(view, directory, folder);
-    Ok(cluster::held_directory(view, maker, &is_granted)?.map(|directory| (maker, directory)))
+    let Some(creator) = cluster::reserved_by(view, inode)?.filter(|creator| *creator != session) else {
+        return Ok(None);
+    };
+    let is_granted = |directory| leader.access.lies_within(view, directory, granted);
+    Ok(cluster::delegated_directory(view, creator, &is_granted)?.map(|directory| (creator, directory)))
 }

@@ -47,7 +47,7 @@ pub trait StorageEngine: Send + Sync + 'static {
 
     /// Writes a complete, durable copy of the committed data to a directory that does not exist yet, and returns the
     /// mark of the copy. This also flushes the engine.
-    fn checkpoint(&self, folder: &Path) -> Result<Option<Mark>, StorageError>;
+    fn checkpoint(&self, directory: &Path) -> Result<Option<Mark>, StorageError>;
 
     /// Marks the engine's files as obsolete. They are removed when the last view is dropped.
     fn retire(&self);
@@ -80,7 +80,7 @@ impl Mark {
     }
 }
 
-pub(super) fn refuse_reserved(changes: &Changes) -> Result<(), StorageError> {
+pub(super) fn reject_reserved(changes: &Changes) -> Result<(), StorageError> {
     // The keys are sorted, so a reserved or empty key would come first.
     match changes.keys().next() {
         Some(key) if key.first().is_none_or(|table| *table == RESERVED_TABLE) => {

@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes};
 use cairn_runtime::durable_file::{self, DurableFileError};
 use parking_lot::Mutex;
 
-use super::engine::{Changes, Mark, StorageEngine, refuse_reserved};
+use super::engine::{Changes, Mark, StorageEngine, reject_reserved};
 use super::{ReadView, StorageError, Visit};
 
 type Map = Arc<BTreeMap<Bytes, Bytes>>;
@@ -38,8 +38,8 @@ impl MemoryEngine {
     }
 
     /// Loads a checkpoint, or creates an empty engine if the directory has none.
-    pub fn open(folder: &Path) -> Result<Self, StorageError> {
-        let bytes = match durable_file::read(&folder.join(CHECKPOINT_FILE)) {
+    pub fn open(directory: &Path) -> Result<Self, StorageError> {
+        let bytes = match durable_file::read(&directory.join(CHECKPOINT_FILE)) {
             Ok(bytes) => bytes,
             Err(e) if e.is_not_found() => return Ok(Self::new()),
             Err(e) => return Err(StorageError::Engine(e.to_string())),
@@ -51,7 +51,7 @@ impl MemoryEngine {
             rest.advance(length);
             Some(value)
         };
-        let broken = || StorageError::Corrupt(format!("{} is truncated", folder.display()));
+        let broken = || StorageError::Corrupt(format!("{} is truncated", directory.display()));
         let mark = take().ok_or_else(broken)?;
         let mark = if mark.is_empty() { None } else { Some(Mark::decode(&mark)?) };
         let mut map = BTreeMap::new();
@@ -74,7 +74,7 @@ impl StorageEngine for MemoryEngine {
     }
 
     fn commit(&self, changes: Changes, mark: &Mark) -> Result<(), StorageError> {
-        refuse_reserved(&changes)?;
+        reject_reserved(&changes)?;
         let mut now = self.now.lock();
         let map = Arc::make_mut(&mut now.map);
         for (key, change) in changes {
@@ -101,7 +101,7 @@ impl StorageEngine for MemoryEngine {
         self.flushed.lock().mark.as_ref().map_or(0, |mark| mark.index)
     }
 
-    fn checkpoint(&self, folder: &Path) -> Result<Option<Mark>, StorageError> {
+    fn checkpoint(&self, directory: &Path) -> Result<Option<Mark>, StorageError> {
         self.flush()?;
         let state = self.flushed.lock().clone();
         let mut out = Vec::new();
@@ -115,8 +115,8 @@ impl StorageEngine for MemoryEngine {
             put(value);
         }
         let engine = |e: DurableFileError| StorageError::Engine(e.to_string());
-        durable_file::create_folder(folder).map_err(engine)?;
-        durable_file::write(&folder.join(CHECKPOINT_FILE), &out).map_err(engine)?;
+        durable_file::create_folder(directory).map_err(engine)?;
+        durable_file::write(&directory.join(CHECKPOINT_FILE), &out).map_err(engine)?;
         Ok(state.mark)
     }
 

@@ -20,7 +20,7 @@ use rocksdb::{
 };
 
 use super::empty_ranges::Split;
-use super::engine::{Changes, MARK_KEY, Mark, OpenEngine, StorageEngine, refuse_reserved};
+use super::engine::{Changes, MARK_KEY, Mark, OpenEngine, StorageEngine, reject_reserved};
 use super::scan_range::{ScanRange, successor};
 use super::shared_empty_ranges::SharedEmptyRanges;
 use super::skipping_scan::{self, Pass, Tombstoned};
@@ -49,22 +49,22 @@ pub struct RocksEngine {
 struct Database {
     // `drop` closes the database explicitly before it removes the directory.
     db: Option<DB>,
-    folder: PathBuf,
+    directory: PathBuf,
     retired: AtomicBool,
     empty_ranges: SharedEmptyRanges,
 }
 
 impl RocksEngine {
     /// Opens or creates the database in a directory. Blocks are cached in `cache`, which several engines may share.
-    pub fn open(folder: &Path, cache: &Cache) -> Result<Self, StorageError> {
-        let db = DB::open(&options(cache), folder).map_err(|e| context(folder, &e))?;
-        let last = db.get(MARK_KEY).map_err(|e| context(folder, &e))?;
+    pub fn open(directory: &Path, cache: &Cache) -> Result<Self, StorageError> {
+        let db = DB::open(&options(cache), directory).map_err(|e| context(directory, &e))?;
+        let last = db.get(MARK_KEY).map_err(|e| context(directory, &e))?;
         let last = last.map(|bytes| Mark::decode(&bytes)).transpose()?;
         // Without a write-ahead log, everything in the database at this point has been flushed.
         let durable = AtomicU64::new(last.as_ref().map_or(0, |mark| mark.index));
         let empty_ranges = SharedEmptyRanges::new(tunables().empty_ranges);
         let database =
-            Database { db: Some(db), folder: folder.to_owned(), retired: AtomicBool::new(false), empty_ranges };
+            Database { db: Some(db), directory: directory.to_owned(), retired: AtomicBool::new(false), empty_ranges };
         Ok(Self { database: Arc::new(database), last: Mutex::new(last), durable })
     }
 
@@ -77,7 +77,7 @@ impl RocksEngine {
 
     /// Returns a function that opens engines which share one cache.
     pub fn opener(cache: Cache) -> OpenEngine {
-        Arc::new(move |folder| Ok(Arc::new(Self::open(folder, &cache)?)))
+        Arc::new(move |directory| Ok(Arc::new(Self::open(directory, &cache)?)))
     }
 }
 
@@ -87,7 +87,7 @@ impl StorageEngine for RocksEngine {
     }
 
     fn commit(&self, changes: Changes, mark: &Mark) -> Result<(), StorageError> {
-        refuse_reserved(&changes)?;
+        reject_reserved(&changes)?;
         let deleted_runs = deleted_runs(&changes);
         let (mut batch, mut put) = (WriteBatch::default(), Vec::new());
         for (key, change) in changes {
@@ -135,12 +135,12 @@ impl StorageEngine for RocksEngine {
         self.durable.load(Ordering::Acquire)
     }
 
-    fn checkpoint(&self, folder: &Path) -> Result<Option<Mark>, StorageError> {
+    fn checkpoint(&self, directory: &Path) -> Result<Option<Mark>, StorageError> {
         // No commit may happen between reading the mark and making the copy.
         let last = self.last.lock();
         let checkpoint = Checkpoint::new(self.database.open()).map_err(|e| self.database.error(&e))?;
         // Flushes the memtable, links the table files, copies and syncs the manifest.
-        checkpoint.create_checkpoint(folder).map_err(|e| context(folder, &e))?;
+        checkpoint.create_checkpoint(directory).map_err(|e| context(directory, &e))?;
         self.durable.fetch_max(last.as_ref().map_or(0, |mark| mark.index), Ordering::AcqRel);
         Ok(last.clone())
     }
@@ -158,7 +158,7 @@ impl Database {
     }
 
     fn error(&self, error: &rocksdb::Error) -> StorageError {
-        context(&self.folder, error)
+        context(&self.directory, error)
     }
 }
 
@@ -166,9 +166,9 @@ impl Drop for Database {
     fn drop(&mut self) {
         drop(self.db.take());
         if self.retired.load(Ordering::Acquire)
-            && let Err(error) = std::fs::remove_dir_all(&self.folder)
+            && let Err(error) = std::fs::remove_dir_all(&self.directory)
         {
-            tracing::warn!(folder = %self.folder.display(), %error, "cannot remove a replaced state directory");
+            tracing::warn!(folder = %self.directory.display(), %error, "cannot remove a replaced state directory");
         }
     }
 }
@@ -190,8 +190,8 @@ fn deleted_runs(changes: &Changes) -> Vec<ScanRange> {
     runs
 }
 
-fn context(folder: &Path, error: &rocksdb::Error) -> StorageError {
-    StorageError::Engine(format!("{}: {error}", folder.display()))
+fn context(directory: &Path, error: &rocksdb::Error) -> StorageError {
+    StorageError::Engine(format!("{}: {error}", directory.display()))
 }
 
 fn options(cache: &Cache) -> Options {
@@ -251,9 +251,9 @@ impl RocksView {
     /// Records a range of deleted keys as empty, unless other keys lie between them.
     fn record_if_empty(&self, range: ScanRange) -> Result<(), StorageError> {
         // RocksDB also counts the values that the tombstones hide, and older tombstones between them.
-        let most_skipped = 8 * (tunables().skipped_tombstones + 1);
+        let max_skipped = 8 * (tunables().skipped_tombstones + 1);
         let mut is_empty = true;
-        let pass = self.pass(&range, Some(most_skipped), &mut |_, _| {
+        let pass = self.pass(&range, Some(max_skipped), &mut |_, _| {
             is_empty = false;
             ControlFlow::Break(())
         })?;
@@ -265,12 +265,12 @@ impl RocksView {
 }
 
 impl Tombstoned for RocksView {
-    fn pass(&self, range: &ScanRange, most_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError> {
+    fn pass(&self, range: &ScanRange, max_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError> {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(&range.from[..]);
         options.set_iterate_upper_bound(&range.to[..]);
         // Zero means no limit.
-        options.set_max_skippable_internal_keys(most_skipped.unwrap_or(0) as u64);
+        options.set_max_skippable_internal_keys(max_skipped.unwrap_or(0) as u64);
         let mut iterator = self.snapshot.raw_iterator_opt(options);
         if range.reverse {
             iterator.seek_to_last()
@@ -285,7 +285,7 @@ impl Tombstoned for RocksView {
         }
         match iterator.status() {
             Ok(()) => Ok(Pass::Finished),
-            Err(error) if most_skipped.is_some() && error.kind() == ErrorKind::Incomplete => Ok(Pass::GaveUp),
+            Err(error) if max_skipped.is_some() && error.kind() == ErrorKind::Incomplete => Ok(Pass::SkipLimitReached),
             Err(error) => Err(read_error(&error)),
         }
     }
@@ -343,8 +343,8 @@ mod tests {
 
     #[test]
     fn new_records_do_not_make_it_rewrite_the_old_ones() {
-        let folder = tempfile::tempdir().unwrap();
-        let engine = RocksEngine::open(folder.path(), &Cache::new_lru_cache(1 << 20)).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path(), &Cache::new_lru_cache(1 << 20)).unwrap();
         let (mut dice, mut index) = (StdRng::seed_from_u64(1), 0u64);
         // Imitate the creation of files: write records of several kinds, each after the last record of its kind.
         let mut flush = |records: usize| {
@@ -368,8 +368,8 @@ mod tests {
 
     #[test]
     fn many_tombstones_are_compacted_away_after_one_flush() {
-        let folder = tempfile::tempdir().unwrap();
-        let engine = RocksEngine::open(folder.path(), &Cache::new_lru_cache(1 << 20)).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path(), &Cache::new_lru_cache(1 << 20)).unwrap();
         for (index, value) in [(1, Some(Bytes::from_static(b"x"))), (2, None)] {
             let keys = (0..TOMBSTONE_WINDOW_KEYS).map(|number| Bytes::from(format!("key {number}")));
             let changes = keys.map(|key| (key, value.clone())).collect();

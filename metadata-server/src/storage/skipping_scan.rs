@@ -17,14 +17,14 @@ pub(super) enum Pass {
     /// The range is exhausted, or the visitor has stopped the scan.
     Finished,
     /// There were too many tombstones in a row.
-    GaveUp,
+    SkipLimitReached,
 }
 
 /// Ordered keys with tombstones between them.
 pub(super) trait Tombstoned {
-    /// Visits the keys of a non-empty range. If `most_skipped` is set, it may stop after that many consecutive
+    /// Visits the keys of a non-empty range. If `max_skipped` is set, it may stop after that many consecutive
     /// tombstones.
-    fn pass(&self, range: &ScanRange, most_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError>;
+    fn pass(&self, range: &ScanRange, max_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError>;
 
     /// Splits a range at the first part of it that is known to be empty.
     fn split(&self, range: &ScanRange) -> Option<Split>;

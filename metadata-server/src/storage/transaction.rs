@@ -115,7 +115,7 @@ impl<'base> Transaction<'base> {
     fn merge(
         &self,
         range: &ScanRange,
-        most_skipped: Option<usize>,
+        max_skipped: Option<usize>,
         visit: Visit<'_>,
     ) -> Result<ControlFlow<Pass>, StorageError> {
         if range.is_empty() {
@@ -126,7 +126,7 @@ impl<'base> Transaction<'base> {
             skipped = if value.is_some() { 0 } else { skipped + 1 };
             match value {
                 Some(value) => visit(key, value).map_break(|()| Pass::Finished),
-                None if most_skipped.is_some_and(|most| skipped > most) => ControlFlow::Break(Pass::GaveUp),
+                None if max_skipped.is_some_and(|limit| skipped > limit) => ControlFlow::Break(Pass::SkipLimitReached),
                 None => ControlFlow::Continue(()),
             }
         };
@@ -159,14 +159,14 @@ impl<'base> Transaction<'base> {
 }
 
 impl Tombstoned for Transaction<'_> {
-    fn pass(&self, range: &ScanRange, most_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError> {
+    fn pass(&self, range: &ScanRange, max_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError> {
         // Many scans stop at their first key. If this transaction has written a key nearby, read the base only up to
         // that key at first.
         let nearby = self.changes_in(range).take(tunables().skipped_tombstones).find(|(_, put)| put.is_some());
         let flow = match nearby {
-            None => self.merge(range, most_skipped, visit)?,
-            Some((key, _)) => match self.merge(&range.through_key(key), most_skipped, visit)? {
-                ControlFlow::Continue(()) => self.merge(&range.after_key(key), most_skipped, visit)?,
+            None => self.merge(range, max_skipped, visit)?,
+            Some((key, _)) => match self.merge(&range.through_key(key), max_skipped, visit)? {
+                ControlFlow::Continue(()) => self.merge(&range.after_key(key), max_skipped, visit)?,
                 stopped @ ControlFlow::Break(_) => stopped,
             },
         };

@@ -36,19 +36,19 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
 /// Checks the extents of one inode. Visible extents must not overlap or extend beyond the end of the file, and the
 /// inode's count of allocated bytes must cover all extents.
 fn check_extents(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inode: &Inode) -> Result<(), StorageError> {
-    let (mut allocated, mut behind) = (0_u128, 0);
+    let (mut allocated, mut previous_end) = (0_u128, 0);
     read::scan(view, keys::extents(id), Direction::Forward, &mut |key, value| {
         let (sequence, stored) = records::decode_versioned::<StoredExtent>(value)?;
         let extent = stored.at(file_map::offset_of(key)?);
         allocated += u128::from(extent.length);
-        if inode.shows(extent.offset, sequence) {
-            findings.expect(extent.length > 0 && extent.offset >= behind && extent.end() <= inode.size, || {
+        if inode.is_live_extent(extent.offset, sequence) {
+            findings.expect(extent.length > 0 && extent.offset >= previous_end && extent.end() <= inode.size, || {
                 format!(
                     "extent {extent:?} of inode {id} overlaps another extent or ends beyond the file size {}",
                     inode.size
                 )
             });
-            behind = extent.end();
+            previous_end = extent.end();
         }
         Ok(ControlFlow::Continue(()))
     })?;

@@ -11,10 +11,10 @@ use crate::storage::{ReadView, StorageError};
 pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     let pools = folder_pools::pools(view)?;
     let exists = |pool: PoolId| pool == PoolId::DEFAULT || pools.contains(&pool);
-    for (folder, replicas) in folder_pools::folders(view)? {
-        findings.expect(folder_pools::pool_of(view, folder)?.is_some_and(exists), || {
+    for (directory, replicas) in folder_pools::directories_with_replicas(view)? {
+        findings.expect(folder_pools::pool_of(view, directory)?.is_some_and(exists), || {
             format!(
-                "directory {folder} has replication factor {replicas}, but the directory or its pool does not \
+                "directory {directory} has replication factor {replicas}, but the directory or its pool does not \
                  exist"
             )
         });

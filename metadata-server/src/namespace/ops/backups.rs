@@ -3,7 +3,7 @@
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{BackupId, CommitSequence};
 
-use crate::namespace::backups::{NOT_YET, records};
+use crate::namespace::backups::{INCOMPLETE, records};
 use crate::namespace::command::Outcome;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter};
@@ -18,7 +18,7 @@ pub(crate) fn begin(state: &mut State<'_, '_>, until: Timestamp) -> Result<Outco
         return Ok(Outcome::Done);
     }
     let backup = BackupId(state.next(Counter::LastBackup, 0)?);
-    let record = Backup { made: state.time, until, first: state.sequence, last: NOT_YET };
+    let record = Backup { made: state.time, until, first: state.sequence, last: INCOMPLETE };
     state.put(keys::backup(backup), &record);
     note_newest(state)?;
     Ok(Outcome::Backup(backup))
@@ -28,7 +28,7 @@ pub(crate) fn begin(state: &mut State<'_, '_>, until: Timestamp) -> Result<Outco
 pub(crate) fn end(state: &mut State<'_, '_>, backup: BackupId) -> Result<Outcome, StorageError> {
     let key = keys::backup(backup);
     match read::plain::<Backup>(state.view(), &key)? {
-        Some(record) if record.last == NOT_YET => {
+        Some(record) if record.last == INCOMPLETE => {
             state.put(key, &Backup { last: state.sequence, ..record });
             note_newest(state)?;
             Ok(Outcome::Done)

@@ -54,7 +54,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     let mut owners = Owners::default();
     for new in commit.extents {
         if let ExtentContent::Block(reference) = &new.extent.content
-            && !owners.have_it(state, &reference.block, new.table)?
+            && !owners.have_block(state, &reference.block, new.table)?
         {
             return Err(FsError::PutAgain.into());
         }
@@ -71,7 +71,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     let mut last_change = inode.ctime.plus(TICK);
     if !extents.is_empty() || size != inode.size {
         inode.data_version.0 += 1;
-        privileges::lose(state, id, &mut inode, commit.clear_suid_sgid)?;
+        privileges::clear(state, id, &mut inode, commit.clear_suid_sgid)?;
         // Responses are also ordered by data version, so several commits of one write may share a ctime.
         last_change = inode.ctime;
     }
@@ -99,7 +99,9 @@ fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(
     for (number, new) in commit.extents.iter().enumerate() {
         let ExtentContent::Block(reference) = &new.extent.content else { continue };
         let put = commit.generations.map_or(Generation(0), |generations| generations[number]);
-        if let Verdict::PutAgain { generation } = condemned::judge(state.view(), &watermark, &reference.block, put)? {
+        if let Verdict::PutAgain { generation } =
+            condemned::check_reference(state.view(), &watermark, &reference.block, put)?
+        {
             return Err(match commit.generations {
                 Some(_) => FsError::PutNewer(generation).into(),
                 None => FsError::PutAgain.into(),
@@ -114,7 +116,7 @@ fn placed(new: &[NewExtent], base: u64, knows_pools: bool) -> Result<Vec<Extent>
     if new.len() > tunables().extents_per_message {
         return Err(FsError::Invalid);
     }
-    let mut behind = base;
+    let mut previous_end = base;
     new.iter()
         .map(|NewExtent { extent, .. }| {
             let offset = extent.offset.checked_add(base).ok_or(FsError::FileTooBig)?;
@@ -122,17 +124,17 @@ fn placed(new: &[NewExtent], base: u64, knows_pools: bool) -> Result<Vec<Extent>
             if end > FILE_MAX_BYTES {
                 return Err(FsError::FileTooBig);
             }
-            if extent.length == 0 || offset < behind || !is_sound(extent, knows_pools) {
+            if extent.length == 0 || offset < previous_end || !is_valid(extent, knows_pools) {
                 return Err(FsError::Invalid);
             }
-            behind = end;
+            previous_end = end;
             Ok(Extent { offset, ..extent.clone() })
         })
         .collect()
 }
 
 /// Returns whether the extent's content is valid and matches the extent's length.
-fn is_sound(extent: &Extent, knows_pools: bool) -> bool {
+fn is_valid(extent: &Extent, knows_pools: bool) -> bool {
     match &extent.content {
         ExtentContent::Inline(bytes) => bytes.len() as u64 == extent.length && bytes.len() <= tunables().inline_bytes,
         ExtentContent::Block(reference) => {

@@ -36,7 +36,11 @@ pub(super) fn queue(state: &mut State<'_, '_>, is_directory: bool, inode: InodeI
 }
 
 /// Queues an inode whose pool may have changed because one of its directory entries or ancestors has changed.
-pub(super) fn reconsider(state: &mut State<'_, '_>, inode: InodeId, kind: NodeKind) -> Result<(), StorageError> {
+pub(super) fn queue_for_conversion(
+    state: &mut State<'_, '_>,
+    inode: InodeId,
+    kind: NodeKind,
+) -> Result<(), StorageError> {
     if folder_pools::pools(state.view())?.is_empty() {
         return Ok(());
     }
@@ -58,7 +62,7 @@ pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to:
     if folder_pools::pool_of(view, from)? != folder_pools::pool_of(view, to)?
         || read::any(view, keys::conversions(true))?
     {
-        reconsider(state, entry.inode, entry.kind)?;
+        queue_for_conversion(state, entry.inode, entry.kind)?;
     }
     Ok(())
 }
@@ -71,8 +75,11 @@ pub(super) fn have_too_few_replicas(
     id: InodeId,
     extents: &[Extent],
 ) -> Result<bool, StorageError> {
-    let in_folder_pool = |extent: &Extent| matches!(&extent.content, ExtentContent::Block(reference) if reference.block.pool != PoolId::DEFAULT);
-    if !extents.iter().any(in_folder_pool) {
+    let in_directory_pool = |extent: &Extent| match &extent.content {
+        ExtentContent::Block(reference) => reference.block.pool != PoolId::DEFAULT,
+        _ => false,
+    };
+    if !extents.iter().any(in_directory_pool) {
         return Ok(false);
     }
     let default = state.cluster()?.map_or(0, |cluster| cluster.replicas);
@@ -98,7 +105,7 @@ pub(super) fn written(state: &mut State<'_, '_>, id: InodeId, extents: &[Extent]
 }
 
 /// Advances the walk of the queued directories by adding their next entries to the queue.
-pub(crate) fn walk_folders(state: &mut State<'_, '_>) -> Result<(), StorageError> {
+pub(crate) fn walk_directories(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     let mut left = tunables().conversion_step;
     for directory in folder_pools::queued(state.view(), true, InodeId(0), tunables().conversion_step)? {
         let key = keys::conversion(true, directory);
@@ -125,8 +132,8 @@ pub(crate) fn walk_folders(state: &mut State<'_, '_>) -> Result<(), StorageError
             Ok(ControlFlow::Continue(()))
         })?;
         left -= entries.len();
-        entries.into_iter().try_for_each(|(inode, kind)| reconsider(state, inode, kind))?;
-        go_on(state, key, rest);
+        entries.into_iter().try_for_each(|(inode, kind)| queue_for_conversion(state, inode, kind))?;
+        save_progress(state, key, rest);
         if left == 0 {
             break;
         }
@@ -152,7 +159,7 @@ pub(crate) fn convert_files(
             }
             from = from.or(rest);
         }
-        go_on(state, keys::conversion(false, *id), from);
+        save_progress(state, keys::conversion(false, *id), from);
     }
     Ok(())
 }
@@ -167,14 +174,15 @@ fn in_pool(
 ) -> Result<Option<BlockReference>, StorageError> {
     let ExtentContent::Block(reference) = extent.content else { return Ok(None) };
     let block = BlockId { pool, ..reference.block };
-    if !stored.blocks.contains(&block) || !owners.have_it(state, &block, stored.table)? {
+    if !stored.blocks.contains(&block) || !owners.have_block(state, &block, stored.table)? {
         return Ok(None);
     }
-    let verdict = condemned::judge(state.view(), &condemned::watermark(state.view())?, &block, stored.generation)?;
+    let verdict =
+        condemned::check_reference(state.view(), &condemned::watermark(state.view())?, &block, stored.generation)?;
     Ok((verdict == Verdict::Accept).then_some(BlockReference { block, ..reference }))
 }
 
-fn go_on(state: &mut State<'_, '_>, key: Vec<u8>, from: Option<u64>) {
+fn save_progress(state: &mut State<'_, '_>, key: Vec<u8>, from: Option<u64>) {
     match from {
         Some(from) => state.put(key, &Number(from)),
         None => state.delete(key),

@@ -44,7 +44,7 @@ pub(super) fn create(state: &mut State<'_, '_>, session: SessionId, new: &Create
             return Err(FsError::Exists.into());
         }
         let inode = read::named_inode(state.view(), existing.inode)?;
-        state.affected.shown.insert(existing.inode);
+        state.affected.returned.insert(existing.inode);
         let exclusive = opens::holds(state, session, existing.inode)?;
         return Ok(MutationResult::Node { attributes: inode.attributes(existing.inode), created: false, exclusive });
     }

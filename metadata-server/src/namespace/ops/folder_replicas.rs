@@ -13,34 +13,34 @@ use crate::storage::StorageError;
 /// Sets or clears a directory's own replication factor. Does nothing if the directory no longer exists.
 pub(crate) fn set_replicas(
     state: &mut State<'_, '_>,
-    folder: InodeId,
+    directory: InodeId,
     replicas: Option<u8>,
 ) -> Result<(), StorageError> {
-    let is_folder = read::inode(state.view(), folder)?.is_some_and(|inode| inode.is_directory());
+    let is_directory = read::inode(state.view(), directory)?.is_some_and(|inode| inode.is_directory());
     let is_possible = replicas.is_none_or(|replicas| PoolId::with_replicas(replicas).replicas().is_some());
-    if !is_folder || !is_possible || !state.features()?.has(Feature::DirectoryPools) {
+    if !is_directory || !is_possible || !state.features()?.has(Feature::DirectoryPools) {
         return Ok(());
     }
-    let before = folder_pools::pool_of(state.view(), folder)?;
-    forget(state, folder)?;
+    let before = folder_pools::pool_of(state.view(), directory)?;
+    forget(state, directory)?;
     if let Some(replicas) = replicas {
-        state.put(keys::folder_replicas(folder), &Number(replicas.into()));
+        state.put(keys::folder_replicas(directory), &Number(replicas.into()));
     }
-    let pool = folder_pools::pool_of(state.view(), folder)?;
+    let pool = folder_pools::pool_of(state.view(), directory)?;
     if let Some(replicas) = pool.and_then(PoolId::replicas) {
         let pools = read::counter(state.view(), Counter::FolderPools, 0)?;
         state.set_counter(Counter::FolderPools, pools | 1 << replicas);
     }
     if pool != before {
-        conversion::queue(state, true, folder);
+        conversion::queue(state, true, directory);
     }
     Ok(())
 }
 
 /// Clears a directory's own replication factor, on request or because the directory is removed.
-pub(super) fn forget(state: &mut State<'_, '_>, folder: InodeId) -> Result<(), StorageError> {
-    if folder_pools::own_replicas(state.view(), folder)?.is_some() {
-        state.delete(keys::folder_replicas(folder));
+pub(super) fn forget(state: &mut State<'_, '_>, directory: InodeId) -> Result<(), StorageError> {
+    if folder_pools::own_replicas(state.view(), directory)?.is_some() {
+        state.delete(keys::folder_replicas(directory));
         conversion::queue_orphans(state);
     }
     Ok(())

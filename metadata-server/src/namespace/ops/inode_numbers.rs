@@ -24,7 +24,7 @@ pub(super) fn next(state: &mut State<'_, '_>) -> Result<InodeId, Fault> {
     if id.0 > LAST_INODE {
         return Err(FsError::NoSpace.into());
     }
-    made(state, id)
+    record_created(state, id)
 }
 
 /// Uses one of the session's reserved numbers for a new inode. A session must use its numbers in ascending order, and
@@ -38,12 +38,12 @@ pub(super) fn take(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -
     reserved.0.drain(..range);
     reserved.0[0].0 = id.0 + 1;
     state.put(key, &reserved);
-    made(state, id)
+    record_created(state, id)
 }
 
-fn made(state: &mut State<'_, '_>, id: InodeId) -> Result<InodeId, Fault> {
+fn record_created(state: &mut State<'_, '_>, id: InodeId) -> Result<InodeId, Fault> {
     state.next(Counter::Inodes, 0)?;
-    state.affected.made.insert(id);
+    state.affected.created.insert(id);
     Ok(id)
 }
 

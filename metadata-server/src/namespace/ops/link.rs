@@ -45,7 +45,7 @@ pub(super) fn link(
     inode.ctime = state.changed_at(inode.ctime);
     state.put_inode(id, &inode);
     directory::insert(state, parent, name.as_bytes(), NewEntry { inode: id, kind: inode.kind, cookie: None })?;
-    conversion::reconsider(state, id, inode.kind)?;
+    conversion::queue_for_conversion(state, id, inode.kind)?;
     Ok(MutationResult::Node {
         attributes: inode.attributes(id),
         created: true,

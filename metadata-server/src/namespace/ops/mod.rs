@@ -36,7 +36,7 @@ pub(crate) use access::{grant, revoke, revoke_by_date};
 pub(crate) use backups::{begin as begin_backup, end as end_backup, forget as forget_backup};
 pub(crate) use block_gc::{close as close_condemned, condemn};
 pub(crate) use chunk_servers::register;
-pub(crate) use conversion::{convert_files, walk_folders};
+pub(crate) use conversion::{convert_files, walk_directories};
 pub(crate) use folder_replicas::{remove_pool, set_replicas};
 pub(crate) use initialize::{allocate_metadata_node, initialize, raise_feature_level};
 pub(crate) use key_records::{put_key, record_keys, require_records};

@@ -75,7 +75,7 @@ pub(crate) fn mutate(
             }
         }
         for taken in conditions.taken_for {
-            check_taken(own, mutation, taken)?;
+            check_expected_dentry(own, mutation, taken)?;
         }
         let result = perform(own, stamp.session, mutation, None, conditions.keep_open)?;
         if needs_mutation_fence(mutation) {
@@ -99,7 +99,7 @@ pub(crate) fn mutate(
 /// Returns `Stale` if a name does not refer to the directory that the client's kernel expects. Otherwise Linux would
 /// mark the expected directory as removed, although the mutation removed or replaced a different directory, or renamed
 /// something to a name that the expected directory no longer has.
-fn check_taken(state: &State<'_, '_>, mutation: &Mutation, taken: &TakenFor) -> Result<(), Fault> {
+fn check_expected_dentry(state: &State<'_, '_>, mutation: &Mutation, taken: &TakenFor) -> Result<(), Fault> {
     let is_other = match read::entry(state.view(), taken.parent, taken.name.as_bytes())? {
         Some(entry) => entry.kind == NodeKind::Directory && entry.inode != taken.inode,
         // If the name does not exist, there is nothing to remove or rename, and the mutation itself reports that.
@@ -159,7 +159,7 @@ pub(crate) fn perform(
         }
         Mutation::Open { inode, mode, exclusive_lease } => opens::open(state, session, *inode, *mode, *exclusive_lease),
         Mutation::AcquireExclusive { inode } => opens::acquire_exclusive(state, session, *inode),
-        Mutation::GiveUpExclusive { inodes } => opens::give_up_exclusive(state, session, inodes),
+        Mutation::GiveUpExclusive { inodes } => opens::release_exclusive(state, session, inodes),
         Mutation::Release { opens } => opens::release(state, session, opens),
         Mutation::SetAttributes { inode, changes } => set_attributes::set_attributes(state, *inode, changes),
         Mutation::Link { inode, parent, name } => link::link(state, session, *inode, *parent, name),

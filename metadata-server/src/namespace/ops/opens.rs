@@ -32,7 +32,7 @@ pub(super) fn open(
 }
 
 fn opened(state: &mut State<'_, '_>, id: InodeId, inode: &Inode, exclusive: bool) -> Result<MutationResult, Fault> {
-    state.affected.shown.insert(id);
+    state.affected.returned.insert(id);
     let extents = few_extents(state.view(), id, inode)?;
     Ok(MutationResult::Opened { attributes: inode.attributes(id), exclusive, extents })
 }
@@ -94,7 +94,7 @@ pub(super) fn hold_unopened(state: &mut State<'_, '_>, session: SessionId, id: I
 }
 
 /// Releases exclusive leases. Inodes that the session does not hold are ignored.
-pub(super) fn give_up_exclusive(
+pub(super) fn release_exclusive(
     state: &mut State<'_, '_>,
     session: SessionId,
     inodes: &[InodeId],
@@ -173,7 +173,7 @@ pub(super) fn register_made(
 /// have ended.
 pub(super) fn keep(state: &mut State<'_, '_>, id: InodeId, openers: &[SessionId]) -> Result<(), StorageError> {
     // If one batch creates and removes a file, only the session that sent the batch can have the file open.
-    let openers = if state.affected.made.contains(&id) { &[] } else { openers };
+    let openers = if state.affected.created.contains(&id) { &[] } else { openers };
     for session in openers {
         let open = read::plain::<Open>(state.view(), &keys::open(id, *session))?;
         let is_reader = open.is_some_and(|open| open.readers > 0);

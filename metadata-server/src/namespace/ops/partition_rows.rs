@@ -28,7 +28,7 @@ pub(crate) fn install_rows(
     let Some(cluster) = state.cluster()?.filter(|_| epoch == base.0) else {
         return Ok(Outcome::TableInstalled { epoch: TableEpoch(epoch), installed: false });
     };
-    if !are_sound(state.view(), cluster.partitions, rows)? {
+    if !are_valid(state.view(), cluster.partitions, rows)? {
         return Ok(Outcome::TableInstalled { epoch: TableEpoch(epoch), installed: false });
     }
     let mut chunks: BTreeMap<(PoolId, u32), PartitionRows> = BTreeMap::new();
@@ -47,7 +47,7 @@ pub(crate) fn install_rows(
     Ok(Outcome::TableInstalled { epoch: TableEpoch(epoch), installed: true })
 }
 
-fn are_sound(view: &dyn ReadView, partitions: u32, rows: &[(PartitionId, PartitionRow)]) -> Result<bool, StorageError> {
+fn are_valid(view: &dyn ReadView, partitions: u32, rows: &[(PartitionId, PartitionRow)]) -> Result<bool, StorageError> {
     let mut known: BTreeMap<DiskId, bool> = BTreeMap::new();
     let mut pools = folder_pools::pools(view)?;
     pools.push(PoolId::DEFAULT);

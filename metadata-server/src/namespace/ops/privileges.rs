@@ -10,7 +10,7 @@ use crate::storage::StorageError;
 
 /// Clears the privileges. Call this before storing the inode. `clear_suid_sgid` is true if the process that makes the
 /// change lacks CAP_FSETID.
-pub(super) fn lose(
+pub(super) fn clear(
     state: &mut State<'_, '_>,
     id: InodeId,
     inode: &mut Inode,

@@ -81,7 +81,7 @@ pub(super) fn copy(
         return Err(FsError::Invalid.into());
     }
     if source_id != to.inode {
-        state.affected.shown.insert(source_id);
+        state.affected.returned.insert(source_id);
     }
     let source_end = source_end.min(source.size);
     if source_offset >= source_end {
@@ -108,7 +108,7 @@ fn changed(state: &mut State<'_, '_>, range: Range, mut inode: Inode, done: u64)
     inode.data_version.0 += 1;
     inode.mtime = state.time;
     inode.ctime = state.changed_at(inode.ctime);
-    privileges::lose(state, range.inode, &mut inode, range.clear_suid_sgid)?;
+    privileges::clear(state, range.inode, &mut inode, range.clear_suid_sgid)?;
     state.put_inode(range.inode, &inode);
     Ok(MutationResult::Ranged { attributes: inode.attributes(range.inode), done })
 }

@@ -122,7 +122,7 @@ fn move_entry(
     directory::remove(state, from.parent, from.name.as_bytes(), entry)?;
     let new = NewEntry { inode: entry.inode, kind: entry.kind, cookie };
     directory::insert(state, to.parent, to.name.as_bytes(), new)?;
-    Ok(settle(state, entry, from.parent, to.parent)?)
+    Ok(update_moved_inode(state, entry, from.parent, to.parent)?)
 }
 
 /// Swaps the inodes that two names refer to. Each name keeps its position in its listing.
@@ -139,12 +139,12 @@ fn exchange(
     directory::insert(state, from.parent, from.name.as_bytes(), to_source)?;
     let to_target = NewEntry { inode: source.inode, kind: source.kind, cookie: Some(target.cookie) };
     directory::insert(state, to.parent, to.name.as_bytes(), to_target)?;
-    settle(state, source, from.parent, to.parent)?;
-    Ok(settle(state, target, to.parent, from.parent)?)
+    update_moved_inode(state, source, from.parent, to.parent)?;
+    Ok(update_moved_inode(state, target, to.parent, from.parent)?)
 }
 
 /// Updates the ctime of a moved inode and, if it is a directory, its parent.
-fn settle(
+fn update_moved_inode(
     state: &mut State<'_, '_>,
     entry: &Entry,
     old_parent: InodeId,

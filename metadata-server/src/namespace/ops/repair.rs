@@ -46,7 +46,7 @@ impl Owners {
     /// Returns whether a block that was written using the table epoch `table` is on a write quorum of its owners. This
     /// is false if the block's pool was removed, or if its partition has since gained owners, which might never receive
     /// the block (`docs/design/placement.md`).
-    pub(super) fn have_it(
+    pub(super) fn have_block(
         &mut self,
         state: &mut State<'_, '_>,
         block: &BlockId,
@@ -110,7 +110,7 @@ pub(crate) fn record_damage(state: &mut State<'_, '_>, damaged: &[(BlockId, Disk
 
 /// Removes entries from the queue, regardless of the generation that they require.
 pub(crate) fn record_repair(state: &mut State<'_, '_>, repaired: &[(BlockId, DiskId)]) -> Result<(), StorageError> {
-    repaired.iter().try_for_each(|(block, disk)| take_out(state, block, *disk, None))
+    repaired.iter().try_for_each(|(block, disk)| dequeue(state, block, *disk, None))
 }
 
 /// Removes the entries whose replicas have at least the required generation from the queue.
@@ -118,10 +118,10 @@ pub(crate) fn record_repaired(
     state: &mut State<'_, '_>,
     repaired: &[(BlockId, DiskId, Generation)],
 ) -> Result<(), StorageError> {
-    repaired.iter().try_for_each(|(block, disk, generation)| take_out(state, block, *disk, Some(*generation)))
+    repaired.iter().try_for_each(|(block, disk, generation)| dequeue(state, block, *disk, Some(*generation)))
 }
 
-fn take_out(
+fn dequeue(
     state: &mut State<'_, '_>,
     block: &BlockId,
     disk: DiskId,

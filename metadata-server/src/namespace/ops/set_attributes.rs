@@ -32,7 +32,7 @@ pub(super) fn set_attributes(
         acl::change_mode(state, id, &mut inode, mode)?;
     }
     if changes.clear_suid_sgid || changes.size.is_some() || changes.uid.is_some() || changes.gid.is_some() {
-        privileges::lose(state, id, &mut inode, changes.clear_suid_sgid)?;
+        privileges::clear(state, id, &mut inode, changes.clear_suid_sgid)?;
     }
     inode.uid = changes.uid.unwrap_or(inode.uid);
     inode.gid = changes.gid.unwrap_or(inode.gid);

@@ -82,7 +82,7 @@ pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[Ses
         }
         state.put(keys::orphan(id), &Orphan { may_be_named: false });
     }
-    conversion::reconsider(state, id, inode.kind)?;
+    conversion::queue_for_conversion(state, id, inode.kind)?;
     names::moved(state)?;
     state.put_inode(id, &inode);
     Ok(())

@@ -32,7 +32,7 @@ pub(crate) fn answer(view: &dyn ReadView, query: &Query) -> Result<Result<QueryR
         Query::Statfs => statfs(view),
         Query::Parent { inode } => names::parent(view, *inode),
         Query::LockInTheWay { session, lock } => {
-            let other = locks::in_the_way(view, *session, lock)?;
+            let other = locks::conflicting_lock(view, *session, lock)?;
             Ok(QueryResult::Lock(other))
         }
         Query::KeptForReaders { session, after, limit } => opens::readers(view, *session, *after, *limit),

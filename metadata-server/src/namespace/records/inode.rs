@@ -70,7 +70,7 @@ impl Inode {
     }
 
     /// Returns whether the extent that the command `sequence` wrote at `offset` is still part of the file.
-    pub(crate) fn shows(&self, offset: u64, sequence: CommitSequence) -> bool {
+    pub(crate) fn is_live_extent(&self, offset: u64, sequence: CommitSequence) -> bool {
         self.trim.is_none_or(|trim| offset < trim.from || sequence >= trim.before)
     }
 

@@ -171,7 +171,7 @@ fn all_pages_together_are_the_state_and_it_can_begin_anew() {
     assert!(copy == files.machine.base);
     let changes = {
         let mut tx = Transaction::new(&copy);
-        let node = restored::begin_anew(&mut tx, UNTIL, 1).unwrap();
+        let node = restored::start_new_group(&mut tx, UNTIL, 1).unwrap();
         assert!(node.0 > 10_000, "the first members have small numbers");
         tx.into_changes()
     };

@@ -116,7 +116,7 @@ fn a_later_list_brings_a_backup_up_to_date() {
 
     let mut tx = Transaction::new(&backup.base);
     restored::update_access(&mut tx, Timestamp::default(), &list(&later)).unwrap();
-    restored::begin_anew(&mut tx, Timestamp::default(), 1).unwrap();
+    restored::start_new_group(&mut tx, Timestamp::default(), 1).unwrap();
     let changes = tx.into_changes();
     backup.base.take_in(changes);
     assert_eq!(list(&backup).entries(), list(&later).entries());

@@ -55,12 +55,12 @@ impl<'c> Check<'c> {
     }
 
     /// Refuses the request unless the condition holds. `otherwise` completes "this certificate ...".
-    pub(super) fn demand(&self, condition: bool, otherwise: &str) -> Result<(), Refusal> {
+    pub(super) fn ensure(&self, condition: bool, otherwise: &str) -> Result<(), Refusal> {
         if condition { Ok(()) } else { Err(Refusal::Forbidden(format!("this certificate {otherwise}"))) }
     }
 
-    pub(super) fn demand_writable(&self) -> Result<(), Refusal> {
-        self.demand(!self.grant.read_only, "allows only read access")
+    pub(super) fn ensure_writable(&self) -> Result<(), Refusal> {
+        self.ensure(!self.grant.read_only, "allows only read access")
     }
 
     /// Rejects the request unless the grant allows this use of the inode, or the inode is absent. Returns the

@@ -49,7 +49,7 @@ pub(super) async fn admit(
     let absent = decide(context, leader, &mut admission, message, false)?;
     if !absent.is_empty() {
         // The rest of the request is allowed. Another client may have created these inodes and not sent them yet.
-        unsent_inodes::reveal(context, leader, deadline, (admission.session, grant.folder), &absent).await?;
+        unsent_inodes::flush_creators(context, leader, deadline, (admission.session, grant.folder), &absent).await?;
         if grant != Grant::ALL {
             decide(context, leader, &mut admission, message, true)?;
         }

@@ -32,7 +32,7 @@ impl Check<'_> {
                 self.retain(inodes, |inode| *inode, Need::Reach)
             }
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
-            MetadataRequest::Discard { .. } => self.demand_writable(),
+            MetadataRequest::Discard { .. } => self.ensure_writable(),
             MetadataRequest::KeepAlive { reserve, .. } => {
                 if self.grant.read_only {
                     (reserve.held, reserve.wanted) = (0, 0);
@@ -73,10 +73,10 @@ impl Check<'_> {
             | Query::Xattrs { inode }
             | Query::Parent { inode } => (inode, Need::Reach),
             Query::LockInTheWay { session, lock } => {
-                self.demand_own(*session)?;
+                self.ensure_own_session(*session)?;
                 (&mut lock.inode, Need::ReadOrWrite)
             }
-            Query::KeptForReaders { session, .. } => return self.demand_own(*session),
+            Query::KeptForReaders { session, .. } => return self.ensure_own_session(*session),
             Query::Statfs => return Ok(()),
         };
         self.require(inode, need).map(drop)
@@ -100,7 +100,7 @@ impl Check<'_> {
                 self.write(inode, clear_suid_sgid)
             }
             Mutation::SetAttributes { inode, changes } => {
-                self.demand_writable()?;
+                self.ensure_writable()?;
                 if let Some(attributes) = self.require(inode, need_to_change(changes))? {
                     *changes = limit_changes(&self.grant, &attributes, *changes).map_err(|id| {
                         Refusal::Forbidden(format!("this certificate is not authorized to act as user or group {id}"))
@@ -109,7 +109,7 @@ impl Check<'_> {
                 Ok(())
             }
             Mutation::SetAcl { inode, clear_sgid, .. } => {
-                self.demand_writable()?;
+                self.ensure_writable()?;
                 let attributes = self.require(inode, Need::Own)?;
                 *clear_sgid |= attributes.is_some_and(|inode| !may_set_setgid(&self.grant, inode.kind, inode.gid));
                 Ok(())
@@ -121,11 +121,11 @@ impl Check<'_> {
                 self.change(parent, Need::ChangeEntries)
             }
             Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => {
-                self.demand_writable()?;
+                self.ensure_writable()?;
                 self.require_removal(parent, name)
             }
             Mutation::Rename { parent, name, new_parent, new_name, .. } => {
-                self.demand_writable()?;
+                self.ensure_writable()?;
                 self.require_removal(parent, name)?;
                 self.require_removal(new_parent, new_name)
             }
@@ -135,18 +135,18 @@ impl Check<'_> {
             // This needs a check because, in a batch, it recalls the leases on an unlinked file.
             Mutation::Release { opens } => self.retain(opens, |(inode, _)| *inode, Need::Reach),
             Mutation::Accessed { accesses } => {
-                self.demand_writable()?;
+                self.ensure_writable()?;
                 self.retain(accesses, |(inode, _)| *inode, Need::Read)
             }
             Mutation::Hold { inodes } => {
-                self.demand_writable()?;
+                self.ensure_writable()?;
                 self.retain(inodes, |inode| *inode, Need::Write)
             }
             // A client with reserved inode numbers acknowledges namespace operations before the server has checked
             // them.
             Mutation::ReserveInodes { .. } => {
-                self.demand_writable()?;
-                self.demand(
+                self.ensure_writable()?;
+                self.ensure(
                     self.grant.users == Grant::ALL.users,
                     "is restricted to certain users and cannot use directory delegations",
                 )
@@ -155,12 +155,12 @@ impl Check<'_> {
         }
     }
 
-    fn demand_own(&self, session: SessionId) -> Result<(), Refusal> {
-        self.demand(session == self.session, "cannot query another session")
+    fn ensure_own_session(&self, session: SessionId) -> Result<(), Refusal> {
+        self.ensure(session == self.session, "cannot query another session")
     }
 
     fn change(&mut self, inode: &mut InodeId, need: Need) -> Result<(), Refusal> {
-        self.demand_writable()?;
+        self.ensure_writable()?;
         self.require(inode, need).map(drop)
     }
 
@@ -190,10 +190,10 @@ impl Check<'_> {
         mode: &mut u32,
         owners: [&mut u32; 2],
     ) -> Result<(), Refusal> {
-        self.demand_writable()?;
+        self.ensure_writable()?;
         match node {
             NewNode::CharDevice(_) | NewNode::BlockDevice(_) => {
-                self.demand(self.grant.has_root(), "has no root privileges and cannot create device files")?;
+                self.ensure(self.grant.has_root(), "has no root privileges and cannot create device files")?;
             }
             NewNode::File | NewNode::Directory | NewNode::Symlink(_) | NewNode::Fifo | NewNode::Socket => {}
         }

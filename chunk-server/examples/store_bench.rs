@@ -19,17 +19,17 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
     let parent = PathBuf::from(arguments.next().ok_or("give a folder on the disk to measure")?);
     let time = Duration::from_secs(arguments.next().map_or(Ok(5), |seconds| seconds.parse())?);
-    let folder = tempfile::tempdir_in(parent)?;
+    let directory = tempfile::tempdir_in(parent)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().build()?;
-    runtime.block_on(run(folder.path(), time))
+    runtime.block_on(run(directory.path(), time))
 }
 
-async fn run(folder: &Path, time: Duration) -> Result<(), Box<dyn std::error::Error>> {
-    let segments = folder.join("segments");
+async fn run(directory: &Path, time: Duration) -> Result<(), Box<dyn std::error::Error>> {
+    let segments = directory.join("segments");
     std::fs::create_dir(&segments)?;
     let options = StoreOptions { scrub_bytes_per_second: 0, ..StoreOptions::default() };
     let disk = Arc::new(FileDisk::new(&segments));
-    let store = Arc::new(DiskStore::open(disk, &folder.join("index"), DiskUuid::random(), options)?);
+    let store = Arc::new(DiskStore::open(disk, &directory.join("index"), DiskUuid::random(), options)?);
     for (size, in_flight) in [(4 << 10, 1), (4 << 10, 64), (64 << 10, 64), (4 << 20, 8)] {
         let (blocks, took) = puts(&store, size, in_flight, time).await?;
         report(&format!("put {:>7} B, {in_flight:>2} in flight", size), blocks, size, took);

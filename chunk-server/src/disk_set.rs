@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_net::short_circuit::{Record, Shelf};
+use cairn_net::short_circuit::{BlockLocator, Record};
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, DiskUuid};
 use parking_lot::RwLock;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use crate::block_store::disk::Disk;
 use crate::block_store::file_disk::FileDisk;
 use crate::block_store::{DiskStore, Progress, StoreOptions, StoreReport};
-use crate::identity::disk_folder::DiskFolder;
+use crate::identity::disk_directory::DiskDirectory;
 use crate::identity::{DiskState, KnownDisk};
 
 /// One disk.
@@ -30,18 +30,18 @@ pub struct DiskSlot {
     returns: AtomicBool,
 }
 
-/// The state of a disk. Its directory stays locked in all states. `folder` is `None` in tests, and if the directory is
+/// The state of a disk. Its directory stays locked in all states. `directory` is `None` in tests, and if the directory is
 /// unavailable.
 enum SlotState {
     /// The disk has been opening since this time.
     Opening(Instant),
     Open {
         store: Arc<DiskStore>,
-        folder: Option<DiskFolder>,
+        directory: Option<DiskDirectory>,
     },
     Failed {
         reason: String,
-        folder: Option<DiskFolder>,
+        directory: Option<DiskDirectory>,
     },
 }
 
@@ -92,7 +92,7 @@ impl DiskSet {
         let slot = |store: Arc<DiskStore>| DiskSlot {
             uuid: store.uuid(),
             capacity_bytes: store.report().capacity_bytes,
-            state: SlotState::Open { store, folder: None }.into(),
+            state: SlotState::Open { store, directory: None }.into(),
             returns: AtomicBool::new(false),
         };
         Self::of_slots(stores.into_iter().map(slot).collect())
@@ -152,7 +152,7 @@ impl DiskSet {
     }
 }
 
-impl Shelf for DiskSet {
+impl BlockLocator for DiskSet {
     fn find(&self, disk: DiskId, block: &BlockId) -> Option<(Record, OwnedFd)> {
         self.store(disk)?.find(block)
     }
@@ -161,8 +161,8 @@ impl Shelf for DiskSet {
 impl DiskSlot {
     fn unopened(disk: KnownDisk, options: StoreOptions) -> (Self, DiskState) {
         let KnownDisk { uuid, mut capacity_bytes, state } = disk;
-        if let DiskState::Present(folder) = &state
-            && let Ok(space) = FileDisk::new(&folder.segments()).space()
+        if let DiskState::Present(directory) = &state
+            && let Ok(space) = FileDisk::new(&directory.segments()).space()
         {
             // Report the same capacity as the open disk will, because the cluster distributes partitions by capacity.
             capacity_bytes = options.capacity(space.total_bytes);
@@ -172,44 +172,44 @@ impl DiskSlot {
     }
 
     fn open(&self, found: DiskState, options: StoreOptions, progress: &Progress) {
-        let (opened, folder) = match found {
+        let (opened, directory) = match found {
             DiskState::Failed(reason) => (Err(reason), None),
-            DiskState::Present(folder) => {
-                let segments = Arc::new(FileDisk::new(&folder.segments()));
-                let store = DiskStore::open_with_progress(segments, &folder.index(), self.uuid, options, progress);
-                (store.map(Arc::new).map_err(|error| error.to_string()), Some(folder))
+            DiskState::Present(directory) => {
+                let segments = Arc::new(FileDisk::new(&directory.segments()));
+                let store = DiskStore::open_with_progress(segments, &directory.index(), self.uuid, options, progress);
+                (store.map(Arc::new).map_err(|error| error.to_string()), Some(directory))
             }
         };
         *self.state.write() = match opened {
-            Ok(store) => SlotState::Open { store, folder },
+            Ok(store) => SlotState::Open { store, directory },
             Err(reason) => {
                 tracing::error!(disk = %self.uuid, %reason, "disk cannot be opened; the server continues without it");
-                SlotState::Failed { reason, folder }
+                SlotState::Failed { reason, directory }
             }
         };
     }
 
     fn reopen(&self, options: StoreOptions) {
         let former = std::mem::replace(&mut *self.state.write(), SlotState::Opening(Instant::now()));
-        let folder = match former {
-            SlotState::Open { store, folder: Some(folder) } => {
+        let directory = match former {
+            SlotState::Open { store, directory: Some(directory) } => {
                 until_unused(store);
-                folder
+                directory
             }
-            SlotState::Failed { folder: Some(folder), .. } => folder,
+            SlotState::Failed { directory: Some(directory), .. } => directory,
             // This process holds no locked directory for the disk, so it cannot reopen it.
             other => return *self.state.write() = other,
         };
         tracing::info!(disk = %self.uuid, "reopening a failed disk");
-        self.open(DiskState::Present(folder), options, &Progress::default());
+        self.open(DiskState::Present(directory), options, &Progress::default());
     }
 
     /// Returns whether the disk has failed and can be reopened.
     pub fn can_return(&self) -> bool {
         match &*self.state.read() {
             SlotState::Opening(_) => false,
-            SlotState::Open { store, folder } => folder.is_some() && store.failure().is_some(),
-            SlotState::Failed { folder, .. } => folder.is_some(),
+            SlotState::Open { store, directory } => directory.is_some() && store.failure().is_some(),
+            SlotState::Failed { directory, .. } => directory.is_some(),
         }
     }
 

@@ -9,7 +9,7 @@ use anyhow::Context;
 use cairn_chunk::arguments::Arguments;
 use cairn_chunk::block_store::{DiskStore, StoreOptions};
 use cairn_chunk::disk_set::{DiskSet, DiskSlot};
-use cairn_chunk::identity::{DataFolder, FolderError};
+use cairn_chunk::identity::{DataDirectory, DirectoryError};
 use cairn_chunk::opening::Opening;
 use cairn_chunk::reopening;
 use cairn_chunk::server::{ChunkServer, ServerSettings};
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
 fn is_final(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         exit_status::is_configuration_error(cause)
-            || matches!(cause.downcast_ref(), Some(FolderError::Broken { .. } | FolderError::Foreign { .. }))
+            || matches!(cause.downcast_ref(), Some(DirectoryError::Broken { .. } | DirectoryError::Foreign { .. }))
     })
 }
 
@@ -87,9 +87,9 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     };
     tokio::pin!(stop);
     let data = config.data()?.to_path_buf();
-    let disk_folders = config.disks()?;
+    let disk_directories = config.disks()?;
     tokio::select! {
-        () = locked_storage::wait(|| DataFolder::check_unlocked(&data, &disk_folders)) => {}
+        () = locked_storage::wait(|| DataDirectory::check_unlocked(&data, &disk_directories)) => {}
         () = &mut stop => return Ok(()),
     }
     let renewed = config.data()?.join(RENEWED);
@@ -112,7 +112,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
             () = &mut stop => return Ok(()),
         }
     }
-    let mut folder = DataFolder::open(&data, &disk_folders, peer.cluster, &config.name)?;
+    let mut directory = DataDirectory::open(&data, &disk_directories, peer.cluster, &config.name)?;
     // Opening the disks can take hours, and health checks must be answered meanwhile.
     let metrics = match config.metrics {
         Some(address) => Some(telemetry::serve_metrics(address).await?),
@@ -120,7 +120,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     };
     let health = metrics.as_ref().map(telemetry::MetricsServer::health).unwrap_or_default();
     health.not_ready("the disks are being opened");
-    let known = folder.take_disks();
+    let known = directory.take_disks();
     let mut opening = Opening::begin(known, options).await.context("cannot open the disks")?;
     let Some(disks) = opening.serving(&mut stop).await.context("cannot open the disks")? else {
         tracing::info!("stopped before the disks were open; recovery resumes at the next start");
@@ -131,7 +131,7 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
         listen: config.listen()?,
         metadata: KnownServers::kept_beside(&renewed, config.metadata.clone()),
         failure_domain: config.failure_domain().to_owned(),
-        incarnation: folder.incarnation(),
+        incarnation: directory.incarnation(),
     };
     let (clock, servers) = (Arc::new(cairn_proto::clock::SystemClock), settings.metadata.clone());
     keep_renewed(&identity, transport.clone(), move || servers.list(), renewed, clock);

@@ -93,7 +93,7 @@ pub(crate) fn install(machine: &Machine, pending: &mut Pending<Setup>) -> Result
 fn create_directories(machine: &Machine, server: &OwnProgram) -> Result<(), ControlError> {
     let config = &server.config;
     if let Some(parent) = config.data()?.parent().filter(|_| server.role == Role::Metadata) {
-        durable_file::create_folder(parent)?;
+        durable_file::create_directory(parent)?;
     }
     if let Some(files) = &config.joining {
         transfer_to_server_user(machine, server, &files.key, false)?;
@@ -105,7 +105,7 @@ fn create_directories(machine: &Machine, server: &OwnProgram) -> Result<(), Cont
     let data = config.data.as_ref().filter(|_| machine.uses_units());
     for directory in data.into_iter().chain(&config.disks) {
         if is_unused(directory)? {
-            durable_file::create_private_folder(directory)?;
+            durable_file::create_private_directory(directory)?;
             transfer_to_server_user(machine, server, directory, false)?;
         }
     }

@@ -78,7 +78,7 @@ pub(crate) async fn run_add(arguments: &AddArguments) -> Result<(), ControlError
     let owner =
         Some(config.data()?).filter(|data| data.exists() || !unit.restarts()).unwrap_or(Path::new(DATA_DIRECTORY));
     for directory in &disks[known..] {
-        durable_file::create_folder(directory)?;
+        durable_file::create_directory(directory)?;
         copy_owner(directory, owner, false)?;
     }
     // The unit must never start with a disk in its configuration that it may not write to.

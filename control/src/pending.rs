@@ -86,7 +86,7 @@ impl<T: Serialize + DeserializeOwned> Pending<T> {
     ) -> Result<Self, ControlError> {
         let content = Content { options: options.to_owned(), files, plan };
         let pending = Self { directory: directory.to_owned(), record: record_path(directory, name), content };
-        durable_file::create_folder(directory)?;
+        durable_file::create_directory(directory)?;
         pending.store().map(|()| pending)
     }
 
@@ -104,7 +104,7 @@ impl<T: Serialize + DeserializeOwned> Pending<T> {
         for file in &self.content.files {
             let path = self.directory.join(&file.name);
             if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
-                durable_file::create_private_folder(parent)?;
+                durable_file::create_private_directory(parent)?;
             }
             let access = if file.is_secret { Access::Owner } else { Access::Everybody };
             durable_file::write_with(&path, file.text.as_bytes(), access)?;

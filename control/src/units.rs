@@ -153,7 +153,7 @@ fn quote(text: &str, escaped: &[char]) -> String {
 /// Installs a drop-in of a unit such as `cairn-chunk@a-chunk`.
 fn install_drop_in(unit: &str, name: &str, text: &str) -> Result<(), ControlError> {
     let directory = Path::new(DROP_INS).join(format!("{unit}.service.d"));
-    durable_file::create_folder(&directory)?;
+    durable_file::create_directory(&directory)?;
     durable_file::write(&directory.join(name), text.as_bytes())?;
     systemctl("daemon-reload", &[])
 }

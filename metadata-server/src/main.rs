@@ -119,7 +119,7 @@ fn recover(arguments: &RecoverArguments) -> anyhow::Result<()> {
     let member = MetadataMember { node, incarnation, name: config.name.clone(), address };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let end = match arguments.alone {
-        true => runtime.block_on(recovery::go_on_alone(data, member))?,
+        true => runtime.block_on(recovery::recover_alone(data, member))?,
         false => runtime.block_on(recovery::look(data))?,
     };
     let (name, file) = (&config.name, ShellPath(&arguments.config));
@@ -229,7 +229,7 @@ impl Server {
         let (data, listen) = (config.data()?, config.listen()?);
         let (node, initial_members) = node_identity::load(data)?;
         // Older releases made the data directory readable by all users.
-        durable_file::create_private_folder(data)?;
+        durable_file::create_private_directory(data)?;
         let renewed = data.join(RENEWED);
         let identity = Identity::load_renewed(&config.identity, &renewed)?;
         identity.watch(Arc::new(SystemClock));

@@ -54,7 +54,7 @@ pub(super) struct Committer {
     /// Whether a segment has been created since the directory was last synced.
     folder_is_dirty: bool,
     /// Whether the disk has enough free space to preallocate some for a segment.
-    is_roomy: bool,
+    is_plentiful: bool,
     /// The bytes written since the free space was last updated. The file system may not have counted them yet.
     uncounted_bytes: u64,
 }
@@ -131,7 +131,7 @@ impl Committer {
             last_segment: position.segment,
             last_batch: position.batch,
             folder_is_dirty: false,
-            is_roomy: false,
+            is_plentiful: false,
             uncounted_bytes: 0,
         })
     }
@@ -145,7 +145,7 @@ impl Committer {
         if self.update_space(free_space, incoming) {
             free_space = self.shared.free_space();
         }
-        self.is_roomy = free_space.for_puts(false) > MIN_FREE_TO_PREALLOCATE_BYTES;
+        self.is_plentiful = free_space.for_puts(false) > MIN_FREE_TO_PREALLOCATE_BYTES;
         let mut place_of = |prepared| self.place(prepared, &mut writes, &mut first, &mut free_space);
         let places: Vec<Vec<Place>> = jobs.iter().map(|blocks| blocks.iter().map(&mut place_of).collect()).collect();
         let mut done = 0;
@@ -292,7 +292,7 @@ impl Committer {
         let batch = self.last_batch + 1;
         let headers = headers(run, self.disk, active, batch);
         let encoded: Vec<[u8; HEADER_BYTES]> = headers.iter().map(RecordHeader::encode).collect();
-        let blank = if self.is_roomy { active.blank_behind(bytes, self.shared.options.segment_bytes) } else { 0 };
+        let blank = if self.is_plentiful { active.blank_behind(bytes, self.shared.options.segment_bytes) } else { 0 };
         let mut pieces = pieces(run, &encoded);
         pieces.push(IoSlice::new(&BLANK[..blank]));
         if let Err(error) = active.file.write_at(active.end, &pieces) {
@@ -307,7 +307,7 @@ impl Committer {
             self.shared
                 .segments
                 .disk()
-                .sync_folder()
+                .sync_directory()
                 .map_err(|error| disk("fsync of the segment directory", &error))?;
             self.folder_is_dirty = false;
         }
@@ -357,7 +357,7 @@ impl Committer {
             self.active = Some(Active { segment, file, end: 0, reserved: 0, written: 0 });
         }
         // Preallocated space forms one large extent, which some file systems can free only as a whole.
-        let may_reserve = self.is_roomy && self.shared.segments.disk().holes_free_space();
+        let may_reserve = self.is_plentiful && self.shared.segments.disk().holes_free_space();
         let wants = |active: &&mut Active| may_reserve && active.end + bytes > active.reserved;
         if let Some(active) = self.active.as_mut().filter(wants) {
             let want = bytes.max(RESERVE_STEP_BYTES);

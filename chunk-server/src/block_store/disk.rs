@@ -2,7 +2,7 @@
 //! [`super::file_disk`] is the real implementation. Tests substitute a disk that loses unsynced data.
 //!
 //! Durability: written data is durable only after [`SegmentFile::sync_data`] has returned, and a new segment also needs
-//! [`Disk::sync_folder`]. A failed sync must never simply be retried. The kernel marks the pages as clean, so the next
+//! [`Disk::sync_directory`]. A failed sync must never simply be retried. The kernel marks the pages as clean, so the next
 //! sync succeeds without writing them, and reads keep returning the lost data until the pages are evicted.
 //! [`SegmentFile::settle`] exists for this reason.
 
@@ -49,7 +49,7 @@ pub fn is_shortage(error: &io::Error) -> bool {
 pub trait Disk: Send + Sync + 'static {
     /// Returns the existing segments in ascending order.
     fn list(&self) -> io::Result<Vec<SegmentId>>;
-    /// Creates an empty segment, which must not exist yet. The creation is durable after [`Disk::sync_folder`].
+    /// Creates an empty segment, which must not exist yet. The creation is durable after [`Disk::sync_directory`].
     fn create(&self, segment: SegmentId) -> io::Result<Arc<dyn SegmentFile>>;
     /// Opens a segment.
     fn open(&self, segment: SegmentId) -> io::Result<Arc<dyn SegmentFile>>;
@@ -57,10 +57,10 @@ pub trait Disk: Send + Sync + 'static {
     fn share(&self, _segment: SegmentId) -> io::Result<OwnedFd> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Deletes a segment. The deletion is durable after [`Disk::sync_folder`].
+    /// Deletes a segment. The deletion is durable after [`Disk::sync_directory`].
     fn remove(&self, segment: SegmentId) -> io::Result<()>;
     /// Makes creations and removals durable.
-    fn sync_folder(&self) -> io::Result<()>;
+    fn sync_directory(&self) -> io::Result<()>;
     /// Makes [`Disk::space`] reflect all earlier writes and removals, on a file system that accounts for them with a
     /// delay. This may be slow.
     fn update_space(&self) {}

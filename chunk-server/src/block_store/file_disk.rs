@@ -35,7 +35,7 @@ const EXACT_HOLES: [FsWord; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
 /// A directory of segment files. Each file is named after its segment number, in 16 hexadecimal digits.
 #[derive(Debug)]
 pub struct FileDisk {
-    folder: PathBuf,
+    directory: PathBuf,
     backing: OnceLock<Backing>,
 }
 
@@ -51,15 +51,15 @@ struct Backing {
 
 impl FileDisk {
     /// Creates a disk for an existing directory.
-    pub fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_path_buf(), backing: OnceLock::new() }
+    pub fn new(directory: &Path) -> Self {
+        Self { directory: directory.to_path_buf(), backing: OnceLock::new() }
     }
 
     fn backing(&self) -> io::Result<&Backing> {
         if let Some(backing) = self.backing.get() {
             return Ok(backing);
         }
-        let (device, stat) = (BackingDevice::of(&self.folder)?, rustix::fs::statfs(&self.folder)?);
+        let (device, stat) = (BackingDevice::of(&self.directory)?, rustix::fs::statfs(&self.directory)?);
         Ok(self.backing.get_or_init(|| Backing {
             file_system: file_system(device.number()),
             counters: device.block_devices().iter().map(|device| device.join("stat")).collect(),
@@ -68,14 +68,14 @@ impl FileDisk {
     }
 
     fn path(&self, segment: SegmentId) -> PathBuf {
-        self.folder.join(format!("{segment}.segment"))
+        self.directory.join(format!("{segment}.segment"))
     }
 }
 
 impl Disk for FileDisk {
     fn list(&self) -> io::Result<Vec<SegmentId>> {
         let mut segments = Vec::new();
-        for entry in std::fs::read_dir(&self.folder)? {
+        for entry in std::fs::read_dir(&self.directory)? {
             let name = entry?.file_name();
             let number = name.to_str().and_then(|name| name.strip_suffix(".segment"));
             if let Some(number) = number.and_then(|digits| u64::from_str_radix(digits, 16).ok()) {
@@ -104,8 +104,8 @@ impl Disk for FileDisk {
         std::fs::remove_file(self.path(segment))
     }
 
-    fn sync_folder(&self) -> io::Result<()> {
-        File::open(&self.folder)?.sync_all()
+    fn sync_directory(&self) -> io::Result<()> {
+        File::open(&self.directory)?.sync_all()
     }
 
     fn update_space(&self) {
@@ -114,13 +114,13 @@ impl Disk for FileDisk {
         if self.holes_free_space() {
             return;
         }
-        if let Err(error) = File::open(&self.folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?)) {
+        if let Err(error) = File::open(&self.directory).and_then(|directory| Ok(rustix::fs::syncfs(directory)?)) {
             tracing::debug!(%error, "cannot sync the file system");
         }
     }
 
     fn space(&self) -> io::Result<Space> {
-        let stat = rustix::fs::statvfs(&self.folder)?;
+        let stat = rustix::fs::statvfs(&self.directory)?;
         Ok(Space {
             total_bytes: stat.f_blocks * stat.f_frsize,
             free_bytes: stat.f_bavail * stat.f_frsize,
@@ -235,9 +235,9 @@ mod tests {
 
     #[test]
     fn segments_are_written_read_cut_and_listed() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = FileDisk::new(folder.path());
-        std::fs::write(folder.path().join("other"), b"x").unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let disk = FileDisk::new(directory.path());
+        std::fs::write(directory.path().join("other"), b"x").unwrap();
         let file = disk.create(SegmentId(18)).unwrap();
         assert!(disk.create(SegmentId(18)).is_err(), "a segment is never made twice");
         disk.create(SegmentId(2)).unwrap();
@@ -250,7 +250,7 @@ mod tests {
         assert_eq!(file.read_at(11, 5).unwrap(), many.concat()[1..6]);
         assert!(file.read_at(1 << 30, 5).unwrap().is_empty());
         file.sync_data().unwrap();
-        disk.sync_folder().unwrap();
+        disk.sync_directory().unwrap();
         file.settle().unwrap();
         file.will_read(0, 1 << 20);
         assert_eq!(file.read_at(10, 1 << 20).unwrap(), many.concat());

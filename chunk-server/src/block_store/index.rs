@@ -44,10 +44,10 @@ pub struct Index {
 }
 
 impl Index {
-    /// Opens the index in the directory `folder`, or creates an empty one. For errors, see
+    /// Opens the index in the directory `directory`, or creates an empty one. For errors, see
     /// [`IndexError::proves_damage`].
-    pub fn open(folder: &Path, disk: DiskUuid) -> Result<Self, IndexError> {
-        Self::open_on(Box::new(RocksIndex::open(folder)?), disk)
+    pub fn open(directory: &Path, disk: DiskUuid) -> Result<Self, IndexError> {
+        Self::open_on(Box::new(RocksIndex::open(directory)?), disk)
     }
 
     /// Opens or creates the index in a database that is already open.

@@ -48,30 +48,30 @@ pub trait IndexDatabase: Send + Sync + 'static {
 pub struct RocksIndex {
     db: DB,
     writes: WriteOptions,
-    folder: PathBuf,
+    directory: PathBuf,
     marked: Once,
 }
 
 impl RocksIndex {
     /// Opens the database, or creates it if it does not exist.
-    pub fn open(folder: &Path) -> Result<Self, IndexError> {
-        let io = |error: std::io::Error| IndexError::Database(format!("{}: {error}", folder.display()));
-        match durable_file::read_to_string(&folder.join(DAMAGE_MARK)) {
+    pub fn open(directory: &Path) -> Result<Self, IndexError> {
+        let io = |error: std::io::Error| IndexError::Database(format!("{}: {error}", directory.display()));
+        match durable_file::read_to_string(&directory.join(DAMAGE_MARK)) {
             Ok(what) => return Err(IndexError::Damaged(what)),
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(io(error.source)),
         }
         // The page cache may contain data of these files that never reached the disk.
-        page_cache::settle_folder(folder).map_err(io)?;
-        let is_new = !folder.join("CURRENT").exists();
-        let db = DB::open(&options(), folder).map_err(|error| match of_kind(&error) {
+        page_cache::settle_folder(directory).map_err(io)?;
+        let is_new = !directory.join("CURRENT").exists();
+        let db = DB::open(&options(), directory).map_err(|error| match of_kind(&error) {
             // A new database has no data that could be damaged.
             IndexError::Damaged(text) if is_new => IndexError::Database(text),
             other => other,
         })?;
         let mut writes = WriteOptions::default();
         writes.disable_wal(true);
-        Ok(Self { db, writes, folder: folder.to_owned(), marked: Once::new() })
+        Ok(Self { db, writes, directory: directory.to_owned(), marked: Once::new() })
     }
 
     /// Classifies an error of the open database. For corruption, it also writes the marker file for the next start.
@@ -79,7 +79,7 @@ impl RocksIndex {
         let error = of_kind(&error);
         if let IndexError::Damaged(what) = &error {
             self.marked.call_once(|| {
-                if let Err(error) = durable_file::write(&self.folder.join(DAMAGE_MARK), what.as_bytes()) {
+                if let Err(error) = durable_file::write(&self.directory.join(DAMAGE_MARK), what.as_bytes()) {
                     tracing::warn!(
                         %error,
                         "cannot mark the index as damaged; delete the index directory before the next start"
@@ -167,9 +167,9 @@ mod tests {
     /// Checks the options file that RocksDB writes next to its data, which shows the options that actually took effect.
     #[test]
     fn what_the_database_writes_about_itself_is_bounded() {
-        let folder = tempfile::tempdir().unwrap();
-        let _index = RocksIndex::open(folder.path()).unwrap();
-        let options = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path());
+        let directory = tempfile::tempdir().unwrap();
+        let _index = RocksIndex::open(directory.path()).unwrap();
+        let options = std::fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path());
         let options = options.filter(|path| path.to_string_lossy().contains("OPTIONS-")).max().unwrap();
         let options = std::fs::read_to_string(options).unwrap();
         for bound in ["max_log_file_size=4194304", "keep_log_file_num=3", "max_manifest_file_size=16777216"] {

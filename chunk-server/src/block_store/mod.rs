@@ -5,7 +5,7 @@
 //!
 //! - [`disk`] is the interface to a disk, and [`file_disk`] is the real implementation.
 //! - [`record`] defines the on-disk format, and [`scan`] iterates over records.
-//! - [`index`] maps blocks to records, and `index_folder` keeps a damaged index until it has been rebuilt.
+//! - [`index`] maps blocks to records, and `index_directory` keeps a damaged index until it has been rebuilt.
 //! - [`recovery`] brings the index up to date with the segments after a crash.
 //! - `committer`, which runs on the thread of `writer`, is the only code that appends records.
 //! - `reader` verifies the data that it reads, and `scrub` searches for corruption.
@@ -22,11 +22,11 @@ pub mod health;
 pub mod health_reports;
 pub mod index;
 pub mod index_database;
+mod index_directory;
 mod index_edit;
 pub mod index_entry;
 pub mod index_error;
 mod index_flushes;
-mod index_folder;
 mod index_listing;
 mod index_state;
 mod leftovers;

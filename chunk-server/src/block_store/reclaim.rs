@@ -122,7 +122,7 @@ impl Reclaimer {
             is_folder_changed = true;
         }
         if is_folder_changed {
-            shared.segments.disk().sync_folder()?;
+            shared.segments.disk().sync_directory()?;
             // The next rewrite needs to see the freed space, or it would use more of the write reserve instead.
             if shared.is_nearly_full() {
                 shared.segments.disk().update_space();

@@ -93,7 +93,7 @@ pub fn recover(
     let io = |action| move |error| RecoveryError::Io { action, error };
     let known = index.position();
     // If the previous process was killed just after creating a segment, the directory entry may not be durable yet.
-    segments.disk().sync_folder().map_err(io("cannot sync the segment directory"))?;
+    segments.disk().sync_directory().map_err(io("cannot sync the segment directory"))?;
     let mut all = segments.disk().list().map_err(io("cannot list segments"))?;
     let mut result = Recovered { position: known, ..Recovered::default() };
     result.damaged += blame_missing(segments, index, &all)?;

@@ -22,9 +22,9 @@ use super::committer::Committer;
 use super::disk::Disk;
 use super::health_reports::{BlockHealth, PendingHealthReports};
 use super::index::{Counters, Index};
+use super::index_directory::IndexDirectory;
 use super::index_entry::IndexEntry;
 use super::index_error::IndexError;
-use super::index_folder::IndexFolder;
 use super::index_listing::HeldRecord;
 use super::maintenance::Maintenance;
 use super::occupancy::Occupancy;
@@ -114,35 +114,35 @@ pub struct DiskStore {
 }
 
 impl DiskStore {
-    /// Opens a disk, and brings the index in `index_folder` up to date with the segments. The index is created if it is
+    /// Opens a disk, and brings the index in `index_directory` up to date with the segments. The index is created if it is
     /// missing, and rebuilt if it is proven to be damaged. Blocks on I/O, and a full rebuild reads the whole disk.
     pub fn open(
         disk: Arc<dyn Disk>,
-        index_folder: &Path,
+        index_directory: &Path,
         uuid: DiskUuid,
         options: StoreOptions,
     ) -> Result<Self, StoreError> {
-        Self::open_with_progress(disk, index_folder, uuid, options, &Progress::default())
+        Self::open_with_progress(disk, index_directory, uuid, options, &Progress::default())
     }
 
     /// Works like [`Self::open`], and reports its progress to `progress`.
     pub fn open_with_progress(
         disk: Arc<dyn Disk>,
-        index_folder: &Path,
+        index_directory: &Path,
         uuid: DiskUuid,
         options: StoreOptions,
         progress: &Progress,
     ) -> Result<Self, StoreError> {
-        let folder = IndexFolder::new(index_folder);
+        let directory = IndexDirectory::new(index_directory);
         let mut rebuilds = 0;
         loop {
-            match Self::open_on_with_progress(disk.clone(), folder.open(uuid)?, uuid, options, progress) {
+            match Self::open_on_with_progress(disk.clone(), directory.open(uuid)?, uuid, options, progress) {
                 Ok(store) => {
-                    folder.is_complete();
+                    directory.is_complete();
                     return Ok(store);
                 }
                 Err(StoreError::Recovery(RecoveryError::Index(error)))
-                    if rebuilds < MAX_REBUILDS && folder.repair(&error)? =>
+                    if rebuilds < MAX_REBUILDS && directory.repair(&error)? =>
                 {
                     rebuilds += 1;
                 }

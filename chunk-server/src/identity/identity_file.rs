@@ -19,7 +19,7 @@ use cairn_proto::ids::{ClusterId, DiskUuid, Incarnation};
 use cairn_runtime::durable_file;
 use serde::{Deserialize, Serialize};
 
-use super::FolderError;
+use super::DirectoryError;
 
 const VERSION: u32 = 1;
 
@@ -62,13 +62,13 @@ struct DiskText {
 
 impl IdentityFile {
     /// Reads the file. Returns `None` if it does not exist.
-    pub(super) fn read(path: &Path) -> Result<Option<Self>, FolderError> {
+    pub(super) fn read(path: &Path) -> Result<Option<Self>, DirectoryError> {
         let text = match durable_file::read_settled_to_string(path) {
             Ok(text) => text,
             Err(error) if error.is_not_found() => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        let broken = |reason: String| FolderError::Broken { path: path.to_path_buf(), reason };
+        let broken = |reason: String| DirectoryError::Broken { path: path.to_path_buf(), reason };
         let text: Text = toml::from_str(&text).map_err(|error| broken(error.to_string()))?;
         if text.version != VERSION {
             return Err(broken(format!("this release does not support format version {}", text.version)));
@@ -88,12 +88,12 @@ impl IdentityFile {
             cluster: text.cluster.parse().map_err(uuid)?,
             name: text.name,
             incarnation: text.incarnation.parse().map_err(uuid)?,
-            disks: disks.collect::<Result<_, FolderError>>()?,
+            disks: disks.collect::<Result<_, DirectoryError>>()?,
         }))
     }
 
     /// Writes the file durably.
-    pub(super) fn write(&self, path: &Path) -> Result<(), FolderError> {
+    pub(super) fn write(&self, path: &Path) -> Result<(), DirectoryError> {
         let disk = |disk: &DiskLine| DiskText {
             uuid: disk.uuid.to_string(),
             path: disk.path.clone(),
@@ -108,7 +108,7 @@ impl IdentityFile {
             disk: self.disks.iter().map(disk).collect(),
         };
         let text = toml::to_string(&text)
-            .map_err(|error| FolderError::Broken { path: path.to_path_buf(), reason: error.to_string() })?;
+            .map_err(|error| DirectoryError::Broken { path: path.to_path_buf(), reason: error.to_string() })?;
         Ok(durable_file::write(path, text.as_bytes())?)
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::FlockOperation;
 
-use super::FolderError;
+use super::DirectoryError;
 
 /// How long to wait for the lock. A process that was just killed may take a moment to release it.
 const WAIT: Duration = Duration::from_millis(500);
@@ -16,13 +16,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A directory lock, which is held until this value is dropped.
 #[derive(Debug)]
-pub(super) struct FolderLock(#[allow(dead_code, reason = "the descriptor holds the lock")] File);
+pub(super) struct DirectoryLock(#[allow(dead_code, reason = "the descriptor holds the lock")] File);
 
-impl FolderLock {
+impl DirectoryLock {
     /// Locks an existing directory. Fails if another process holds the lock.
-    pub(super) fn take(folder: &Path) -> Result<Self, FolderError> {
-        let path = folder.join("lock");
-        let io = |error| FolderError::Io { action: "lock", path: path.clone(), error };
+    pub(super) fn take(directory: &Path) -> Result<Self, DirectoryError> {
+        let path = directory.join("lock");
+        let io = |error| DirectoryError::Io { action: "lock", path: path.clone(), error };
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path).map_err(io)?;
         let began = Instant::now();
         loop {
@@ -30,7 +30,7 @@ impl FolderLock {
                 Ok(()) => return Ok(Self(file)),
                 Err(rustix::io::Errno::WOULDBLOCK) if began.elapsed() < WAIT => std::thread::sleep(RETRY_INTERVAL),
                 Err(rustix::io::Errno::WOULDBLOCK) => {
-                    return Err(FolderError::Locked { path: folder.to_path_buf() });
+                    return Err(DirectoryError::Locked { path: directory.to_path_buf() });
                 }
                 Err(error) => return Err(io(error.into())),
             }

@@ -6,12 +6,12 @@
 //! Durability: all files are written through `durable_file`. `identity.toml` is written last, so that an interrupted
 //! format starts over.
 
-pub mod data_folder;
-pub mod disk_folder;
+pub mod data_directory;
+pub mod disk_directory;
 mod identity_file;
 mod lock;
 
-pub use data_folder::{DataFolder, DiskState, KnownDisk};
+pub use data_directory::{DataDirectory, DiskState, KnownDisk};
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ use cairn_runtime::durable_file::DurableFileError;
 
 /// The reason why a directory cannot be used. The messages tell the administrator what to do.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum DirectoryError {
     /// Another process has locked the directory.
     #[error("{path} is in use by another process; stop that process first")]
     Locked {

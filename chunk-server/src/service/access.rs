@@ -21,7 +21,7 @@ enum Need {
     /// The peer must have a grant of any kind.
     Grant,
     /// The peer must have a grant that is not read-only.
-    WriteGrant,
+    SpaceReservation,
     /// The peer must be allowed to read and write every file.
     FullGrant,
 }
@@ -34,10 +34,10 @@ impl Need {
             // `local_attachment` applies the specific rules for the two local sockets.
             ChunkRequest::AttachLocal(_) => (Some(Self::Grant), None, None),
             ChunkRequest::Put { .. } | ChunkRequest::PutNewer { .. } | ChunkRequest::Fetch { .. } => {
-                (Some(Self::WriteGrant), None, None)
+                (Some(Self::SpaceReservation), None, None)
             }
-            ChunkRequest::Has { .. } => (Some(Self::WriteGrant), Some(Self::Registration), None),
-            ChunkRequest::Held { .. } => (Some(Self::WriteGrant), Some(Self::Registration), Some(Self::Nothing)),
+            ChunkRequest::Has { .. } => (Some(Self::SpaceReservation), Some(Self::Registration), None),
+            ChunkRequest::Held { .. } => (Some(Self::SpaceReservation), Some(Self::Registration), Some(Self::Nothing)),
             // Knowing a block hash is enough to read the block, so a client must not be able to list hashes.
             ChunkRequest::List { .. } => (None, Some(Self::Registration), None),
             ChunkRequest::Identify
@@ -60,7 +60,7 @@ impl Need {
             Self::Nothing => true,
             Self::Registration => list.is_chunk_server(name),
             Self::Grant => list.grant_of(name).is_some(),
-            Self::WriteGrant => writable().is_some(),
+            Self::SpaceReservation => writable().is_some(),
             Self::FullGrant => writable().is_some_and(|grant| grant.folder == InodeId::ROOT && grant.has_root()),
         }
     }
@@ -101,7 +101,7 @@ pub(super) fn local_attachment(
 ) -> Option<Attachment> {
     // Access to segment files requires a full grant. A segment contains the blocks of all users, and root can reopen
     // its descriptor for writing through /proc.
-    let need = if connection.for_files { Need::FullGrant } else { Need::WriteGrant };
+    let need = if connection.for_files { Need::FullGrant } else { Need::SpaceReservation };
     let is_permitted =
         move |list: &AccessList| list.admit(&certificate).is_ok() && need.is_met(list, &certificate.key.name);
     is_permitted(&gate.list())

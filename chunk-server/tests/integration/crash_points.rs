@@ -50,7 +50,7 @@ fn known(store: &DiskStore) -> BTreeMap<BlockId, (u64, u64, bool)> {
 struct Run {
     rng: StdRng,
     disk: FaultyDisk,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     /// All that was ever put, and whether it was acknowledged.
     blocks: Vec<(Bytes, bool)>,
 }
@@ -60,13 +60,13 @@ impl Run {
         Self {
             rng: StdRng::seed_from_u64(seed),
             disk: FaultyDisk::default(),
-            folder: tempfile::tempdir().unwrap(),
+            directory: tempfile::tempdir().unwrap(),
             blocks: Vec::new(),
         }
     }
 
     fn index(&self) -> std::path::PathBuf {
-        self.folder.path().join("index")
+        self.directory.path().join("index")
     }
 
     fn new_block(&mut self) -> usize {
@@ -133,7 +133,7 @@ impl Run {
             // One of the syncs to come; the program ends then, and is started again.
             self.disk.fail(Operation::Sync, ErrorKind::Other, false);
         }
-        let saved = self.folder.path().join("saved");
+        let saved = self.directory.path().join("saved");
         let keeps_index = self.rng.random_bool(0.5);
         if !keeps_index {
             store.flush_index().unwrap();

@@ -34,8 +34,8 @@ fn reports(store: &DiskStore) -> Vec<(cairn_proto::block::BlockId, BlockHealth)>
 #[tokio::test]
 async fn flipped_bits_never_become_wrong_bytes() {
     let disk = FaultyDisk::default();
-    let folder = tempfile::tempdir().unwrap();
-    let store = open(Arc::new(disk.clone()), &folder.path().join("index"), quiet());
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(Arc::new(disk.clone()), &directory.path().join("index"), quiet());
     for length in [1, 63, 64, 5000, 16 << 10, (16 << 10) + 1, 100_000] {
         let data = bytes(length, length as u64);
         assert_eq!(put(&store, &data).await, PutOutcome::Durable);
@@ -64,8 +64,8 @@ async fn flipped_bits_never_become_wrong_bytes() {
 #[tokio::test]
 async fn a_rebuild_over_flipped_bits_keeps_all_other_blocks() {
     let disk = FaultyDisk::default();
-    let folder = tempfile::tempdir().unwrap();
-    let index = folder.path().join("index");
+    let directory = tempfile::tempdir().unwrap();
+    let index = directory.path().join("index");
     let blocks: Vec<_> = [5000, 40_000, 64, 20_000].iter().map(|length| bytes(*length, *length as u64)).collect();
     let store = open(Arc::new(disk.clone()), &index, quiet());
     for block in &blocks {
@@ -97,8 +97,8 @@ async fn a_rebuild_over_flipped_bits_keeps_all_other_blocks() {
 #[tokio::test]
 async fn a_damaged_block_is_written_anew_and_reported_as_repaired() {
     let disk = FaultyDisk::default();
-    let folder = tempfile::tempdir().unwrap();
-    let index = folder.path().join("index");
+    let directory = tempfile::tempdir().unwrap();
+    let index = directory.path().join("index");
     let data = bytes(50_000, 1);
     let store = open(Arc::new(disk.clone()), &index, quiet());
     put(&store, &data).await;
@@ -127,9 +127,9 @@ async fn a_damaged_block_is_written_anew_and_reported_as_repaired() {
 async fn scrub_finds_rot_that_nobody_reads() {
     for (what, place) in [("payload", 300), ("header", 20), ("chaining value", HEADER_BYTES + 3)] {
         let disk = FaultyDisk::default();
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let options = StoreOptions { scrub_bytes_per_second: 1 << 30, ..quiet() };
-        let store = open(Arc::new(disk.clone()), &folder.path().join("index"), options);
+        let store = open(Arc::new(disk.clone()), &directory.path().join("index"), options);
         let blocks: Vec<_> = (0..20).map(|seed| bytes(20_000, seed)).collect();
         for block in &blocks {
             put(&store, block).await;
@@ -145,8 +145,8 @@ async fn scrub_finds_rot_that_nobody_reads() {
 #[tokio::test]
 async fn a_segment_shorter_than_known_is_damage_and_new_blocks_go_elsewhere() {
     let disk = FaultyDisk::default();
-    let folder = tempfile::tempdir().unwrap();
-    let index = folder.path().join("index");
+    let directory = tempfile::tempdir().unwrap();
+    let index = directory.path().join("index");
     let (old, new) = (bytes(50_000, 1), bytes(50_000, 2));
     let store = open(Arc::new(disk.clone()), &index, quiet());
     put(&store, &old).await;
@@ -166,8 +166,8 @@ async fn a_segment_shorter_than_known_is_damage_and_new_blocks_go_elsewhere() {
 #[tokio::test]
 async fn blocks_of_a_missing_segment_are_damaged_at_once() {
     let disk = FaultyDisk::default();
-    let folder = tempfile::tempdir().unwrap();
-    let index = folder.path().join("index");
+    let directory = tempfile::tempdir().unwrap();
+    let index = directory.path().join("index");
     let options = StoreOptions { segment_bytes: 60_000, ..quiet() };
     let blocks: Vec<_> = (0..6).map(|seed| bytes(25_000, seed)).collect();
     let store = open(Arc::new(disk.clone()), &index, options);
@@ -191,8 +191,8 @@ async fn blocks_of_a_missing_segment_are_damaged_at_once() {
 #[tokio::test]
 async fn the_image_of_a_record_in_a_block_is_not_a_record() {
     let disk = FaultyDisk::default();
-    let folder = tempfile::tempdir().unwrap();
-    let index = folder.path().join("index");
+    let directory = tempfile::tempdir().unwrap();
+    let index = directory.path().join("index");
     let store = open(Arc::new(disk.clone()), &index, quiet());
     let inner = bytes(5000, 1);
     put(&store, &inner).await;
@@ -216,8 +216,8 @@ async fn the_image_of_a_record_in_a_block_is_not_a_record() {
 #[tokio::test]
 async fn a_torn_record_is_not_taken_for_damage_later() {
     let disk = FaultyDisk::default();
-    let folder = tempfile::tempdir().unwrap();
-    let index = folder.path().join("index");
+    let directory = tempfile::tempdir().unwrap();
+    let index = directory.path().join("index");
     let (torn, whole, later) = (bytes(5000, 1), bytes(5000, 2), bytes(5000, 3));
     let store = open(Arc::new(disk.clone()), &index, quiet());
     store.put(vec![prepared(&torn), prepared(&whole)]).await;

@@ -19,14 +19,14 @@ use rand::rngs::StdRng;
 struct Fixture {
     disk: FaultyDisk,
     store: cairn_chunk::block_store::DiskStore,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 fn fixture(options: StoreOptions) -> Fixture {
     let disk = FaultyDisk::default();
-    let folder = tempfile::tempdir().unwrap();
-    let store = open(Arc::new(disk.clone()), &folder.path().join("index"), options);
-    Fixture { disk, store, folder }
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(Arc::new(disk.clone()), &directory.path().join("index"), options);
+    Fixture { disk, store, directory }
 }
 
 #[tokio::test]
@@ -120,7 +120,7 @@ async fn a_read_that_fails_for_want_of_means_is_no_damage() {
 /// A file that grows costs a commit of the file system with every sync.
 #[tokio::test]
 async fn small_blocks_do_not_make_the_segment_longer_one_by_one() {
-    let Fixture { disk, store, folder } = fixture(quiet());
+    let Fixture { disk, store, directory } = fixture(quiet());
     let length = || disk.content(SegmentId(1)).len();
     put(&store, &bytes(4096, 0)).await;
     let first = length();
@@ -130,7 +130,7 @@ async fn small_blocks_do_not_make_the_segment_longer_one_by_one() {
     assert_eq!(length(), first);
     // What is behind them was no block.
     drop(store);
-    let store = open(Arc::new(disk.clone()), &folder.path().join("index"), quiet());
+    let store = open(Arc::new(disk.clone()), &directory.path().join("index"), quiet());
     assert_eq!((store.recovered().torn, store.report().blocks), (0, 50));
     assert!(length() < first, "cut to what is there");
     assert!(is_found(&read_whole(&store, &bytes(4096, 49))));
@@ -173,10 +173,10 @@ async fn the_reserve_is_for_what_was_acknowledged() {
 
 #[tokio::test]
 async fn a_failed_fdatasync_is_never_retried_as_if_good() {
-    for (operation, folder) in [(Operation::Sync, false), (Operation::SyncFolder, true), (Operation::Write, false)] {
+    for (operation, directory) in [(Operation::Sync, false), (Operation::SyncFolder, true), (Operation::Write, false)] {
         let f = fixture(quiet());
         let (old, new) = (bytes(5000, 1), bytes(5000, 2));
-        if !folder {
+        if !directory {
             put(&f.store, &old).await;
         }
         f.disk.fail(operation, ErrorKind::Other, false);
@@ -186,10 +186,10 @@ async fn a_failed_fdatasync_is_never_retried_as_if_good() {
         assert_eq!(put(&f.store, &new).await, PutOutcome::NoDisk, "{operation:?}");
         assert!(!f.store.has(&name_of(&new)));
         assert!(f.store.report().failure.is_some());
-        if !folder {
+        if !directory {
             assert!(is_found(&read_whole(&f.store, &old)), "what was durable can be read");
         }
-        let (disk, index) = (f.disk.clone(), f.folder.path().join("index"));
+        let (disk, index) = (f.disk.clone(), f.directory.path().join("index"));
         drop(f.store);
         disk.restart(None);
         let store = open(Arc::new(disk), &index, quiet());
@@ -200,8 +200,8 @@ async fn a_failed_fdatasync_is_never_retried_as_if_good() {
 /// Only the program is started again: the page cache still shows what the disk never got.
 #[tokio::test]
 async fn what_a_failed_fdatasync_left_in_memory_is_not_taken_for_durable() {
-    let Fixture { disk, store, folder } = fixture(quiet());
-    let index = folder.path().join("index");
+    let Fixture { disk, store, directory } = fixture(quiet());
+    let index = directory.path().join("index");
     let (old, lost) = (bytes(5000, 1), bytes(50_000, 2));
     put(&store, &old).await;
     disk.fail(Operation::Sync, ErrorKind::Other, false);
@@ -223,7 +223,7 @@ async fn an_unreadable_disk_is_not_opened_and_not_changed() {
     let f = fixture(quiet());
     let block = bytes(5000, 1);
     put(&f.store, &block).await;
-    let (disk, index) = (f.disk.clone(), f.folder.path().join("index"));
+    let (disk, index) = (f.disk.clone(), f.directory.path().join("index"));
     drop(f.store);
     std::fs::remove_dir_all(&index).unwrap();
     let before = disk.content(cairn_chunk::block_store::disk::SegmentId(1));
@@ -238,10 +238,10 @@ async fn an_unreadable_disk_is_not_opened_and_not_changed() {
 
 #[tokio::test]
 async fn real_files_hold_blocks_over_restarts_and_rebuilds() {
-    let folder = tempfile::tempdir().unwrap();
-    let segments = folder.path().join("segments");
+    let directory = tempfile::tempdir().unwrap();
+    let segments = directory.path().join("segments");
     std::fs::create_dir(&segments).unwrap();
-    let index = folder.path().join("index");
+    let index = directory.path().join("index");
     let options = StoreOptions { segment_bytes: 8 << 20, ..quiet() };
     let blocks: Vec<Bytes> =
         (0..12).map(|seed| bytes([100, 70_000, 1 << 20, 4 << 20][seed % 4], seed as u64)).collect();

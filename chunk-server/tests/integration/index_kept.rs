@@ -11,8 +11,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 #[tokio::test]
 async fn an_index_without_descriptors_is_kept() {
     let disk = FaultyDisk::default();
-    let folder = tempfile::tempdir().unwrap();
-    let index = folder.path().join("index");
+    let directory = tempfile::tempdir().unwrap();
+    let index = directory.path().join("index");
     // Several tables, so that it can fail at each.
     for seed in 0..3 {
         let store = open(Arc::new(disk.clone()), &index, quiet());

@@ -39,8 +39,8 @@ async fn a_rebuild_that_is_killed_goes_on_where_it_was() {
         eprintln!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);
         let disk = FaultyDisk::default();
-        let folder = tempfile::tempdir().unwrap();
-        let blocks = filled(&disk, &folder.path().join("index"), &mut rng).await;
+        let directory = tempfile::tempdir().unwrap();
+        let blocks = filled(&disk, &directory.path().join("index"), &mut rng).await;
         let whole: u64 = blocks.iter().map(|block| block.len() as u64).sum();
         let (database, before) = (ForgetfulIndex::default(), disk.read_bytes());
         let mut kills = 0;
@@ -77,9 +77,9 @@ async fn a_damaged_index_is_replaced_and_kept_until_then() {
     let options = || StoreOptions { index_flush_interval: Duration::from_millis(50), ..options() };
     let mut rng = StdRng::seed_from_u64(1);
     let disk = FaultyDisk::default();
-    let folder = tempfile::tempdir().unwrap();
-    let index = folder.path().join("index");
-    let aside = folder.path().join("index.damaged");
+    let directory = tempfile::tempdir().unwrap();
+    let index = directory.path().join("index");
+    let aside = directory.path().join("index.damaged");
     let blocks = filled(&disk, &index, &mut rng).await;
     for damage in ["cut", "gone", "rotten"] {
         let table = largest_table(&index);

@@ -9,7 +9,7 @@ use crate::support::{LIMIT, bytes, name_of, quiet};
 use bytes::Bytes;
 use cairn_chunk::block_store::Progress;
 use cairn_chunk::disk_set::DiskSet;
-use cairn_chunk::identity::DataFolder;
+use cairn_chunk::identity::DataDirectory;
 use cairn_chunk::reopening;
 use cairn_net::transport::TransportError;
 use cairn_proto::block::BlockId;
@@ -155,9 +155,9 @@ async fn a_disk_that_is_opened_late_is_there_for_nobody_until_then() {
     let server = cluster.chunk("chunk1").await;
     cluster.put(&server, 0, std::slice::from_ref(&data)).await;
     cluster.wait_for("a report", |state| state.reported == [server.disk]).await;
-    let Running { server, disks, _data: data_folder, .. } = server;
+    let Running { server, disks, _data: data_directory, .. } = server;
     server.stop().await;
-    until_free(disks, data_folder).await;
+    until_free(disks, data_directory).await;
 
     let mut found = Vec::new();
     let closed = |disks| {
@@ -206,7 +206,7 @@ async fn a_disk_that_fails_for_a_moment_is_opened_again() {
 }
 
 /// The lock and the index are free when the last user of the disks is gone.
-async fn until_free(mut disks: Arc<DiskSet>, data: DataFolder) {
+async fn until_free(mut disks: Arc<DiskSet>, data: DataDirectory) {
     let began = Instant::now();
     drop(data);
     while let Err(shared) = Arc::try_unwrap(disks).map(drop) {

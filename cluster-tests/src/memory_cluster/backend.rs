@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::backend::Backend;
 use cairn_client::cluster::{
-    Answer, Changed, ClientError, LeaseClock, MetadataClient, Placed, PutRoom, PutTerms, Reclaimed, SenderMemory,
-    VerifiedRange, WriteGrant,
+    Answer, Changed, ClientError, LeaseClock, MetadataClient, Placed, PutTerms, Reclaimed, SenderMemory,
+    SpaceAllowance, SpaceReservation, VerifiedRange,
 };
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree::covering_groups;
@@ -70,8 +70,8 @@ impl Backend for MemoryBackend {
         self.metadata.leases().clone()
     }
 
-    fn write_grant(&self) -> Arc<WriteGrant> {
-        self.metadata.write_grant().clone()
+    fn space_reservation(&self) -> Arc<SpaceReservation> {
+        self.metadata.space_reservation().clone()
     }
 
     fn check_in(&self, generation: LeaseGeneration) {
@@ -84,16 +84,16 @@ impl Backend for MemoryBackend {
         block: BlockId,
         bytes: Bytes,
         terms: PutTerms,
-        room: PutRoom,
+        room: SpaceAllowance,
     ) -> Result<Placed, ClientError> {
         tokio::task::yield_now().await;
-        if self.cluster.disks_are_full.load(Ordering::SeqCst) && room == PutRoom::Free {
+        if self.cluster.disks_are_full.load(Ordering::SeqCst) && room == SpaceAllowance::Free {
             return Err(ClientError::NoSpace { reason: "told to be full".into() });
         }
         if took(&self.cluster.refused_puts) {
             return Err(ClientError::Refused { reason: "told to refuse".into() });
         }
-        if room == PutRoom::Reserve {
+        if room == SpaceAllowance::Reserve {
             self.cluster.reserve_bytes.fetch_add(bytes.len() as u64, Ordering::SeqCst);
         }
         if took(&self.cluster.failing_puts) {

@@ -264,7 +264,7 @@ fn small_files_are_durable_after_a_failed_sync_and_a_retry() {
     durable_file::write(&old, b"old").expect("write");
     twice(&|| durable_file::remove(&old));
     assert!(!old.exists(), "removed durably");
-    twice(&|| durable_file::create_folder(new.parent().expect("in a folder")));
+    twice(&|| durable_file::create_directory(new.parent().expect("in a folder")));
     assert!(layer.path("folder").is_dir(), "made durably");
     twice(&|| durable_file::write(&new, b"new"));
     assert_eq!(durable_file::read(&new).expect("read"), b"new");

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use cairn_chunk::identity::DataFolder;
+use cairn_chunk::identity::DataDirectory;
 use cairn_cluster_tests::harness::{DevCluster, EncryptedDisk, OwnFiles, Policy, Shape, program, run, said, wait_for};
 use cairn_proto::ids::{ClusterId, Incarnation};
 use cairn_runtime::config;
@@ -203,10 +203,10 @@ fn encrypted_directories_show_nothing_and_servers_wait_for_them() {
 fn a_chunk_server_waits_for_a_new_disk_to_be_mounted_but_not_for_one_that_may_have_died() {
     let own = OwnFiles::with_helpers();
     let (data, disks) = (own.path("data"), [own.path("volumes/used"), own.path("volumes/new")]);
-    drop(DataFolder::open(&data, &disks[..1], ClusterId::random(), "chunk1").unwrap());
+    drop(DataDirectory::open(&data, &disks[..1], ClusterId::random(), "chunk1").unwrap());
     fs::remove_dir_all(&disks[0]).unwrap();
     fs::write("/etc/fstab", format!("/dev/mapper/cairn {} ext4 nofail\n", own.path("volumes").display())).unwrap();
-    assert_eq!(DataFolder::check_unlocked(&data, &disks[..1]), Ok(()));
+    assert_eq!(DataDirectory::check_unlocked(&data, &disks[..1]), Ok(()));
     let expected = Locked::NotMounted { directory: disks[1].clone(), mount_point: own.path("volumes") };
-    assert_eq!(DataFolder::check_unlocked(&data, &disks), Err(expected));
+    assert_eq!(DataDirectory::check_unlocked(&data, &disks), Err(expected));
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{
-    Answer, Changed, ChunkClient, ClientError, LeaseClock, MetadataClient, Placed, PutRoom, PutTerms, Reclaimed,
-    SenderMemory, TableSource, VerifiedRange, WriteGrant,
+    Answer, Changed, ChunkClient, ClientError, LeaseClock, MetadataClient, Placed, PutTerms, Reclaimed, SenderMemory,
+    SpaceAllowance, SpaceReservation, TableSource, VerifiedRange,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -43,7 +43,7 @@ pub trait Backend: Send + Sync + 'static {
     fn leases(&self) -> Arc<LeaseClock>;
     /// Returns the space reservation, which limits how much data may be acknowledged to applications before it is
     /// committed.
-    fn write_grant(&self) -> Arc<WriteGrant>;
+    fn space_reservation(&self) -> Arc<SpaceReservation>;
     /// Notifies the leader that the client has dropped everything from earlier lease epochs and has reclaimed the
     /// leases on its open files.
     fn check_in(&self, generation: LeaseGeneration);
@@ -54,7 +54,7 @@ pub trait Backend: Send + Sync + 'static {
         block: BlockId,
         bytes: Bytes,
         terms: PutTerms,
-        room: PutRoom,
+        room: SpaceAllowance,
     ) -> Result<Placed, ClientError>;
     /// Returns whether the cluster has pools other than the default pool.
     fn has_folder_pools(&self) -> bool {
@@ -176,8 +176,8 @@ impl Backend for Cluster {
         self.metadata.leases().clone()
     }
 
-    fn write_grant(&self) -> Arc<WriteGrant> {
-        self.metadata.write_grant().clone()
+    fn space_reservation(&self) -> Arc<SpaceReservation> {
+        self.metadata.space_reservation().clone()
     }
 
     fn check_in(&self, generation: LeaseGeneration) {
@@ -190,7 +190,7 @@ impl Backend for Cluster {
         block: BlockId,
         bytes: Bytes,
         terms: PutTerms,
-        room: PutRoom,
+        room: SpaceAllowance,
     ) -> Result<Placed, ClientError> {
         self.chunks.put(request, block, bytes, terms, room).await
     }

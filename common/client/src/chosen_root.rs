@@ -12,7 +12,7 @@ use cairn_proto::protocol::metadata::{NodeKind, Query, QueryResult};
 
 /// The reason why a directory cannot be the root of a mount.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum RootError {
     /// The directory does not exist.
     #[error(
         "the cluster has no directory {}: create it through a mount of the whole file system, or mount another \
@@ -25,7 +25,7 @@ pub enum FolderError {
     #[error(
         "{} is {is} in the cluster: only a directory can be the root of a mount, and symlinks are not \
          followed", path.display())]
-    NoFolder {
+    NotDirectory {
         /// The path up to that component.
         path: PathBuf,
         /// A description of the component's file type.
@@ -37,12 +37,12 @@ pub enum FolderError {
 }
 
 /// Returns the inode of a directory. The path starts at the root that the cluster exposes to this client.
-pub(crate) async fn find(metadata: &MetadataClient, folder: &Path) -> Result<InodeId, FolderError> {
+pub(crate) async fn find(metadata: &MetadataClient, folder: &Path) -> Result<InodeId, RootError> {
     let (mut found, mut path) = (InodeId::ROOT, PathBuf::from("/"));
     for component in folder.components() {
         let Component::Normal(part) = component else {
             if component == Component::ParentDir {
-                return Err(FolderError::Absent { path: folder.to_owned() });
+                return Err(RootError::Absent { path: folder.to_owned() });
             }
             continue;
         };
@@ -53,9 +53,9 @@ pub(crate) async fn find(metadata: &MetadataClient, folder: &Path) -> Result<Ino
             Ok(QueryResult::Attributes(there)) if there.kind == NodeKind::Directory => there.inode,
             Ok(QueryResult::Attributes(there)) => {
                 let is = if there.kind == NodeKind::Symlink { "a symlink" } else { "not a directory" };
-                return Err(FolderError::NoFolder { path, is });
+                return Err(RootError::NotDirectory { path, is });
             }
-            Err(FsError::NotFound) => return Err(FolderError::Absent { path }),
+            Err(FsError::NotFound) => return Err(RootError::Absent { path }),
             Err(error) => return Err(ClientError::Fs(error).into()),
             Ok(other) => {
                 let reason = format!("unexpected response to a lookup: {other:?}");

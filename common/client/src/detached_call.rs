@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::cluster::ClientError;
 use cairn_net::transport::Transport;
-use cairn_net::transport::patience::Patience;
+use cairn_net::transport::transfer_timeout::TransferTimeout;
 use tokio::sync::oneshot;
 
 tokio::task_local! {
@@ -44,7 +44,7 @@ impl Bound {
     /// Waits for `work`. Returns `None` if the timeout expires first.
     pub async fn wait<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         match &self.transport {
-            Some(transport) => Patience::new(&**transport, None, self.limit).wait(work).await,
+            Some(transport) => TransferTimeout::new(&**transport, None, self.limit).wait(work).await,
             None => tokio::time::timeout(self.limit, work).await.ok(),
         }
     }

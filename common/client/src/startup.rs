@@ -23,7 +23,7 @@ use cairn_runtime::telemetry::metric_names::{
 use tokio::sync::mpsc;
 
 use crate::backend::{Backend, Cluster};
-use crate::chosen_root::{self, FolderError};
+use crate::chosen_root::{self, RootError};
 use crate::filesystem::Filesystem;
 use crate::filesystem::session_recovery::KernelLeftovers;
 use crate::serving::Serving;
@@ -47,7 +47,7 @@ pub enum StartError {
     Network(#[from] QuicError),
     /// The directory that was chosen as the root could not be resolved.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Folder(#[from] RootError),
     /// The session was lost immediately after it was opened.
     #[error(transparent)]
     Lost(#[from] ClientError),

@@ -148,14 +148,14 @@ impl PartitionTable {
     }
 
     /// Returns how much of the [remaining capacity](Self::room_for_owners) the rows of a new pool would use.
-    pub fn room_of_pool(&self, pool: PoolId) -> usize {
+    pub fn capacity_needed_by_pool(&self, pool: PoolId) -> usize {
         let rows = pool.partitions(self.rows.len() as u32).len();
         rows * (ROW_BYTES / OWNER_BYTES + usize::from(self.replicas_of(pool)))
     }
 
     /// Returns how many more owners can be added to the rows before the table is too large for one message, assuming
     /// that it lists the locations of `disks` disks.
-    pub fn room_for_owners(&self, disks: usize) -> usize {
+    pub fn capacity_for_owners(&self, disks: usize) -> usize {
         let owners: usize = self.all_rows().map(|row| row.current.len() + row.next.len()).sum();
         let used = (self.all_rows().count() + self.folder_pools.len()) * ROW_BYTES
             + owners * OWNER_BYTES
@@ -204,7 +204,7 @@ mod tests {
             let at_rest = table(most, replicas, 0);
             assert!(travels(&at_rest), "{replicas} replicas");
             assert!(!travels(&table(most * 4, replicas, 0)), "{replicas} replicas");
-            let moving = at_rest.room_for_owners(at_rest.disks.len()) / usize::from(replicas);
+            let moving = at_rest.capacity_for_owners(at_rest.disks.len()) / usize::from(replicas);
             assert!(moving > 10_000, "{replicas} replicas: {moving} rows may move at once");
             assert!(travels(&table(most, replicas, moving.min(most as usize))), "{replicas} replicas, moving");
         }

@@ -178,7 +178,7 @@ fn explained(error: &toml::de::Error) -> String {
 fn parse(text: &str, file: &Path) -> Result<NodeConfig, ConfigError> {
     let mut config: NodeConfig = toml::from_str(text)
         .map_err(|error| ConfigError::Form { file: file.to_path_buf(), reason: explained(&error) })?;
-    let folder = file.parent().unwrap_or(Path::new(""));
+    let directory = file.parent().unwrap_or(Path::new(""));
     let identity = &mut config.identity;
     let own = [("ca", &mut identity.ca), ("certificate", &mut identity.certificate), ("key", &mut identity.key)];
     let data = config.data.iter_mut().map(|data| ("data", data));
@@ -191,7 +191,7 @@ fn parse(text: &str, file: &Path) -> Result<NodeConfig, ConfigError> {
             let reason = format!("is {}: only a shell expands ~, so write the full path", path.display());
             return Err(ConfigError::Value { file: file.to_path_buf(), key, reason });
         }
-        *path = folder.join(&*path);
+        *path = directory.join(&*path);
     }
     config.check(file)?;
     Ok(config)
@@ -333,8 +333,8 @@ key = "/pki/mount1.key"
 
     #[test]
     fn files_are_read_as_editors_save_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("mount1.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("mount1.toml");
         let saved = |bytes: &[u8]| {
             std::fs::write(&file, bytes).unwrap();
             load(&file).map(|config| config.name).map_err(|error| error.to_string())

@@ -3,7 +3,7 @@
 //! or directory survives a power failure. Until then, a power failure leaves either the complete old content or the
 //! complete new content. A call may be retried after an error, because it starts from the beginning and relies on
 //! nothing from the failed attempt. Large or append-only files (the Raft log, segments) have their own writers, which
-//! use [`sync_folder`].
+//! use [`sync_directory`].
 //!
 //! A process that was killed may leave a file whose new content is in the page cache but not on disk. Code that acts on
 //! what an earlier process wrote, such as an identity or a vote, must read it with [`read_settled`].
@@ -101,9 +101,9 @@ fn undo_umask(created: &File, mode: u32) -> io::Result<()> {
 /// Renames a file within one file system, replacing any existing target, and syncs both directories.
 pub fn rename(from: &Path, to: &Path) -> Result<(), DurableFileError> {
     std::fs::rename(from, to).map_err(failed("rename", from))?;
-    sync_folder(parent(to))?;
+    sync_directory(parent(to))?;
     if parent(from) != parent(to) {
-        sync_folder(parent(from))?;
+        sync_directory(parent(from))?;
     }
     Ok(())
 }
@@ -113,7 +113,7 @@ pub fn remove(path: &Path) -> Result<(), DurableFileError> {
     match std::fs::remove_file(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(e)),
         // Sync even if the file was already gone, because the process that removed it may have died before its sync.
-        _ => match sync_folder(parent(path)) {
+        _ => match sync_directory(parent(path)) {
             Err(error) if error.is_not_found() => Ok(()),
             synced => synced,
         },
@@ -136,7 +136,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, DurableFileError> {
 pub fn read_settled(path: &Path) -> Result<Vec<u8>, DurableFileError> {
     let file = File::open(path).map_err(failed("open", path))?;
     page_cache::settle(&file).map_err(failed("verify the on-disk contents of", path))?;
-    sync_folder(parent(path))?;
+    sync_directory(parent(path))?;
     read(path)
 }
 
@@ -157,12 +157,12 @@ fn text(path: &Path, bytes: Vec<u8>) -> Result<String, DurableFileError> {
 
 /// Durably creates a directory and any missing parents. Succeeds if the directory already exists. New directories get
 /// mode 0755 regardless of the umask.
-pub fn create_folder(path: &Path) -> Result<(), DurableFileError> {
+pub fn create_directory(path: &Path) -> Result<(), DurableFileError> {
     let above = parent(path);
     let existed = path.is_dir();
     if !existed {
         if above != path {
-            create_folder(above)?;
+            create_directory(above)?;
         }
         match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
@@ -172,7 +172,7 @@ pub fn create_folder(path: &Path) -> Result<(), DurableFileError> {
                 .map_err(failed("set the mode of", path))?,
         }
     }
-    match sync_folder(above) {
+    match sync_directory(above) {
         // This user has no access to the parent, so it cannot have created the directory there.
         Err(error) if existed && error.source.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         // The parent is synced even if the directory existed, because its creator may have died before syncing.
@@ -182,9 +182,9 @@ pub fn create_folder(path: &Path) -> Result<(), DurableFileError> {
 
 /// Durably creates a directory that only its owner can access, and any missing parents. An existing directory is
 /// changed to mode 0700 if it is accessible to all users. If it is shared only with a group, it is left unchanged.
-pub fn create_private_folder(path: &Path) -> Result<(), DurableFileError> {
+pub fn create_private_directory(path: &Path) -> Result<(), DurableFileError> {
     let existed = path.is_dir();
-    create_folder(path)?;
+    create_directory(path)?;
     let mode = std::fs::metadata(path).map_err(failed("read the attributes of", path))?.permissions().mode();
     if existed && mode & 0o007 == 0 {
         return Ok(());
@@ -204,8 +204,8 @@ pub fn create_private_folder(path: &Path) -> Result<(), DurableFileError> {
 }
 
 /// Makes the entries of a directory durable.
-pub fn sync_folder(path: &Path) -> Result<(), DurableFileError> {
-    File::open(path).and_then(|folder| folder.sync_all()).map_err(failed("fsync the directory", path))
+pub fn sync_directory(path: &Path) -> Result<(), DurableFileError> {
+    File::open(path).and_then(|directory| directory.sync_all()).map_err(failed("fsync the directory", path))
 }
 
 fn parent(path: &Path) -> &Path {
@@ -228,10 +228,10 @@ mod tests {
 
     #[test]
     fn writes_replaces_reads_removes() {
-        let folder = tempfile::tempdir().unwrap();
-        let deep = folder.path().join("a/b/c");
-        create_folder(&deep).unwrap();
-        create_folder(&deep).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let deep = directory.path().join("a/b/c");
+        create_directory(&deep).unwrap();
+        create_directory(&deep).unwrap();
         let file = deep.join("file");
         assert!(read(&file).unwrap_err().is_not_found());
         write(&file, b"one").unwrap();
@@ -245,24 +245,24 @@ mod tests {
 
     #[test]
     fn private_folders_are_closed_to_everybody_and_not_to_a_group() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
         for (name, before, after) in [("new", None, 0o700), ("open", Some(0o755), 0o700), ("group", Some(0o750), 0o750)]
         {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             if let Some(before) = before {
                 std::fs::create_dir(&path).unwrap();
                 std::fs::set_permissions(&path, Permissions::from_mode(before)).unwrap();
             }
-            create_private_folder(&path).unwrap();
+            create_private_directory(&path).unwrap();
             assert_eq!(mode(&path), after, "{name}");
         }
     }
 
     #[test]
     fn a_key_is_for_its_owner_even_after_a_crash_left_a_temporary_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("x.key");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("x.key");
         std::fs::write(temporary_name(&file), b"torn").unwrap();
         write_with(&file, b"secret", Access::Owner).unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);

@@ -83,8 +83,8 @@ pub fn settle(file: &File) -> io::Result<()> {
 
 /// Calls [`settle`] on every file in a directory, without descending into subdirectories. Succeeds if the directory
 /// does not exist. No process may have the files open for writing, so call this before opening a database.
-pub fn settle_folder(folder: &Path) -> io::Result<()> {
-    let entries = match std::fs::read_dir(folder) {
+pub fn settle_folder(directory: &Path) -> io::Result<()> {
+    let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
@@ -97,7 +97,7 @@ pub fn settle_folder(folder: &Path) -> io::Result<()> {
         }
     }
     // Also sync the directory entries that a process may have created just before it was killed.
-    File::open(folder)?.sync_all()
+    File::open(directory)?.sync_all()
 }
 
 /// Returns the number of cached bytes that differ from the disk.
@@ -194,8 +194,8 @@ mod tests {
 
     #[test]
     fn pages_are_dropped_and_bytes_stay() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
         let content: Vec<u8> = (0..5_000_123_u32).map(|n| (n % 251) as u8).collect();
         std::fs::write(&path, &content).unwrap();
         let file = File::open(&path).unwrap();
@@ -203,15 +203,15 @@ mod tests {
         settle(&file).unwrap();
         assert!(!has_cached_pages(&file) || is_in_memory(&file));
         assert_eq!(std::fs::read(&path).unwrap(), content);
-        settle_folder(folder.path()).unwrap();
+        settle_folder(directory.path()).unwrap();
         assert!(!has_cached_pages(&file) || is_in_memory(&file));
-        settle_folder(&folder.path().join("absent")).unwrap();
+        settle_folder(&directory.path().join("absent")).unwrap();
     }
 
     #[test]
     fn pages_that_another_keeps_are_compared() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
         std::fs::write(&path, vec![7; 3 << 20]).unwrap();
         let file = File::options().read(true).write(true).open(&path).unwrap();
         let length = 3 << 20;

@@ -79,7 +79,7 @@ fn authority(layout: &Layout, settings: &Settings) -> Result<ClusterAuthority, C
     if certificate.exists() {
         return Ok(ClusterAuthority::load(&certificate, &key)?);
     }
-    durable_file::create_folder(&pki)?;
+    durable_file::create_directory(&pki)?;
     let authority = ClusterAuthority::generate(settings.cluster)?;
     authority.write(&certificate, &key)?;
     Ok(authority)

@@ -31,13 +31,13 @@ struct Slot {
     changes_in_progress: u32,
     last_change_ended: Option<Instant>,
     /// The most recent TTL, unless it has been invalidated.
-    newest: Option<Grant>,
+    newest: Option<IssuedTtl>,
     /// The latest expiry time of the TTLs that other inodes have displaced from `newest`.
     displaced_until: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Grant {
+struct IssuedTtl {
     inode: InodeId,
     granted: Instant,
     until: Instant,
@@ -69,7 +69,7 @@ impl ChangeTracker {
             Some(other) => slot.displaced_until = slot.displaced_until.max(Some(other.until)),
             None => {}
         }
-        slot.newest = Some(Grant { inode, granted, until });
+        slot.newest = Some(IssuedTtl { inode, granted, until });
         ttl
     }
 

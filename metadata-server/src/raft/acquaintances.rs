@@ -148,19 +148,19 @@ mod tests {
 
     #[tokio::test]
     async fn whoever_was_met_is_known_after_a_crash() {
-        let folder = tempfile::tempdir().unwrap();
-        let acquaintances = Arc::new(Acquaintances::open(folder.path()).unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let acquaintances = Arc::new(Acquaintances::open(directory.path()).unwrap());
         assert_eq!(acquaintances.held(peer(2)), None);
         acquaintances.holds(peer(2), 7);
         assert_eq!(acquaintances.held(peer(2)), None, "who was never met holds nothing");
         acquaintances.meet(peer(2)).await.unwrap();
         acquaintances.meet(peer(3)).await.unwrap();
         acquaintances.holds(peer(3), 90);
-        let crashed = Acquaintances::open(folder.path()).unwrap();
+        let crashed = Acquaintances::open(directory.path()).unwrap();
         assert_eq!((crashed.peers(), crashed.held(peer(3))), (vec![peer(2), peer(3)], Some(0)));
         acquaintances.write().unwrap();
         acquaintances.holds(peer(3), 80);
-        assert_eq!(Acquaintances::open(folder.path()).unwrap().held(peer(3)), Some(90));
+        assert_eq!(Acquaintances::open(directory.path()).unwrap().held(peer(3)), Some(90));
     }
 
     #[tokio::test]
@@ -180,8 +180,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_not_understood_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join(FILE), "version = 2\n").unwrap();
-        assert!(Acquaintances::open(folder.path()).is_err());
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join(FILE), "version = 2\n").unwrap();
+        assert!(Acquaintances::open(directory.path()).is_err());
     }
 }

@@ -36,7 +36,7 @@ pub mod restore;
 mod runtime;
 pub mod service;
 mod slowest_commands;
-pub mod snapshot_folder;
+pub mod snapshot_directory;
 mod snapshot_inbox;
 mod snapshot_sender;
 pub mod state_machine;

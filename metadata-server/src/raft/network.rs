@@ -17,7 +17,7 @@ use openraft::raft::{
 use super::commit_notices::coalesced;
 use super::link::{Failure, Link, Network, restored};
 use super::records::{AppendAnswer, Recorded};
-use super::snapshot_folder::SnapshotFolder;
+use super::snapshot_directory::SnapshotDirectory;
 use super::snapshot_sender;
 use super::state_machine::SnapshotOf;
 use super::types::{Member, TypeConfig, Vote};
@@ -40,7 +40,7 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 }
 
 impl RaftNetworkV2<TypeConfig> for Link {
-    type SnapshotData = Arc<SnapshotFolder>;
+    type SnapshotData = Arc<SnapshotDirectory>;
 
     async fn append_entries(
         &mut self,

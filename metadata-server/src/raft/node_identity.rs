@@ -29,28 +29,28 @@ pub struct NodeIdentity {
 pub enum IdentityError {
     /// The directory contains no identity: it is new or was wiped.
     #[error(
-        "{folder} is not formatted as a metadata server's data directory. If its volume is locked or not mounted, \
+        "{directory} is not formatted as a metadata server's data directory. If its volume is locked or not mounted, \
          mount it and start the server again. To create a new cluster, run `cairnctl cluster init` (or `cairnctl dev \
          up`). If this server has lost its data, its old ID must not be used again: run `cairnctl node replace`, \
          which assigns it a new ID and lets the group copy the state to it"
     )]
     NotFormatted {
         /// The data directory.
-        folder: PathBuf,
+        directory: PathBuf,
     },
     /// The directory already has an identity.
-    #[error("{folder} is already formatted as metadata server {node}; formatting it again would lose its vote")]
+    #[error("{directory} is already formatted as metadata server {node}; formatting it again would lose its vote")]
     AlreadyFormatted {
         /// The data directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The server that the directory belongs to.
         node: MetadataNodeId,
     },
     /// The directory contains unrelated files.
-    #[error("refusing to format {folder}, because it is not empty and contains no server identity")]
+    #[error("refusing to format {directory}, because it is not empty and contains no server identity")]
     NotEmpty {
         /// The data directory.
-        folder: PathBuf,
+        directory: PathBuf,
     },
     /// A file has invalid contents.
     #[error("{file}: {reason}. If you cannot restore the file, replace this server with `cairnctl node replace`")]
@@ -64,10 +64,10 @@ pub enum IdentityError {
     #[error(transparent)]
     File(#[from] DurableFileError),
     /// The directory cannot be read.
-    #[error("{folder}: {source}")]
+    #[error("{directory}: {source}")]
     Folder {
         /// The data directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The error.
         source: std::io::Error,
     },
@@ -134,21 +134,21 @@ pub fn format(data: &Path, identity: &NodeIdentity, members: &[MetadataMember]) 
 
 /// Creates the directory if it is missing, and returns an error if it is not empty.
 pub(super) fn check_empty(data: &Path) -> Result<(), IdentityError> {
-    let unreadable = |source| IdentityError::Folder { folder: data.to_owned(), source };
+    let unreadable = |source| IdentityError::Folder { directory: data.to_owned(), source };
     match load(data) {
         Ok((present, _)) => {
-            return Err(IdentityError::AlreadyFormatted { folder: data.to_owned(), node: present.node });
+            return Err(IdentityError::AlreadyFormatted { directory: data.to_owned(), node: present.node });
         }
         Err(IdentityError::NotFormatted { .. }) => {}
         Err(error) => return Err(error),
     }
-    durable_file::create_private_folder(data)?;
+    durable_file::create_private_directory(data)?;
     let leftovers = std::fs::read_dir(data).map_err(unreadable)?;
     for entry in leftovers {
         let name = entry.map_err(unreadable)?.file_name();
         let ours = [IDENTITY_FILE, MEMBERS_FILE].iter().any(|file| name.to_string_lossy().starts_with(file));
         if !ours && name != "lost+found" {
-            return Err(IdentityError::NotEmpty { folder: data.to_owned() });
+            return Err(IdentityError::NotEmpty { directory: data.to_owned() });
         }
     }
     Ok(())
@@ -183,7 +183,7 @@ pub fn load(data: &Path) -> Result<(NodeIdentity, Vec<MetadataMember>), Identity
     let file = data.join(IDENTITY_FILE);
     let text = match durable_file::read_settled_to_string(&file) {
         Ok(text) => text,
-        Err(error) if error.is_not_found() => return Err(IdentityError::NotFormatted { folder: data.to_owned() }),
+        Err(error) if error.is_not_found() => return Err(IdentityError::NotFormatted { directory: data.to_owned() }),
         Err(error) => return Err(error.into()),
     };
     let broken = |reason: String| IdentityError::Broken { file: file.clone(), reason };
@@ -221,8 +221,8 @@ mod tests {
 
     #[test]
     fn formats_once_and_reads_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path().join("meta2");
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path().join("meta2");
         let members = vec![member(1), member(2), member(3)];
         let identity =
             NodeIdentity { cluster: ClusterId(99), node: MetadataNodeId(2), incarnation: members[1].incarnation };
@@ -236,9 +236,9 @@ mod tests {
 
     #[test]
     fn a_replacement_has_no_members_and_a_stranger_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let identity = NodeIdentity { cluster: ClusterId(99), node: MetadataNodeId(2), incarnation: Incarnation(1) };
-        let data = folder.path().join("other");
+        let data = directory.path().join("other");
         assert!(matches!(format(&data, &identity, &[member(2)]), Err(IdentityError::Broken { .. })));
         format(&data, &identity, &[]).unwrap();
         assert_eq!(load(&data).unwrap(), (identity, vec![]));
@@ -246,11 +246,11 @@ mod tests {
 
     #[test]
     fn refuses_foreign_folders_and_broken_files() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let identity = NodeIdentity { cluster: ClusterId(99), node: MetadataNodeId(2), incarnation: Incarnation(1) };
-        std::fs::write(folder.path().join("letters.txt"), "dear").unwrap();
-        assert!(matches!(format(folder.path(), &identity, &[]), Err(IdentityError::NotEmpty { .. })));
-        std::fs::write(folder.path().join(IDENTITY_FILE), "version = 1\ncluster = 5").unwrap();
-        assert!(matches!(load(folder.path()), Err(IdentityError::Broken { .. })));
+        std::fs::write(directory.path().join("letters.txt"), "dear").unwrap();
+        assert!(matches!(format(directory.path(), &identity, &[]), Err(IdentityError::NotEmpty { .. })));
+        std::fs::write(directory.path().join(IDENTITY_FILE), "version = 1\ncluster = 5").unwrap();
+        assert!(matches!(load(directory.path()), Err(IdentityError::Broken { .. })));
     }
 }

@@ -36,7 +36,7 @@ pub async fn look(data: &Path) -> io::Result<LogEnd> {
 
 /// Makes a stopped server the only member of a new lineage. At its next start the server becomes the leader
 /// automatically and commits all entries in its log.
-pub async fn go_on_alone(data: &Path, member: MetadataMember) -> io::Result<LogEnd> {
+pub async fn recover_alone(data: &Path, member: MetadataMember) -> io::Result<LogEnd> {
     let mut log = open(data)?;
     let (end, last) = end_of(&mut log).await?;
     let voted = log.get_log_reader().await.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
@@ -58,11 +58,11 @@ pub(super) fn alone(member: MetadataMember) -> io::Result<Membership<u64, Member
 
 fn open(data: &Path) -> io::Result<RaftLog> {
     state_store::refuse_lost(data)?;
-    let folder = data.join("log");
-    if !folder.exists() {
+    let directory = data.join("log");
+    if !directory.exists() {
         return Err(io::Error::other(format!("{} contains no raft log, so this server has never run", data.display())));
     }
-    RaftLog::open(&folder)
+    RaftLog::open(&directory)
         .map_err(|error| io::Error::new(error.kind(), format!("{error}. If the server is running, stop it first")))
 }
 

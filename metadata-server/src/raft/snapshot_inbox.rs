@@ -11,7 +11,7 @@ use bytes::Bytes;
 use cairn_runtime::durable_file;
 use parking_lot::Mutex;
 
-use super::snapshot_folder::SnapshotFolder;
+use super::snapshot_directory::SnapshotDirectory;
 use super::state_store::StateStore;
 use super::types::SnapshotMeta;
 
@@ -26,7 +26,7 @@ pub(super) struct SnapshotInbox {
 
 struct Arrival {
     transfer: u128,
-    folder: SnapshotFolder,
+    directory: SnapshotDirectory,
     meta: SnapshotMeta,
     files: Vec<Arriving>,
 }
@@ -49,8 +49,8 @@ impl SnapshotInbox {
         }
         // First remove the remains of an interrupted transfer.
         drop(self.arriving.lock().take());
-        let folder = self.store.new_snapshot_folder(meta.clone())?;
-        let database = folder.database();
+        let directory = self.store.new_snapshot_directory(meta.clone())?;
+        let database = directory.database();
         std::fs::create_dir(&database)?;
         let mut arriving = Vec::with_capacity(files.len());
         for (name, bytes) in files {
@@ -60,7 +60,7 @@ impl SnapshotInbox {
             let file = OpenOptions::new().write(true).create_new(true).open(database.join(name))?;
             arriving.push(Arriving { file: Arc::new(file), bytes, received: 0 });
         }
-        *self.arriving.lock() = Some(Arrival { transfer, folder, meta, files: arriving });
+        *self.arriving.lock() = Some(Arrival { transfer, directory, meta, files: arriving });
         Ok(())
     }
 
@@ -98,7 +98,7 @@ impl SnapshotInbox {
     }
 
     /// Makes a completely received snapshot durable and returns it. Blocks for the duration of the I/O.
-    pub(super) fn finish(&self, transfer: u128) -> io::Result<Arc<SnapshotFolder>> {
+    pub(super) fn finish(&self, transfer: u128) -> io::Result<Arc<SnapshotDirectory>> {
         let arrival = {
             let mut arriving = self.arriving.lock();
             let arrival = current(arriving.as_ref(), transfer)?;
@@ -110,12 +110,12 @@ impl SnapshotInbox {
         for arriving in &arrival.files {
             arriving.file.sync_all()?;
         }
-        durable_file::sync_folder(&arrival.folder.database()).map_err(io::Error::other)?;
-        arrival.folder.complete(arrival.meta)
+        durable_file::sync_directory(&arrival.directory.database()).map_err(io::Error::other)?;
+        arrival.directory.complete(arrival.meta)
     }
 
     /// Discards a received snapshot if Raft did not install it. Returns whether the snapshot was discarded.
-    pub(super) fn discard_unused(&self, snapshot: &Arc<SnapshotFolder>) -> bool {
+    pub(super) fn discard_unused(&self, snapshot: &Arc<SnapshotDirectory>) -> bool {
         let unused = !self.store.current_snapshot().is_some_and(|current| Arc::ptr_eq(&current, snapshot));
         if unused {
             snapshot.retire();
@@ -145,10 +145,10 @@ mod tests {
 
     #[test]
     fn only_whole_and_true_snapshots_come_through() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let open = RocksEngine::opener(Cache::new_lru_cache(1 << 20));
-        let inbox = SnapshotInbox::new(Arc::new(StateStore::open(folder.path(), open).unwrap()));
-        let snapshots = || std::fs::read_dir(folder.path().join("snapshots")).unwrap().count();
+        let inbox = SnapshotInbox::new(Arc::new(StateStore::open(directory.path(), open).unwrap()));
+        let snapshots = || std::fs::read_dir(directory.path().join("snapshots")).unwrap().count();
         let hash = |piece: &Bytes| *blake3::hash(piece).as_bytes();
         let (one, two) = (Bytes::from_static(b"first piece, "), Bytes::from_static(b"second"));
         let files = vec![("a.sst".to_owned(), 19), ("empty".to_owned(), 0)];
@@ -172,6 +172,6 @@ mod tests {
         let snapshot = inbox.finish(2).unwrap();
         assert_eq!(std::fs::read(snapshot.database().join("a.sst")).unwrap(), b"first piece, second");
         assert!(inbox.finish(2).is_err(), "only once");
-        assert!(SnapshotFolder::open(snapshot.path().to_owned()).unwrap().is_some());
+        assert!(SnapshotDirectory::open(snapshot.path().to_owned()).unwrap().is_some());
     }
 }

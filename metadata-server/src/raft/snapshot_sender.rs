@@ -41,8 +41,8 @@ pub(super) async fn send(
     vote: Vote,
     snapshot: SnapshotOf,
 ) -> Result<SnapshotResponse<TypeConfig>, Failure> {
-    let folder = snapshot.snapshot.database();
-    let files = blocking(move || list(&folder)).await?;
+    let directory = snapshot.snapshot.database();
+    let files = blocking(move || list(&directory)).await?;
     let total: u64 = files.iter().map(|file| file.bytes).sum();
     let target = &link.target().name;
     tracing::info!(%target, meta = %snapshot.meta, files = files.len(), bytes = total, "sending a snapshot");
@@ -96,9 +96,9 @@ fn unexpected<T>(link: &Link, reply: &RaftReply) -> Result<T, Failure> {
     Err(NetworkError::from_string(format!("{name} sent a response that does not match the request: {reply:?}")).into())
 }
 
-fn list(folder: &Path) -> io::Result<Vec<SourceFile>> {
+fn list(directory: &Path) -> io::Result<Vec<SourceFile>> {
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         files.push(SourceFile { path: entry.path(), name, bytes: entry.metadata()?.len() });

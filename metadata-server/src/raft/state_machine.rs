@@ -19,7 +19,7 @@ use super::command_counts::CommandCounts;
 use super::logic::StateMachineLogic;
 use super::metrics;
 use super::slowest_commands::{CommandTimes, SlowestCommands};
-use super::snapshot_folder::SnapshotFolder;
+use super::snapshot_directory::SnapshotDirectory;
 use super::state_store::{Applied, StateStore};
 use super::types::{Entry, LogId, OutcomeBatch, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::storage::Transaction;
@@ -123,7 +123,7 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotData = Arc<SnapshotFolder>;
+    type SnapshotData = Arc<SnapshotDirectory>;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -162,7 +162,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Builder { snapshot: Some(snapshot.unwrap_or_else(|panic| Err(io::Error::other(panic)))) }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Arc<SnapshotFolder>) -> Result<(), io::Error> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: Arc<SnapshotDirectory>,
+    ) -> Result<(), io::Error> {
         let (store, meta) = (self.store.clone(), meta.clone());
         tracing::info!(%meta, "installing a snapshot");
         let installed = cairn_runtime::blocking::run(move || store.install(&meta, &snapshot)).await;
@@ -178,19 +182,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 /// openraft's type for a snapshot.
-pub(super) type SnapshotOf = openraft::type_config::alias::SnapshotOf<TypeConfig, Arc<SnapshotFolder>>;
+pub(super) type SnapshotOf = openraft::type_config::alias::SnapshotOf<TypeConfig, Arc<SnapshotDirectory>>;
 
-pub(super) fn describe(folder: Arc<SnapshotFolder>) -> SnapshotOf {
-    Snapshot { meta: folder.meta().clone(), snapshot: folder }
+pub(super) fn describe(directory: Arc<SnapshotDirectory>) -> SnapshotOf {
+    Snapshot { meta: directory.meta().clone(), snapshot: directory }
 }
 
 /// A snapshot builder that holds a snapshot which has already been taken.
 pub struct Builder {
-    snapshot: Option<io::Result<Arc<SnapshotFolder>>>,
+    snapshot: Option<io::Result<Arc<SnapshotDirectory>>>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = Arc<SnapshotFolder>;
+    type SnapshotData = Arc<SnapshotDirectory>;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf, io::Error> {
         match self.snapshot.take() {

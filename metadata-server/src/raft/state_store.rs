@@ -19,7 +19,7 @@ use parking_lot::{Mutex, RwLock};
 use uuid::Uuid;
 
 use super::records::Recorded;
-use super::snapshot_folder::{SnapshotFolder, copy_database};
+use super::snapshot_directory::{SnapshotDirectory, copy_database};
 use super::types::{LogId, SnapshotMeta, StoredMembership};
 use crate::storage::{Mark, OpenEngine, StorageEngine};
 
@@ -88,7 +88,7 @@ pub struct StateStore {
     snapshots: PathBuf,
     open: OpenEngine,
     engine: RwLock<Arc<dyn StorageEngine>>,
-    snapshot: Mutex<Option<Arc<SnapshotFolder>>>,
+    snapshot: Mutex<Option<Arc<SnapshotDirectory>>>,
     bytes_since_snapshot: AtomicU64,
     disk: DiskWait,
 }
@@ -97,27 +97,27 @@ impl StateStore {
     /// Opens the state in a data directory, or creates an empty state.
     pub fn open(data: &Path, open: OpenEngine) -> io::Result<Self> {
         let (state, snapshots) = (data.join("state"), data.join("snapshots"));
-        durable_file::create_folder(&state).map_err(io::Error::other)?;
-        durable_file::create_folder(&snapshots).map_err(io::Error::other)?;
+        durable_file::create_directory(&state).map_err(io::Error::other)?;
+        durable_file::create_directory(&snapshots).map_err(io::Error::other)?;
         let current = match durable_file::read_settled_to_string(&state.join(CURRENT_FILE)) {
             Ok(text) => parse_current(&state, &text)?,
             Err(e) if e.is_not_found() => {
                 let name = new_name();
-                durable_file::create_folder(&state.join(&name)).map_err(io::Error::other)?;
+                durable_file::create_directory(&state.join(&name)).map_err(io::Error::other)?;
                 write_current(&state, &name)?;
                 name
             }
             Err(e) => return Err(io::Error::other(e)),
         };
         remove_others(&state, &current)?;
-        let folder = state.join(&current);
-        if !folder.is_dir() {
-            return Err(io::Error::other(format!("CURRENT refers to {}, which is missing", folder.display())));
+        let directory = state.join(&current);
+        if !directory.is_dir() {
+            return Err(io::Error::other(format!("CURRENT refers to {}, which is missing", directory.display())));
         }
         // Make sure that what an earlier process flushed has reached the disk, because the log is purged up to that
         // point.
-        page_cache::settle_folder(&folder)?;
-        let engine = open(&folder).map_err(io::Error::other)?;
+        page_cache::settle_folder(&directory)?;
+        let engine = open(&directory).map_err(io::Error::other)?;
         let snapshot = newest_snapshot(&snapshots)?;
         Ok(Self {
             state,
@@ -146,7 +146,7 @@ impl StateStore {
     }
 
     /// Returns the newest complete snapshot.
-    pub fn current_snapshot(&self) -> Option<Arc<SnapshotFolder>> {
+    pub fn current_snapshot(&self) -> Option<Arc<SnapshotDirectory>> {
         self.snapshot.lock().clone()
     }
 
@@ -162,28 +162,28 @@ impl StateStore {
 
     /// Takes a snapshot of the applied state. Blocks for the duration of the I/O, and the caller must not apply entries
     /// during that time.
-    pub fn take_snapshot(&self) -> io::Result<Arc<SnapshotFolder>> {
+    pub fn take_snapshot(&self) -> io::Result<Arc<SnapshotDirectory>> {
         let _waiting = self.disk.begin();
-        let folder = self.new_snapshot_folder(SnapshotMeta::default())?;
-        let mark = self.engine().checkpoint(&folder.database()).map_err(io::Error::other)?;
+        let directory = self.new_snapshot_directory(SnapshotMeta::default())?;
+        let mark = self.engine().checkpoint(&directory.database()).map_err(io::Error::other)?;
         let Applied { last, membership, .. } = Applied::of(mark.as_ref())?;
-        let snapshot = folder.complete(SnapshotMeta { last_log_id: last, last_membership: membership })?;
+        let snapshot = directory.complete(SnapshotMeta { last_log_id: last, last_membership: membership })?;
         self.replace_snapshot(snapshot.clone());
         Ok(snapshot)
     }
 
     /// Creates a directory for a new snapshot.
-    pub fn new_snapshot_folder(&self, meta: SnapshotMeta) -> io::Result<SnapshotFolder> {
-        SnapshotFolder::create(self.snapshots.join(new_name()), meta)
+    pub fn new_snapshot_directory(&self, meta: SnapshotMeta) -> io::Result<SnapshotDirectory> {
+        SnapshotDirectory::create(self.snapshots.join(new_name()), meta)
     }
 
     /// Replaces the state with the snapshot. Blocks for the duration of the I/O.
-    pub fn install(&self, meta: &SnapshotMeta, snapshot: &Arc<SnapshotFolder>) -> io::Result<()> {
+    pub fn install(&self, meta: &SnapshotMeta, snapshot: &Arc<SnapshotDirectory>) -> io::Result<()> {
         let _waiting = self.disk.begin();
         let name = new_name();
-        let folder = self.state.join(&name);
-        copy_database(&snapshot.database(), &folder)?;
-        let engine = (self.open)(&folder).map_err(io::Error::other)?;
+        let directory = self.state.join(&name);
+        copy_database(&snapshot.database(), &directory)?;
+        let engine = (self.open)(&directory).map_err(io::Error::other)?;
         let found = Applied::of(engine.mark().as_ref())?;
         if found.last != meta.last_log_id || found.membership != meta.last_membership {
             engine.retire();
@@ -192,7 +192,7 @@ impl StateStore {
         let kept = if snapshot.path().parent() == Some(&self.snapshots) {
             snapshot.clone()
         } else {
-            let own = self.new_snapshot_folder(meta.clone())?;
+            let own = self.new_snapshot_directory(meta.clone())?;
             copy_database(&snapshot.database(), &own.database())?;
             own.complete(meta.clone())?
         };
@@ -203,7 +203,7 @@ impl StateStore {
         Ok(())
     }
 
-    fn replace_snapshot(&self, new: Arc<SnapshotFolder>) {
+    fn replace_snapshot(&self, new: Arc<SnapshotDirectory>) {
         self.bytes_since_snapshot.store(0, Ordering::Relaxed);
         let mut current = self.snapshot.lock();
         match current.as_ref() {
@@ -250,11 +250,11 @@ fn remove_others(state: &Path, current: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn newest_snapshot(snapshots: &Path) -> io::Result<Option<Arc<SnapshotFolder>>> {
-    let mut newest: Option<SnapshotFolder> = None;
+fn newest_snapshot(snapshots: &Path) -> io::Result<Option<Arc<SnapshotDirectory>>> {
+    let mut newest: Option<SnapshotDirectory> = None;
     for entry in std::fs::read_dir(snapshots)? {
         let path = entry?.path();
-        match SnapshotFolder::open(path.clone())? {
+        match SnapshotDirectory::open(path.clone())? {
             None => std::fs::remove_dir_all(&path)?,
             Some(found) => {
                 let older = match newest.take() {
@@ -309,14 +309,14 @@ mod tests {
         keys
     }
 
-    fn entries(folder: &Path) -> usize {
-        std::fs::read_dir(folder).unwrap().count()
+    fn entries(directory: &Path) -> usize {
+        std::fs::read_dir(directory).unwrap().count()
     }
 
     #[test]
     fn a_snapshot_takes_the_place_of_the_state_for_good() {
-        let folder = tempfile::tempdir().unwrap();
-        let (from, to) = (folder.path().join("from"), folder.path().join("to"));
+        let directory = tempfile::tempdir().unwrap();
+        let (from, to) = (directory.path().join("from"), directory.path().join("to"));
         let source = open(&from).unwrap();
         fill(&source, 5);
         fill(&source, 6);
@@ -348,8 +348,8 @@ mod tests {
 
     #[test]
     fn what_an_interruption_leaves_is_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path();
         let store = open(data).unwrap();
         fill(&store, 3);
         let snapshot = store.take_snapshot().unwrap();
@@ -367,8 +367,8 @@ mod tests {
 
     #[test]
     fn a_broken_pointer_and_a_lost_state_are_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path();
         drop(open(data).unwrap());
         let current = data.join("state").join(CURRENT_FILE);
         let text = std::fs::read_to_string(&current).unwrap();

@@ -21,13 +21,14 @@ struct Builder;
 
 impl StoreBuilder<TypeConfig, RaftLog, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, RaftLog, StateMachine), StorageError<TypeConfig>> {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let open = RocksEngine::opener(Cache::new_lru_cache(1 << 20));
-        let store = Arc::new(StateStore::open(folder.path(), open).unwrap());
+        let store = Arc::new(StateStore::open(directory.path(), open).unwrap());
         let logic = |_: &mut Transaction<'_>, _: &Command| Ok(Outcome::Done);
         let clock = Arc::new(HybridClock::new(Arc::new(SystemClock)));
         let state = StateMachine::new(store, Arc::new(logic), clock).unwrap();
-        Ok((folder.path().join("log"), folder)).map(|(log, folder)| (folder, RaftLog::open(&log).unwrap(), state))
+        Ok((directory.path().join("log"), directory))
+            .map(|(log, directory)| (directory, RaftLog::open(&log).unwrap(), state))
     }
 }
 
@@ -35,9 +36,9 @@ struct InMemory;
 
 impl StoreBuilder<TypeConfig, MemoryLog, StateMachine, TempDir> for InMemory {
     async fn build(&self) -> Result<(TempDir, MemoryLog, StateMachine), StorageError<TypeConfig>> {
-        let (folder, _, state) = Builder.build().await?;
+        let (directory, _, state) = Builder.build().await?;
         let disk = LogDisk::new(Arc::new(|| Duration::from_micros(10)));
-        Ok((folder, MemoryLog::open(disk, Arc::new(|| u64::MAX)), state))
+        Ok((directory, MemoryLog::open(disk, Arc::new(|| u64::MAX)), state))
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, MutationResult, RenameMode, Stamp};
-use cairn_runtime::telemetry::{AuditLog, Deed};
+use cairn_runtime::telemetry::{AuditLog, AuditedOperation};
 
 use crate::leader::context::Context;
 use crate::namespace::batch_paths::BatchPaths;
@@ -72,7 +72,7 @@ impl Change {
         let note = |paths: &mut BatchPaths<'_>, mutation, user| {
             if let Some((did, what, to)) = describe(paths, mutation) {
                 let (certificate, from) = (self.author.certificate.clone(), self.author.from);
-                log.note(&Deed { did, what, to, certificate, from, user, is_confirmed });
+                log.note(&AuditedOperation { did, what, to, certificate, from, user, is_confirmed });
             }
         };
         let Mutation::Batch { operations } = &self.mutation else {

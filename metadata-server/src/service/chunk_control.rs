@@ -76,7 +76,7 @@ fn table(context: &Context, leader: &Leader, known: TableEpoch) -> Result<Option
     // Repair also reads from disks that own no partition. They are added only if they fit, because the size of a table
     // is limited.
     let locations = leader.chunk_servers.locations();
-    if table.room_for_owners(table.disks.len() + locations.len()) > 0 {
+    if table.capacity_for_owners(table.disks.len() + locations.len()) > 0 {
         for (disk, at) in locations {
             table.disks.entry(disk).or_insert(at);
         }

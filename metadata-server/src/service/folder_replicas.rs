@@ -63,7 +63,9 @@ fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), S
     }
     // The table needs space for the new pool, and the same amount again for moves.
     let pool = PoolId::with_replicas(replicas);
-    if table.rows_of(pool).is_empty() && table.room_for_owners(disks.len()) < 2 * table.room_of_pool(pool) {
+    if table.rows_of(pool).is_empty()
+        && table.capacity_for_owners(disks.len()) < 2 * table.capacity_needed_by_pool(pool)
+    {
         return reject(
             "the partition table has no space for another replication factor; choose a factor that other directories \
              already use, or wait until no partitions are moving"

@@ -46,7 +46,7 @@ pub(super) async fn answer(
         recall_exclusive(context, leader, deadline, Some(sent.session), inode, holder).await?;
     }
     loop {
-        let mut grants = Grants::new(context, leader, sent);
+        let mut grants = LeaseGrants::new(context, leader, sent);
         grants.take(&subject(sent.query).into_iter().collect());
         let view = context.fresh_view().await?;
         if cluster::session(&*view, sent.session).map_err(broken)?.is_none() {
@@ -107,7 +107,7 @@ enum Read {
     },
 }
 
-fn read(context: &Context, grants: &mut Grants<'_>, mut view: View) -> Result<Read, StorageError> {
+fn read(context: &Context, grants: &mut LeaseGrants<'_>, mut view: View) -> Result<Read, StorageError> {
     let QueryRequest { session, query, lease } = *grants.sent;
     let mut answer = namespace::answer(&*view, &first_query(query, lease))?;
     if lease {
@@ -218,14 +218,14 @@ fn shows_state(query: &Query, inode: InodeId) -> bool {
 }
 
 /// The leases that are granted for one response.
-struct Grants<'a> {
+struct LeaseGrants<'a> {
     context: &'a Context,
     leader: &'a Leader,
     sent: &'a QueryRequest<'a>,
     granted: BTreeSet<InodeId>,
 }
 
-impl<'a> Grants<'a> {
+impl<'a> LeaseGrants<'a> {
     fn new(context: &'a Context, leader: &'a Leader, sent: &'a QueryRequest<'a>) -> Self {
         Self { context, leader, sent, granted: BTreeSet::new() }
     }

@@ -115,7 +115,7 @@ impl StorageEngine for MemoryEngine {
             put(value);
         }
         let engine = |e: DurableFileError| StorageError::Engine(e.to_string());
-        durable_file::create_folder(directory).map_err(engine)?;
+        durable_file::create_directory(directory).map_err(engine)?;
         durable_file::write(&directory.join(CHECKPOINT_FILE), &out).map_err(engine)?;
         Ok(state.mark)
     }

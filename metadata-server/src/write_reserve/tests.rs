@@ -12,7 +12,7 @@ use super::Ledger;
 const BUDGET: u64 = 1000;
 const LIMIT: u64 = 640;
 
-/// A mount by the rules of `cairn_client::cluster::WriteGrant`, with its one report under way.
+/// A mount by the rules of `cairn_client::cluster::SpaceReservation`, with its one report under way.
 #[derive(Clone, Debug, Default)]
 struct Mount {
     number: u64,

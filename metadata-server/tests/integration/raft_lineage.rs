@@ -15,7 +15,7 @@ async fn a_majority_that_was_given_up_gives_way_to_the_survivor() {
     // The other two keep running behind a partition, and elect a leader.
     cluster.isolate(leader, true);
     let (survivor, data) = (leader, cluster.stop(leader).await);
-    recovery::go_on_alone(&data, cluster.members[survivor].clone()).await.unwrap();
+    recovery::recover_alone(&data, cluster.members[survivor].clone()).await.unwrap();
     cluster.restart(survivor, data).await;
     let lost = [1, 2].map(|step| (survivor + step) % 3);
     propose(cluster.group(cluster.leader_but(&[survivor]).await), "of the former group").await.unwrap();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_chunk::disk_set::DiskSet;
-use cairn_chunk::identity::{DataFolder, KnownDisk};
+use cairn_chunk::identity::{DataDirectory, KnownDisk};
 use cairn_chunk::server::{ChunkServer, ServerSettings};
 use cairn_net::identity::{ClusterAuthority, Gate, Identity};
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport, Tuning};
@@ -116,7 +116,7 @@ impl RequestHandler for Leader {
 }
 
 pub(crate) struct Cluster {
-    pub folder: tempfile::TempDir,
+    pub directory: tempfile::TempDir,
     pub authority: ClusterAuthority,
     pub leader: Arc<Leader>,
     pub leader_end: QuicServerHandle,
@@ -131,7 +131,7 @@ pub(crate) struct Running {
     pub server: ChunkServer,
     pub disks: Arc<DiskSet>,
     /// Keeps the lock of the data folder.
-    pub _data: DataFolder,
+    pub _data: DataDirectory,
     pub disk: DiskId,
     pub gate: Arc<Gate>,
 }
@@ -155,16 +155,16 @@ fn tuning() -> Tuning {
     Tuning { connect_timeout: LIMIT, idle_timeout: LIMIT, ..Tuning::default() }
 }
 
-fn identity(folder: &Path, authority: &ClusterAuthority, role: Role, name: &str) -> Identity {
-    let files: IdentityFiles = authority.issue_into(folder, role, name).unwrap();
+fn identity(directory: &Path, authority: &ClusterAuthority, role: Role, name: &str) -> Identity {
+    let files: IdentityFiles = authority.issue_into(directory, role, name).unwrap();
     Identity::load(&files).unwrap()
 }
 
 impl Cluster {
     pub(crate) async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let authority = ClusterAuthority::generate(ClusterId::random()).unwrap();
-        let pki = folder.path().join("pki");
+        let pki = directory.path().join("pki");
         std::fs::create_dir(&pki).unwrap();
         authority.write(&pki.join("ca.pem"), &pki.join("ca.key")).unwrap();
         let leader = Arc::new(Leader::default());
@@ -174,11 +174,11 @@ impl Cluster {
         let mount = QuicTransport::with_tuning(&identity(&pki, &authority, Role::Mount, "mount1"), tuning()).unwrap();
         let meta = QuicTransport::with_tuning(&meta, tuning()).unwrap();
         let chunk = QuicTransport::with_tuning(&identity(&pki, &authority, Role::Chunk, "other"), tuning()).unwrap();
-        Self { folder, authority, leader, leader_end, mount, meta, chunk }
+        Self { directory, authority, leader, leader_end, mount, meta, chunk }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// Returns a transport with a new identity, and that identity's gate.
@@ -194,20 +194,20 @@ impl Cluster {
     pub(crate) async fn chunk_on(&self, name: &str, disks: impl FnOnce(Vec<KnownDisk>) -> DiskSet) -> Running {
         let identity = identity(&self.path("pki"), &self.authority, Role::Chunk, name);
         let data = self.path(name);
-        let mut folder = DataFolder::open(&data, &[data.join("disk1")], identity.peer().cluster, name).unwrap();
-        let disks = Arc::new(disks(folder.take_disks()));
+        let mut directory = DataDirectory::open(&data, &[data.join("disk1")], identity.peer().cluster, name).unwrap();
+        let disks = Arc::new(disks(directory.take_disks()));
         let settings = ServerSettings {
             listen: "127.0.0.1:0".parse().unwrap(),
             metadata: vec![self.leader_end.local_address()].into(),
             failure_domain: name.to_owned(),
-            incarnation: folder.incarnation(),
+            incarnation: directory.incarnation(),
         };
         let transport = Arc::new(QuicTransport::with_tuning(&identity, tuning()).unwrap());
         let server = ChunkServer::start(&identity, transport, disks.clone(), settings).unwrap();
         let mut registered = server.registered();
         tokio::time::timeout(LIMIT, registered.wait_for(|yes| *yes)).await.unwrap().unwrap();
         let disk = disks.numbered()[0].0;
-        Running { server, disks, _data: folder, disk, gate: identity.gate().clone() }
+        Running { server, disks, _data: directory, disk, gate: identity.gate().clone() }
     }
 
     pub(crate) async fn ask(

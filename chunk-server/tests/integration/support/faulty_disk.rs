@@ -350,7 +350,7 @@ impl Disk for FaultyDisk {
         Ok(())
     }
 
-    fn sync_folder(&self) -> io::Result<()> {
+    fn sync_directory(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         state.begin(Operation::SyncFolder)?;
         state.folder_syncs += 1;

@@ -333,7 +333,7 @@ impl Disk for Life {
         })
     }
 
-    fn sync_folder(&self) -> io::Result<()> {
+    fn sync_directory(&self) -> io::Result<()> {
         self.with(|state| {
             state.files.values_mut().for_each(|file| file.is_listed = true);
             Ok(())

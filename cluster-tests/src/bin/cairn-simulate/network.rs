@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_net::transport::patience::Patience;
+use cairn_net::transport::transfer_timeout::TransferTimeout;
 use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
 use cairn_proto::protocol::{Service, ServiceError};
 use parking_lot::Mutex;
@@ -493,7 +493,7 @@ impl Transport for Link {
         let (number, answer) = self.network.request(self.node, self.life, address, call);
         let _forget = Forget(&self.network, number);
         let no_answer = |reason: String| Err(TransportError::NoAnswer { address, reason });
-        match Patience::new(self, Some(address), timeout).wait(answer).await {
+        match TransferTimeout::new(self, Some(address), timeout).wait(answer).await {
             Some(Ok(answer)) => answer,
             Some(Err(_)) => no_answer("the connection is gone".into()),
             None => no_answer(format!("none within {timeout:?}")),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::cluster::{Charge, ClientError, Placed, PutRoom, PutTerms};
+use crate::cluster::{Charge, ClientError, Placed, PutTerms, SpaceAllowance};
 use bytes::Bytes;
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
@@ -127,7 +127,7 @@ impl Upload {
                 }
             };
             slots.stored(self.bytes.len(), begun.elapsed());
-            backend.write_grant().set_limit(slots.buffered_bytes_max());
+            backend.space_reservation().set_limit(slots.buffered_bytes_max());
             Ok(Stored { block, placed })
         };
         stored.get_or_try_init(put).await.map(|_| ())
@@ -142,11 +142,11 @@ impl Upload {
     ) -> Result<Placed, ClientError> {
         let put = |room| backend.put(request, block, self.bytes.clone(), terms, room);
         if self.charged() == 0 {
-            return put(PutRoom::Free).await;
+            return put(SpaceAllowance::Free).await;
         }
-        let grant = backend.write_grant();
+        let grant = backend.space_reservation();
         if !grant.is_full() {
-            match put(PutRoom::Free).await {
+            match put(SpaceAllowance::Free).await {
                 Err(ClientError::NoSpace { reason }) => {
                     // Stop buffering before any of the reserve is used, so that no further data comes to depend on it.
                     if grant.mark_full(backend.leases().now()) {
@@ -157,7 +157,7 @@ impl Upload {
             }
         }
         until_renewed(backend).await?;
-        put(PutRoom::Reserve).await
+        put(SpaceAllowance::Reserve).await
     }
 
     /// Returns the block's ID and contents, once it is durable.

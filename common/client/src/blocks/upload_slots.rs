@@ -13,7 +13,7 @@ const FIRST_BYTES: u64 = 16 << 20;
 /// The lowest buffer limit in bytes, which covers one block and its memory overhead.
 const LEAST_BYTES: u64 = 5 << 20;
 /// The smallest block that is used to measure throughput. The upload time of smaller blocks depends on disk syncs.
-const TELLING_BYTES: usize = 1 << 20;
+const MIN_SAMPLE_BYTES: usize = 1 << 20;
 /// Blocks up to this size share an upload slot, because latency limits them rather than bandwidth. With a round trip of
 /// 20 ms, eight concurrent uploads store only 400 blocks per second, and a source tree has thousands.
 const SMALL_BYTES: usize = 128 << 10;
@@ -52,7 +52,7 @@ impl UploadSlots {
 
     /// Updates the measured throughput after a block has been stored. The caller must still hold its slot.
     pub(super) fn stored(&self, bytes: usize, took: Duration) {
-        if bytes < TELLING_BYTES {
+        if bytes < MIN_SAMPLE_BYTES {
             return;
         }
         let at_once = (self.count.saturating_sub(self.free.available_permits()) / SMALL_IN_PLACE as usize).max(1);

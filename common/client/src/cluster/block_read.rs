@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::chunk_client::{ChunkClient, Shared, VerifiedRange};
 use super::error::ClientError;
 use bytes::Bytes;
-use cairn_net::transport::patience::Patience;
+use cairn_net::transport::transfer_timeout::TransferTimeout;
 use cairn_net::transport::{TransportError, request as send_request};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree;
@@ -70,12 +70,12 @@ impl ChunkClient {
     ) -> Result<VerifiedRange, ClientError> {
         let wanted = ReadRequest { request, block, block_bytes, offset, length };
         let waited = self.shared.settings.call_timeout;
-        let patience = Patience::new(&*self.shared.transport, None, waited);
+        let time_limit = TransferTimeout::new(&*self.shared.transport, None, waited);
         let mut back_off = BACK_OFF.0;
         let mut rounds_with_all_bad = 0;
         loop {
             let table = self.shared.tables.table();
-            let (tried, all_bad) = match read_round(&self.shared, wanted, &table, &patience).await {
+            let (tried, all_bad) = match read_round(&self.shared, wanted, &table, &time_limit).await {
                 Ok(range) => return Ok(range),
                 Err(misses) => {
                     let all_bad = !misses.is_empty() && misses.iter().all(|miss| matches!(miss, Miss::Bad(_)));
@@ -100,7 +100,7 @@ impl ChunkClient {
                     return Err(ClientError::NoReplica { block, tried });
                 }
             }
-            let left = patience.left();
+            let left = time_limit.left();
             if left.is_zero() {
                 return Err(ClientError::TimedOut { what: "read a block", waited, tried });
             }
@@ -110,7 +110,7 @@ impl ChunkClient {
                 tokio::time::sleep(back_off.min(left)).await;
             }
             back_off = (back_off * 2).min(BACK_OFF.1);
-            let left = patience.left();
+            let left = time_limit.left();
             if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.tables.refresh(table.epoch)).await {
                 match error {
                     ClientError::SessionFenced { .. } | ClientError::Refused { .. } => return Err(error),
@@ -127,7 +127,7 @@ async fn read_round(
     shared: &Arc<Shared>,
     wanted: ReadRequest,
     table: &PartitionTable,
-    patience: &Patience<'_>,
+    time_limit: &TransferTimeout<'_>,
 ) -> Result<VerifiedRange, Vec<Miss>> {
     let mut candidates = candidates(shared, table, &wanted.block).into_iter();
     let mut in_flight = FuturesUnordered::new();
@@ -147,7 +147,7 @@ async fn read_round(
         let has_more = candidates.len() > 0;
         let next = match last {
             Some(address) if has_more => until_slow(shared, wanted, address, in_flight.next()).await,
-            _ => patience.wait(in_flight.next()).await,
+            _ => time_limit.wait(in_flight.next()).await,
         };
         match next {
             Some(Some((_, Ok(range)))) => return Ok(range),
@@ -159,7 +159,7 @@ async fn read_round(
                 try_next = true;
             }
             Some(None) => try_next = true,
-            None if patience.left().is_zero() => {
+            None if time_limit.left().is_zero() => {
                 misses.push(Miss::Unsure("no answer from the other servers".into()));
                 return Err(misses);
             }
@@ -182,14 +182,14 @@ async fn until_slow<T>(
     answer: impl Future<Output = T>,
 ) -> Option<T> {
     let mut answer = pin!(answer);
-    let patience = shared.hedges.patience(shared.settings.hedge_after, wanted.length);
-    if let Ok(answer) = tokio::time::timeout(patience, &mut answer).await {
+    let time_limit = shared.hedges.time_limit(shared.settings.hedge_after, wanted.length);
+    if let Ok(answer) = tokio::time::timeout(time_limit, &mut answer).await {
         return Some(answer);
     }
     if shared.hedges.take(wanted.length) {
         return None;
     }
-    Patience::new(&*shared.transport, Some(server), HANG_THRESHOLD).wait(answer).await
+    TransferTimeout::new(&*shared.transport, Some(server), HANG_THRESHOLD).wait(answer).await
 }
 
 /// Returns the owners of a block in the order in which they should be asked.
@@ -229,7 +229,7 @@ async fn read_replica(
     let message = ChunkRequest::Get { ranges: vec![GetRange { block, disk, offset, length }] };
     let timeout = shared.settings.get_timeout;
     let sent = send_request(&*shared.transport, address, Service::Chunk, request, timeout, &message, Vec::new());
-    let (reply, payload) = match Patience::new(&*shared.transport, Some(address), timeout).wait(sent).await {
+    let (reply, payload) = match TransferTimeout::new(&*shared.transport, Some(address), timeout).wait(sent).await {
         Some(Ok(answer)) => answer,
         Some(Err(TransportError::Refused { error: ServiceError::Forbidden { reason }, .. })) => {
             return Err(Miss::Forbidden(say(&reason)));

@@ -17,7 +17,7 @@ use super::error::ClientError;
 use super::held;
 use super::put_queue::PutJob;
 use cairn_net::transport::TransportError;
-use cairn_net::transport::patience::Patience;
+use cairn_net::transport::transfer_timeout::TransferTimeout;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
 use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
@@ -50,7 +50,7 @@ async fn answered(
 
 /// The disk space that a put may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PutRoom {
+pub enum SpaceAllowance {
     /// Everything except the write reserve. The application can still be given ENOSPC.
     Free,
     /// The write reserve as well, because the write was already acknowledged under a space reservation.
@@ -83,7 +83,7 @@ struct Put<'a> {
     request: RequestId,
     block: BlockId,
     bytes: Bytes,
-    room: PutRoom,
+    room: SpaceAllowance,
     at_least: Generation,
     /// The owners that the block is sent to.
     row: PartitionRow,
@@ -118,12 +118,12 @@ impl ChunkClient {
         block: BlockId,
         bytes: Bytes,
         terms: PutTerms,
-        room: PutRoom,
+        room: SpaceAllowance,
     ) -> Result<Placed, ClientError> {
         let refused = terms.newer_than;
         let waited = self.shared.settings.call_timeout;
         let begun = Instant::now();
-        let patience = Patience::new(&*self.shared.transport, None, waited);
+        let time_limit = TransferTimeout::new(&*self.shared.transport, None, waited);
         let mut put = Put::new(&self.shared, request, block, bytes, terms.at_least, room);
         let mut back_off = BACK_OFF.0;
         let mut pause = refused.is_none();
@@ -142,7 +142,7 @@ impl ChunkClient {
                     put.tried = vec!["no chunk servers have registered with the cluster yet".into()];
                     Some(table.epoch)
                 }
-                Some(row) => match put.round(&table, row, &patience).await {
+                Some(row) => match put.round(&table, row, &time_limit).await {
                     Round::Quorum(missed) => return Ok(put.placed(&table, missed)),
                     Round::Failed { .. }
                         if !put.forbidden.is_empty() && !row.is_quorum(|disk| !put.forbidden.contains(&disk)) =>
@@ -159,7 +159,7 @@ impl ChunkClient {
                     }
                 },
             };
-            let left = patience.left();
+            let left = time_limit.left();
             if left.is_zero() {
                 return Err(ClientError::TimedOut {
                     what: "store a block",
@@ -175,7 +175,7 @@ impl ChunkClient {
             // Only the first table refresh after a rejected commit happens without a delay.
             pause = true;
             if let Some(known) = refresh {
-                let left = patience.left();
+                let left = time_limit.left();
                 if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.tables.refresh(known)).await {
                     match error {
                         ClientError::SessionFenced { .. } | ClientError::Refused { .. } => return Err(error),
@@ -199,9 +199,9 @@ impl ChunkClient {
         let address = |disk| table.disks.get(&disk).map(|at| at.address);
         let is_well = |disk| address(disk).is_some_and(|address| !health.is_suspect(address));
         let row = table.row_of(&block).filter(|row| row.is_quorum(is_well))?;
-        let mut put = Put::new(&self.shared, request, block, bytes, at_least, PutRoom::Free);
-        let patience = Patience::new(&*self.shared.transport, None, FALLBACK_TIMEOUT);
-        if let Round::Quorum(missed) = put.round(&table, row, &patience).await {
+        let mut put = Put::new(&self.shared, request, block, bytes, at_least, SpaceAllowance::Free);
+        let time_limit = TransferTimeout::new(&*self.shared.transport, None, FALLBACK_TIMEOUT);
+        if let Round::Quorum(missed) = put.round(&table, row, &time_limit).await {
             return Some(put.placed(&table, missed));
         }
         tracing::debug!(%request, %block, tried = ?put.tried, "no write quorum in the directory's pool");
@@ -218,7 +218,7 @@ impl<'a> Put<'a> {
         block: BlockId,
         bytes: Bytes,
         at_least: Generation,
-        room: PutRoom,
+        room: SpaceAllowance,
     ) -> Self {
         let ask_first = at_least > Generation(0) || shared.duplicates.are_likely(bytes.len());
         let (row, confirmed, tried, forbidden) = Default::default();
@@ -262,7 +262,7 @@ impl<'a> Put<'a> {
             block: self.block,
             disk,
             bytes: self.bytes.clone(),
-            reserve: self.room == PutRoom::Reserve,
+            reserve: self.room == SpaceAllowance::Reserve,
             at_least: self.at_least,
             outcome,
         };
@@ -287,7 +287,7 @@ impl<'a> Put<'a> {
 
     /// Sends the block to every owner that has not confirmed it yet. Waits for a quorum, and then for a short grace
     /// period in which the remaining owners can respond.
-    async fn round(&mut self, table: &PartitionTable, row: &PartitionRow, patience: &Patience<'_>) -> Round {
+    async fn round(&mut self, table: &PartitionTable, row: &PartitionRow, time_limit: &TransferTimeout<'_>) -> Round {
         self.follow(row);
         if std::mem::take(&mut self.ask_first) {
             let asked = held::holders(self.shared, self.request, table, row, self.block, self.at_least);
@@ -340,7 +340,7 @@ impl<'a> Put<'a> {
             }
             let next = match grace_ends {
                 Some(end) => tokio::time::timeout_at(end, waiting.next()).await.ok(),
-                None => patience.wait(waiting.next()).await,
+                None => time_limit.wait(waiting.next()).await,
             };
             match next {
                 Some(Some((disk, location, outcome))) => {

@@ -16,25 +16,25 @@ const MAX_MISSES: u32 = 8;
 pub(super) struct Duplicates {
     blocks: AtomicU32,
     /// The number of further probes that may fail before the client returns to sampling.
-    patience: AtomicU32,
+    time_limit: AtomicU32,
 }
 
 impl Duplicates {
     /// Returns whether the client should probe for a block of the given size.
     pub(super) fn are_likely(&self, bytes: usize) -> bool {
         bytes >= MIN_PROBED_BYTES
-            && (self.patience.load(Ordering::Relaxed) > 0
+            && (self.time_limit.load(Ordering::Relaxed) > 0
                 || self.blocks.fetch_add(1, Ordering::Relaxed).is_multiple_of(PROBE_EVERY))
     }
 
     /// Records whether a probe found the block on an owner.
     pub(super) fn answered(&self, found: bool) {
         if found {
-            self.patience.store(MAX_MISSES, Ordering::Relaxed);
+            self.time_limit.store(MAX_MISSES, Ordering::Relaxed);
         } else {
             // Two concurrent updates may count as one, which is harmless.
-            let left = self.patience.load(Ordering::Relaxed).saturating_sub(1);
-            self.patience.store(left, Ordering::Relaxed);
+            let left = self.time_limit.load(Ordering::Relaxed).saturating_sub(1);
+            self.time_limit.store(left, Ordering::Relaxed);
         }
     }
 }

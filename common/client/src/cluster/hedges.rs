@@ -30,7 +30,7 @@ impl Default for Hedges {
 
 impl Hedges {
     /// Returns how long to wait for a read of `bytes` bytes before hedging it. The result is at least `least`.
-    pub(super) fn patience(&self, least: Duration, bytes: u32) -> Duration {
+    pub(super) fn time_limit(&self, least: Duration, bytes: u32) -> Duration {
         let usual = Duration::from_nanos(self.pace.load(Ordering::Relaxed) * (u64::from(bytes) >> 10));
         least.max(usual * SLOW)
     }
@@ -65,12 +65,12 @@ mod tests {
     #[test]
     fn slow_is_what_takes_longer_than_others_did() {
         let (hedges, least) = (Hedges::default(), Duration::from_millis(100));
-        assert_eq!(hedges.patience(least, BLOCK), least);
+        assert_eq!(hedges.time_limit(least, BLOCK), least);
         // 20 Mbit/s.
         (0..50).for_each(|_| hedges.answered(u64::from(BLOCK), Duration::from_millis(1700)));
-        let patience = hedges.patience(least, BLOCK);
-        assert!((5000..5200).contains(&patience.as_millis()), "{patience:?}");
-        assert_eq!(hedges.patience(least, 4096), least);
+        let time_limit = hedges.time_limit(least, BLOCK);
+        assert!((5000..5200).contains(&time_limit.as_millis()), "{time_limit:?}");
+        assert_eq!(hedges.time_limit(least, 4096), least);
     }
 
     #[test]

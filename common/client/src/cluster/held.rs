@@ -32,7 +32,7 @@ pub(super) async fn holders(
     block: BlockId,
     at_least: Generation,
 ) -> BTreeMap<DiskId, Generation> {
-    let patience = if at_least == Generation(0) { PROBE_TIMEOUT } else { RAISE_TIMEOUT };
+    let time_limit = if at_least == Generation(0) { PROBE_TIMEOUT } else { RAISE_TIMEOUT };
     let mut questions = FuturesUnordered::new();
     for disk in row.write_set() {
         let Some(location) = table.disks.get(&disk).filter(|at| !shared.health.is_suspect(at.address)) else {
@@ -40,14 +40,21 @@ pub(super) async fn holders(
         };
         let message = ChunkRequest::Held { table: table.epoch, disk, blocks: vec![(block, at_least)] };
         let asked = async move {
-            let answer =
-                send_request(&*shared.transport, location.address, Service::Chunk, request, patience, &message, vec![]);
+            let answer = send_request(
+                &*shared.transport,
+                location.address,
+                Service::Chunk,
+                request,
+                time_limit,
+                &message,
+                vec![],
+            );
             match answer.await {
                 Ok((ChunkReply::Held(held), _)) => held.first().copied().flatten().map(|generation| (disk, generation)),
                 _ => None,
             }
         };
-        questions.push(tokio::time::timeout(patience, asked));
+        questions.push(tokio::time::timeout(time_limit, asked));
     }
     let mut holders = BTreeMap::new();
     while let Some(answer) = questions.next().await {

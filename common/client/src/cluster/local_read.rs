@@ -32,8 +32,8 @@ impl ChunkClient {
             }
             Some(Ok(bytes))
         });
-        let patience = self.shared.hedges.patience(self.shared.settings.hedge_after, length as u32);
-        match tokio::time::timeout(patience, reading).await {
+        let time_limit = self.shared.hedges.time_limit(self.shared.settings.hedge_after, length as u32);
+        match tokio::time::timeout(time_limit, reading).await {
             Ok(Ok(Some(Ok(bytes)))) => {
                 target.copy_from_slice(&bytes);
                 count(target)

@@ -20,7 +20,7 @@ use super::sender_memory::SenderMemory;
 use super::session::{Changed, ClientEvent, Session, unexpected};
 use super::session_tasks;
 use super::slot_pool::{SlotClass, SlotPool};
-use super::write_grant::WriteGrant;
+use super::space_reservation::SpaceReservation;
 use cairn_net::membership::leader_route::LeaderRoute;
 use cairn_net::membership::table_cache::TableCache;
 use cairn_net::transport::Transport;
@@ -103,7 +103,7 @@ impl MetadataClient {
             epoch,
             tables: TableCache::default(),
             leases: Arc::new(LeaseClock::new(clock)),
-            grant: Arc::default(),
+            reservation: Arc::default(),
             returns: AtomicU64::new(0),
             renew_now: Notify::new(),
             table_fetch: tokio::sync::Mutex::new(()),
@@ -134,8 +134,8 @@ impl MetadataClient {
 
     /// Returns the session's space reservation, which limits the writes that it may acknowledge before they are
     /// committed.
-    pub fn write_grant(&self) -> &Arc<WriteGrant> {
-        &self.session.grant
+    pub fn space_reservation(&self) -> &Arc<SpaceReservation> {
+        &self.session.reservation
     }
 
     /// Fetches the grant of the client's certificate.

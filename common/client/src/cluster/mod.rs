@@ -23,9 +23,9 @@ pub mod server_health;
 mod session;
 mod session_tasks;
 pub mod slot_pool;
-pub mod write_grant;
+pub mod space_reservation;
 
-pub use block_write::{Placed, PutRoom, PutTerms};
+pub use block_write::{Placed, PutTerms, SpaceAllowance};
 pub use chunk_client::{ChunkClient, ChunkClientSettings, TableSource, VerifiedRange};
 pub use error::ClientError;
 pub use lease_clock::{LeaseClock, LeaseTime};
@@ -33,4 +33,4 @@ pub use metadata_client::{Answer, MetadataClient, Reclaimed};
 pub use metadata_settings::MetadataClientSettings;
 pub use sender_memory::{NoCache, SenderMemory};
 pub use session::{Changed, ClientEvent};
-pub use write_grant::{Charge, WriteGrant};
+pub use space_reservation::{Charge, SpaceReservation};

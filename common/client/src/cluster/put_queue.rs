@@ -15,7 +15,7 @@ use super::compat;
 use super::error::mismatched_outcomes;
 use super::link_rate::LinkRate;
 use super::server_health::ServerHealth;
-use cairn_net::transport::patience::Patience;
+use cairn_net::transport::transfer_timeout::TransferTimeout;
 use cairn_net::transport::{Transport, TransportError, request};
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
@@ -203,7 +203,7 @@ impl PutQueues {
     ) -> Result<ChunkReply, TransportError> {
         let timeout = self.attempt_timeout;
         let sent = request(&*self.transport, address, Service::Chunk, id, timeout, message, payload);
-        match Patience::new(&*self.transport, Some(address), timeout).wait(sent).await {
+        match TransferTimeout::new(&*self.transport, Some(address), timeout).wait(sent).await {
             Some(answer) => answer.map(|(reply, _)| reply),
             None => Err(TransportError::NoAnswer {
                 address,

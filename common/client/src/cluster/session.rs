@@ -13,7 +13,7 @@ use super::error::ClientError;
 use super::lease_clock::LeaseClock;
 use super::sender_memory::SenderMemory;
 use super::slot_pool::{Slot, SlotPool};
-use super::write_grant::WriteGrant;
+use super::space_reservation::SpaceReservation;
 use cairn_net::membership::table_cache::TableCache;
 use cairn_proto::ids::{LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
@@ -49,7 +49,7 @@ pub(super) struct Session {
     pub(super) epoch: SessionEpoch,
     pub(super) tables: TableCache,
     pub(super) leases: Arc<LeaseClock>,
-    pub(super) grant: Arc<WriteGrant>,
+    pub(super) reservation: Arc<SpaceReservation>,
     /// The number of requests to return leases that the session has sent.
     pub(super) returns: AtomicU64,
     /// Ends the wait before the next keep-alive.

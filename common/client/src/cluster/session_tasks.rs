@@ -64,7 +64,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
     loop {
         let sent = session.leases.now();
         let carried = session.leases.checked_in();
-        let reserve = session.grant.report(sent);
+        let reserve = session.reservation.report(sent);
         let message =
             MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases: carried, reserve };
         // A response that takes longer than one lease period is useless, because the lease is timed from `sent`.
@@ -87,7 +87,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
             }) => {
                 session.leases.confirm_session(sent);
                 session.leases.set_cluster_time(time, sent);
-                session.grant.answered(sent, reserve);
+                session.reservation.answered(sent, reserve);
                 if leases == carried {
                     let (shared, exclusive) = (milliseconds(shared_lease_ms), milliseconds(exclusive_lease_ms));
                     session.leases.renewed(leases, sent, shared, exclusive);
@@ -111,7 +111,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = session.renew_now.notified() => {}
-            () = session.grant.needs_more() => {}
+            () = session.reservation.needs_more() => {}
             // There may be a new leader, which delays mutations until this client has checked in.
             _ = route.changed() => {}
         }

@@ -183,7 +183,7 @@ impl Filesystem {
 
     /// Returns the size of the space reservation, which limits the written but uncommitted bytes.
     pub fn granted_bytes(&self) -> u64 {
-        self.shared.backend.write_grant().granted()
+        self.shared.backend.space_reservation().granted()
     }
 
     /// Like [`Self::try_read`], for a handle number. Reads that end beyond `SMALL_READ_BYTES` are not served here,

@@ -25,7 +25,7 @@ use super::writeback::Writeback;
 use super::writeback::background_flush::Scope;
 use crate::backend::unexpected;
 use crate::blocks::upload::{Refusal, Upload};
-use crate::cluster::{Charge, ClientError, WriteGrant};
+use crate::cluster::{Charge, ClientError, SpaceReservation};
 use crate::detached_call::check_deadline;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::{FileHandle, FileState};
@@ -74,7 +74,7 @@ pub struct Writer {
     registrations: Arc<Registrations>,
     writeback: Arc<Writeback>,
     updates: Arc<Updates>,
-    grant: Arc<WriteGrant>,
+    reservation: Arc<SpaceReservation>,
 }
 
 impl Writer {
@@ -95,7 +95,7 @@ impl Writer {
             registrations: registrations.clone(),
             writeback: writeback.clone(),
             updates: updates.clone(),
-            grant: shared.backend.write_grant(),
+            reservation: shared.backend.space_reservation(),
         })
     }
 
@@ -111,7 +111,7 @@ impl Writer {
         if self.shared.backend.is_fenced() {
             return None;
         }
-        let charge = self.grant.try_charge(DirtyMap::cost(data.len()))?;
+        let charge = self.reservation.try_charge(DirtyMap::cost(data.len()))?;
         self.buffer(caller, file, place, data, charge)
     }
 
@@ -177,11 +177,11 @@ impl Writer {
     /// Charges a write of `bytes` bytes to the space reservation, and waits for capacity if necessary. Returns `None`
     /// if waiting cannot provide any.
     async fn charge(&self, bytes: usize) -> Result<Option<Charge>, ClientError> {
-        let charging = self.grant.charge(DirtyMap::cost(bytes));
+        let charging = self.reservation.charge(DirtyMap::cost(bytes));
         self.shared.bound().wait(charging).await.ok_or_else(|| ClientError::TimedOut {
             what: "write",
             waited: self.shared.settings.call_timeout,
-            tried: format!("{} bytes are waiting to be committed", self.grant.used()),
+            tried: format!("{} bytes are waiting to be committed", self.reservation.used()),
         })
     }
 

@@ -36,7 +36,7 @@ enum State {
 
 /// The state of the lease after the response to a request for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Grant {
+pub enum LeaseOutcome {
     /// The client holds the lease.
     Held,
     /// The client does not hold the lease.
@@ -102,23 +102,23 @@ impl ExclusiveLease {
 
     /// Applies a response that says whether the session holds the lease. `recalled` means that the lease has been
     /// recalled or released since the request was sent.
-    pub fn answered(&mut self, exclusive: bool, recalled: bool, now: Duration) -> Grant {
+    pub fn answered(&mut self, exclusive: bool, recalled: bool, now: Duration) -> LeaseOutcome {
         if self.state != State::None {
-            return Grant::Held;
+            return LeaseOutcome::Held;
         }
         if self.leaving > 0 {
             // Regardless of this response, the cluster may have processed the release after the request.
-            return Grant::None;
+            return LeaseOutcome::None;
         }
         match (exclusive, recalled) {
-            (true, true) => Grant::GiveUp,
+            (true, true) => LeaseOutcome::GiveUp,
             (true, false) => {
                 self.state = State::Held;
-                Grant::Held
+                LeaseOutcome::Held
             }
             (false, _) => {
                 self.not_before = now + RETRY_DELAY;
-                Grant::None
+                LeaseOutcome::None
             }
         }
     }

@@ -22,7 +22,7 @@ mod unsent_accesses;
 
 pub use cached_inode::KnownName;
 pub use delegations::DelegatedInodes;
-pub use exclusive_lease::{ExclusiveLease, Grant};
+pub use exclusive_lease::{ExclusiveLease, LeaseOutcome};
 pub use fact::Fact;
 pub use in_flight_requests::InFlightRequest;
 pub use lease_cache::{CacheLimits, KernelCached, LeaseCache};

@@ -446,12 +446,12 @@ fn an_exclusive_lease_that_was_recalled_before_its_answer_is_given_up() {
     let request = cache.begin_exclusive_request();
     cache.recall(FILE, true, Duration::ZERO);
     let recalled = cache.exclusive_answered(request, Some(FILE));
-    assert_eq!(lease.answered(true, recalled, Duration::ZERO), Grant::GiveUp);
+    assert_eq!(lease.answered(true, recalled, Duration::ZERO), LeaseOutcome::GiveUp);
     assert!(!lease.may_buffer(&time()) && lease.may_ask(Duration::ZERO));
     let request = cache.begin_exclusive_request();
     cache.recall(FILE, false, Duration::ZERO);
     let recalled = cache.exclusive_answered(request, Some(FILE));
-    assert_eq!(lease.answered(true, recalled, Duration::ZERO), Grant::Held);
+    assert_eq!(lease.answered(true, recalled, Duration::ZERO), LeaseOutcome::Held);
     assert!(lease.may_buffer(&time()));
     assert!(!lease.may_buffer(&LeaseTime { now: time().exclusive_expiry, ..time() }));
     assert!(lease.covers_pages(&time()));
@@ -461,12 +461,16 @@ fn an_exclusive_lease_that_was_recalled_before_its_answer_is_given_up() {
     lease.leave();
     assert!(lease.is_ending() && !lease.may_answer(&time()) && !lease.may_ask(Duration::from_secs(9)));
     let request = cache.begin_exclusive_request();
-    assert_eq!(lease.answered(true, false, Duration::ZERO), Grant::None, "it may be over already");
+    assert_eq!(lease.answered(true, false, Duration::ZERO), LeaseOutcome::None, "it may be over already");
     cache.gave_up(FILE);
     lease.ended();
     let recalled = cache.exclusive_answered(request, Some(FILE));
-    assert_eq!(lease.answered(true, recalled, Duration::ZERO), Grant::GiveUp, "requested before it was given up");
-    assert_eq!(lease.answered(false, false, Duration::ZERO), Grant::None);
+    assert_eq!(
+        lease.answered(true, recalled, Duration::ZERO),
+        LeaseOutcome::GiveUp,
+        "requested before it was given up"
+    );
+    assert_eq!(lease.answered(false, false, Duration::ZERO), LeaseOutcome::None);
     assert!(!lease.may_ask(Duration::from_millis(99)) && lease.may_ask(Duration::from_millis(100)));
 }
 

@@ -492,15 +492,15 @@ impl DirtyMap {
 mod tests {
     use std::time::Duration;
 
-    use crate::cluster::WriteGrant;
+    use crate::cluster::SpaceReservation;
     use cairn_proto::extent::{Extent, ExtentContent};
     use cairn_proto::protocol::write_reserve::ReserveShare;
     use proptest::prelude::*;
 
     use super::*;
 
-    fn ample() -> Arc<WriteGrant> {
-        let grant = Arc::new(WriteGrant::default());
+    fn ample() -> Arc<SpaceReservation> {
+        let grant = Arc::new(SpaceReservation::default());
         grant.answered(Duration::ZERO, Some(ReserveShare { granted: 1 << 40, full: false }));
         grant
     }
@@ -512,7 +512,7 @@ mod tests {
 
     thread_local! {
         /// The space reservation of the test that runs on this thread.
-        static GRANT: Arc<WriteGrant> = ample();
+        static GRANT: Arc<SpaceReservation> = ample();
     }
 
     const MODEL_BYTES: usize = 10 << 20;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cairn_client::cluster::{ChunkClient, ChunkClientSettings, ClientError, PutRoom, PutTerms, TableSource};
+use cairn_client::cluster::{ChunkClient, ChunkClientSettings, ClientError, PutTerms, SpaceAllowance, TableSource};
 use cairn_net::transport::{Answer, Call, Transport, TransportError};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree::{BlockTree, covering_groups, proof};
@@ -248,7 +248,7 @@ fn block(bytes: usize, seed: u8) -> (BlockId, Bytes) {
 async fn a_refusal_by_most_owners_ends_a_call_at_once_and_a_refusal_by_one_does_not() {
     let servers = Servers::new();
     let (client, (id, bytes)) = (servers.client(), block(1000, 1));
-    let put = || client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), PutRoom::Free);
+    let put = || client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), SpaceAllowance::Free);
     let read = || client.read(RequestId::random(), id, 1000, 0, 1000);
     servers.mood(1, Mood::Forbidding);
     assert_eq!(put().await.map(|placed| placed.missed), Ok(vec![DiskId(1)]));
@@ -277,7 +277,7 @@ async fn a_silent_server_costs_one_grace_and_is_named() {
     let begun = Instant::now();
     assert_eq!(
         client
-            .put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free)
+            .put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free)
             .await
             .map(|placed| placed.missed),
         Ok(vec![DiskId(2)])
@@ -288,7 +288,7 @@ async fn a_silent_server_costs_one_grace_and_is_named() {
         let (id, bytes) = block(1000, seed);
         assert_eq!(
             client
-                .put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free)
+                .put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free)
                 .await
                 .map(|placed| placed.missed),
             Ok(vec![DiskId(2)])
@@ -306,7 +306,7 @@ async fn without_a_quorum_a_put_waits_until_there_is_one_or_the_time_is_over() {
     let (id, bytes) = block(5000, 1);
     let put = tokio::spawn({
         let (client, bytes) = (client.clone(), bytes.clone());
-        async move { client.put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free).await }
+        async move { client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await }
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!put.is_finished(), "one of three is no quorum");
@@ -315,7 +315,7 @@ async fn without_a_quorum_a_put_waits_until_there_is_one_or_the_time_is_over() {
     servers.mood(2, Mood::Dead);
     let (id, bytes) = block(5000, 2);
     let begun = Instant::now();
-    let failed = client.put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free).await;
+    let failed = client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await;
     assert!(matches!(failed, Err(ClientError::TimedOut { .. })), "{failed:?}");
     assert!(begun.elapsed() < Duration::from_secs(6), "{:?}", begun.elapsed());
 }
@@ -328,17 +328,17 @@ async fn two_full_disks_of_three_are_no_space() {
     let (id, bytes) = block(5000, 1);
     assert_eq!(
         client
-            .put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free)
+            .put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free)
             .await
             .map(|placed| placed.missed),
         Ok(vec![DiskId(1)])
     );
     servers.mood(3, Mood::Full);
     let (id, bytes) = block(5000, 2);
-    let full = client.put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free).await;
+    let full = client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await;
     assert!(matches!(full, Err(ClientError::NoSpace { .. })), "{full:?}");
     let (id, bytes) = block(5000, 2);
-    let acknowledged = client.put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Reserve).await;
+    let acknowledged = client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Reserve).await;
     assert_eq!(acknowledged.map(|placed| placed.missed), Ok(vec![]), "the reserve is for what a program was told");
 }
 
@@ -349,7 +349,7 @@ async fn a_full_disk_and_a_dead_server_are_no_space_soon() {
     servers.mood(2, Mood::Dead);
     let (id, bytes) = block(5000, 1);
     let begun = Instant::now();
-    let full = servers.client().put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free).await;
+    let full = servers.client().put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await;
     assert!(matches!(full, Err(ClientError::NoSpace { .. })), "{full:?}");
     let took = begun.elapsed();
     assert!((1900..3500).contains(&took.as_millis()), "a server that is back soon costs no error: {took:?}");
@@ -365,7 +365,7 @@ async fn a_moved_partition_is_found_in_the_next_table() {
     assert_eq!(
         servers
             .client()
-            .put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free)
+            .put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free)
             .await
             .map(|placed| placed.missed),
         Ok(vec![DiskId(1)])
@@ -378,10 +378,11 @@ async fn after_a_refused_commit_a_newer_table_is_used() {
     let servers = Servers::new();
     *servers.next_table.lock() = Some(table(2, [3, 4, 1]));
     let (client, (id, bytes)) = (servers.client(), block(5000, 1));
-    let placed = client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), PutRoom::Free).await.unwrap();
+    let placed =
+        client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), SpaceAllowance::Free).await.unwrap();
     assert_eq!(placed.table, TableEpoch(1));
     let terms = PutTerms { newer_than: Some(placed.table), ..PutTerms::default() };
-    let placed = client.put(RequestId::random(), id, bytes, terms, PutRoom::Free).await.unwrap();
+    let placed = client.put(RequestId::random(), id, bytes, terms, SpaceAllowance::Free).await.unwrap();
     assert_eq!(placed.table, TableEpoch(2));
     assert!(servers.blocks.lock().contains_key(&(4, id)));
 }
@@ -392,7 +393,7 @@ async fn equal_data_is_not_sent_again() {
     let (id, bytes) = block(100_000, 1);
     let put = |client: ChunkClient| {
         let bytes = bytes.clone();
-        async move { client.put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free).await.unwrap() }
+        async move { client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await.unwrap() }
     };
     put(servers.client()).await;
     assert_eq!(*servers.received.lock(), 300_000);
@@ -413,7 +414,7 @@ async fn behind_a_thin_link_a_block_is_sent_once() {
     let put = async |seed| {
         let (id, bytes) = block(1 << 20, seed);
         let before = *servers.received.lock();
-        let placed = client.put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free).await;
+        let placed = client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await;
         assert_eq!(placed.map(|placed| placed.missed), Ok(vec![]));
         assert!((1..=3).all(|port| servers.blocks.lock().contains_key(&(port, id))));
         (*servers.received.lock() - before) >> 20
@@ -439,11 +440,12 @@ async fn behind_a_thin_link_a_block_is_sent_once() {
 async fn after_a_refused_commit_replicas_are_newer() {
     let servers = Servers::new();
     let (client, (id, bytes)) = (servers.client(), block(5000, 1));
-    let first = client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), PutRoom::Free).await.unwrap();
+    let first =
+        client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), SpaceAllowance::Free).await.unwrap();
     assert_eq!(first.generation, NEWEST);
     servers.generations.lock().remove(&(1, id));
     let terms = PutTerms { at_least: Generation(9), ..PutTerms::default() };
-    let again = client.put(RequestId::random(), id, bytes, terms, PutRoom::Free).await.unwrap();
+    let again = client.put(RequestId::random(), id, bytes, terms, SpaceAllowance::Free).await.unwrap();
     assert_eq!((again.missed, again.generation), (vec![], Generation(9)));
     assert_eq!(*servers.received.lock(), 20_000, "bytes go only where they are gone");
 }
@@ -454,7 +456,7 @@ async fn an_old_server_counts_as_new_as_was_known_before_the_put() {
     let client = servers.client();
     let put = |seed| {
         let (client, (id, bytes)) = (client.clone(), block(5000, seed));
-        async move { client.put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free).await.unwrap() }
+        async move { client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await.unwrap() }
     };
     for port in 1..=3 {
         servers.mood(port, Mood::Old);
@@ -476,13 +478,14 @@ async fn during_a_move_both_rows_need_a_quorum() {
     *servers.table.lock() = Arc::new(moving);
     servers.mood(4, Mood::Dead);
     let (id, bytes) = block(5000, 1);
-    let failed = servers.client().put(RequestId::random(), id, bytes.clone(), PutTerms::default(), PutRoom::Free).await;
+    let failed =
+        servers.client().put(RequestId::random(), id, bytes.clone(), PutTerms::default(), SpaceAllowance::Free).await;
     assert!(matches!(failed, Err(ClientError::TimedOut { .. })), "{failed:?}");
     servers.mood(4, Mood::Well);
     assert_eq!(
         servers
             .client()
-            .put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free)
+            .put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free)
             .await
             .map(|placed| placed.missed),
         Ok(Vec::new())
@@ -498,7 +501,7 @@ async fn small_blocks_share_requests() {
             let client = client.clone();
             tokio::spawn(async move {
                 let (id, bytes) = block(100 + n, n as u8);
-                client.put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free).await
+                client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await
             })
         })
         .collect();
@@ -514,7 +517,7 @@ async fn wrong_and_missing_replicas_are_read_around_and_reported() {
     let servers = Servers::new();
     let client = servers.client();
     let (id, bytes) = block(200_000, 9);
-    client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), PutRoom::Free).await.unwrap();
+    client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), SpaceAllowance::Free).await.unwrap();
     servers.mood(1, Mood::Liar);
     servers.mood(2, Mood::Empty);
     for (offset, length) in [(0, 200_000), (20_000, 1), (199_999, 1), (16_384, 16_384)] {
@@ -539,7 +542,7 @@ async fn a_block_of_another_length_than_its_extent_says_is_refused() {
     let servers = Servers::new();
     let client = servers.client();
     let (id, bytes) = block(50_000, 9);
-    client.put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free).await.unwrap();
+    client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await.unwrap();
     let failed = client.read(RequestId::random(), id, 60_000, 0, 60_000).await;
     assert!(failed.is_err());
 }
@@ -549,7 +552,7 @@ async fn a_slow_read_is_hedged_and_a_dead_server_is_remembered() {
     let servers = Servers::new();
     let client = servers.client();
     let (id, bytes) = block(50_000, 3);
-    client.put(RequestId::random(), id, bytes, PutTerms::default(), PutRoom::Free).await.unwrap();
+    client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await.unwrap();
     servers.mood(1, Mood::Silent);
     let begun = Instant::now();
     for _ in 0..20 {

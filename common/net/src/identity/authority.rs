@@ -240,7 +240,7 @@ impl Authority {
             certificate: folder.join(format!("{name}.pem")),
             key: folder.join(format!("{name}.key")),
         };
-        durable_file::create_folder(folder)?;
+        durable_file::create_directory(folder)?;
         durable_file::write(&files.ca, self.certificate_pem.as_bytes())?;
         issued.write(&files.certificate, &files.key)?;
         Ok(files)

@@ -16,4 +16,4 @@ mod tests;
 pub use block::LocalBlock;
 pub use client::LocalBlocks;
 pub use message::{Record, Replica};
-pub use server::{Shelf, serve};
+pub use server::{BlockLocator, serve};

@@ -22,19 +22,25 @@ const MOUNTS_MAX: usize = 64;
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Locates blocks in a chunk server's storage.
-pub trait Shelf: Send + Sync + 'static {
+pub trait BlockLocator: Send + Sync + 'static {
     /// Returns the location of an intact replica of the block on this disk, and its file opened for reading. Blocks on
     /// I/O of the index.
     fn find(&self, disk: DiskId, block: &BlockId) -> Option<(Record, OwnedFd)>;
 }
 
-/// Passes the files of `shelf` to clients on this machine, on behalf of the chunk server with the address `server`.
+/// Passes the files of `locator` to clients on this machine, on behalf of the chunk server with the address `server`.
 /// Must be called inside a tokio runtime.
 ///
 /// # Errors
 /// Fails if a system call fails, for example because another process has bound the socket's name.
-pub fn serve(server: SocketAddr, pending: Arc<PendingConnections>, shelf: Arc<dyn Shelf>) -> io::Result<LocalServer> {
-    LocalServer::listen((server, Socket::Files), MOUNTS_MAX, pending, move |mount, _| serve_mount(mount, shelf.clone()))
+pub fn serve(
+    server: SocketAddr,
+    pending: Arc<PendingConnections>,
+    locator: Arc<dyn BlockLocator>,
+) -> io::Result<LocalServer> {
+    LocalServer::listen((server, Socket::Files), MOUNTS_MAX, pending, move |mount, _| {
+        serve_mount(mount, locator.clone())
+    })
 }
 
 /// Shuts a connection down when it is dropped, which also ends the connection's thread.
@@ -47,7 +53,7 @@ impl Drop for Open {
     }
 }
 
-async fn serve_mount(mount: tokio::net::UnixStream, shelf: Arc<dyn Shelf>) -> io::Result<()> {
+async fn serve_mount(mount: tokio::net::UnixStream, locator: Arc<dyn BlockLocator>) -> io::Result<()> {
     let mount = Arc::new(mount.into_std()?);
     mount.set_nonblocking(false)?;
     mount.set_write_timeout(Some(SEND_TIMEOUT))?;
@@ -55,13 +61,13 @@ async fn serve_mount(mount: tokio::net::UnixStream, shelf: Arc<dyn Shelf>) -> io
     let (result, ended) = oneshot::channel();
     thread::Builder::new()
         .name("local-mount".to_owned())
-        .spawn(move || drop(result.send(answer_all(&mount, &*shelf))))?;
+        .spawn(move || drop(result.send(answer_all(&mount, &*locator))))?;
     ended.await.map_err(io::Error::other)?
 }
 
-fn answer_all(mount: &UnixStream, shelf: &dyn Shelf) -> io::Result<()> {
+fn answer_all(mount: &UnixStream, locator: &dyn BlockLocator) -> io::Result<()> {
     while let Some((BlockRequest { disk, block }, _)) = receive(mount)? {
-        let found = shelf.find(disk, &block);
+        let found = locator.find(disk, &block);
         let (record, file) = found.unzip();
         send(mount.as_fd(), &record, file.as_ref().map(AsFd::as_fd))?;
     }

@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use super::{LocalBlocks, Record, Replica, Shelf, serve};
+use super::{BlockLocator, LocalBlocks, Record, Replica, serve};
 use crate::transport::local::Connector;
 use crate::transport::local::test_network::{Network, address};
 use cairn_proto::block::BlockId;
@@ -39,7 +39,7 @@ impl OneBlock {
     }
 }
 
-impl Shelf for OneBlock {
+impl BlockLocator for OneBlock {
     fn find(&self, disk: DiskId, block: &BlockId) -> Option<(Record, OwnedFd)> {
         (disk == DISK && *block == self.block).then(|| (self.record, self.file.try_clone().unwrap().into()))
     }
@@ -60,18 +60,18 @@ async fn connected(network: &Arc<Network>, replicas: &[Replica]) -> LocalBlocks 
 #[tokio::test]
 async fn a_block_is_read_from_its_file_and_checked_each_time() {
     let (bytes, server, elsewhere, network) = (some_bytes(), address(), address(), Arc::new(Network::default()));
-    let shelf = Arc::new(OneBlock::of(&bytes));
-    let _serving = serve(server, network.pending.clone(), shelf.clone()).unwrap();
+    let locator = Arc::new(OneBlock::of(&bytes));
+    let _serving = serve(server, network.pending.clone(), locator.clone()).unwrap();
     let replicas = [(DiskId(1), elsewhere), (DiskId(2), server), (DISK, server)];
     let other = connected(&network, &replicas).await;
     let blocks = connected(&network, &replicas[1..]).await;
     tokio::time::pause();
     blocks.connect(&replicas).await;
     assert_eq!(network.counts(), (2, 0), "each client connects once");
-    assert!(blocks.known(&shelf.block).is_none());
-    let found = blocks.find(shelf.block, BYTES, &replicas).expect("one of the servers has it");
+    assert!(blocks.known(&locator.block).is_none());
+    let found = blocks.find(locator.block, BYTES, &replicas).expect("one of the servers has it");
     assert!(!blocks.may_be_here(elsewhere) && blocks.may_be_here(server));
-    assert!(blocks.known(&shelf.block).is_some());
+    assert!(blocks.known(&locator.block).is_some());
     for (offset, length) in [(0, BYTES), (0, 1), (16_384, 32_768), (16_383, 2), (BYTES - 1, 1), (5, 70_000)] {
         let mut target = vec![0; length as usize];
         assert!(found.read(offset, &mut target, true), "{length} bytes at {offset}");
@@ -80,9 +80,9 @@ async fn a_block_is_read_from_its_file_and_checked_each_time() {
     assert!(!found.read(BYTES - 1, &mut [0; 2], true), "behind the end");
 
     // Another length than the file system knows, as a server could claim it.
-    assert!(!other.find(shelf.block, BYTES - 1, &replicas).unwrap().read(0, &mut [0; 9], true));
+    assert!(!other.find(locator.block, BYTES - 1, &replicas).unwrap().read(0, &mut [0; 9], true));
 
-    shelf.file.write_all_at(&[0; 4], shelf.record.bytes_at + 20_000).unwrap();
+    locator.file.write_all_at(&[0; 4], locator.record.bytes_at + 20_000).unwrap();
     assert!(!found.read(20_000, &mut [0; 100], true), "the bytes are others now");
     assert!(found.read(40_000, &mut [0; 100], true), "and those of other groups are not");
 }
@@ -90,15 +90,15 @@ async fn a_block_is_read_from_its_file_and_checked_each_time() {
 #[tokio::test]
 async fn files_are_closed_after_a_moment() {
     let (server, network) = (address(), Arc::new(Network::default()));
-    let shelf = Arc::new(OneBlock::of(&some_bytes()));
-    let _serving = serve(server, network.pending.clone(), shelf.clone()).unwrap();
+    let locator = Arc::new(OneBlock::of(&some_bytes()));
+    let _serving = serve(server, network.pending.clone(), locator.clone()).unwrap();
     let blocks = connected(&network, &[(DISK, server)]).await;
     tokio::time::pause();
-    drop(blocks.find(shelf.block, BYTES, &[(DISK, server)]).unwrap());
+    drop(blocks.find(locator.block, BYTES, &[(DISK, server)]).unwrap());
     blocks.close_old();
-    assert!(blocks.known(&shelf.block).is_some());
+    assert!(blocks.known(&locator.block).is_some());
     tokio::time::advance(super::client::KEPT).await;
-    assert!(blocks.known(&shelf.block).is_none());
+    assert!(blocks.known(&locator.block).is_none());
     blocks.close_old();
     assert_eq!(blocks.open_files(), 0);
 }
@@ -106,32 +106,32 @@ async fn files_are_closed_after_a_moment() {
 #[tokio::test]
 async fn a_server_that_stops_is_another_end_after_its_next_start() {
     let (server, network) = (address(), Arc::new(Network::default()));
-    let (shelf, replicas) = (Arc::new(OneBlock::of(&some_bytes())), [(DISK, server)]);
-    let start = || serve(server, network.pending.clone(), shelf.clone());
+    let (locator, replicas) = (Arc::new(OneBlock::of(&some_bytes())), [(DISK, server)]);
+    let start = || serve(server, network.pending.clone(), locator.clone());
     let serving = start().unwrap();
     assert!(start().is_err(), "one server has an address");
     let blocks = connected(&network, &replicas).await;
     drop(serving);
     tokio::task::yield_now().await;
     let _serving = start().expect("the address is free once the server has stopped");
-    assert!(blocks.find(shelf.block, BYTES, &replicas).is_none(), "the connection has ended with its server");
+    assert!(blocks.find(locator.block, BYTES, &replicas).is_none(), "the connection has ended with its server");
     blocks.connect(&replicas).await;
     tokio::task::yield_now().await;
-    assert!(blocks.find(shelf.block, BYTES, &replicas).is_some());
+    assert!(blocks.find(locator.block, BYTES, &replicas).is_some());
 }
 
 #[tokio::test]
 async fn no_file_is_passed_after_either_end_is_revoked() {
     for role in [Role::Mount, Role::Chunk] {
         let (server, network) = (address(), Arc::new(Network::default()));
-        let (shelf, replicas) = (Arc::new(OneBlock::of(&some_bytes())), [(DISK, server)]);
-        let _serving = serve(server, network.pending.clone(), shelf.clone()).unwrap();
+        let (locator, replicas) = (Arc::new(OneBlock::of(&some_bytes())), [(DISK, server)]);
+        let _serving = serve(server, network.pending.clone(), locator.clone()).unwrap();
         let blocks = connected(&network, &replicas).await;
-        assert!(blocks.find(shelf.block, BYTES, &replicas).is_some());
-        blocks.forget(&shelf.block);
+        assert!(blocks.find(locator.block, BYTES, &replicas).is_some());
+        blocks.forget(&locator.block);
         network.revoke(role);
         tokio::task::yield_now().await;
-        assert!(blocks.find(shelf.block, BYTES, &replicas).is_none(), "{role:?}");
+        assert!(blocks.find(locator.block, BYTES, &replicas).is_none(), "{role:?}");
         blocks.connect(&replicas).await;
         assert!(!blocks.may_be_here(server), "{role:?}");
     }

@@ -5,8 +5,8 @@
 mod answering;
 pub mod frame;
 pub mod local;
-pub mod patience;
 pub mod quic;
+pub mod transfer_timeout;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub struct Call {
     pub service: Service,
     /// The ID that traces the request back to the FUSE call that caused it.
     pub request: RequestId,
-    /// The timeout, which is extended while data is being transferred ([`patience`]). The server may also abandon the
+    /// The timeout, which is extended while data is being transferred ([`time_limit`]). The server may also abandon the
     /// request after this time.
     pub timeout: Duration,
     /// The encoded message.

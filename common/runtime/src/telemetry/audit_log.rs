@@ -29,7 +29,7 @@ const OVERFLOW_QUEUE_BYTES: usize = QUEUE_BYTES / 2;
 
 /// An audited operation.
 #[derive(Clone, Debug)]
-pub struct Deed {
+pub struct AuditedOperation {
     /// The operation as one word, such as "removed".
     pub did: &'static str,
     /// The path that the operation was applied to.
@@ -57,7 +57,7 @@ fn quoted(text: &[u8]) -> String {
     quoted + "\""
 }
 
-impl Display for Deed {
+impl Display for AuditedOperation {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.did, quoted(&self.what))?;
         if let Some(to) = &self.to {
@@ -110,14 +110,14 @@ impl AuditLog {
     }
 
     /// Queues a line for an operation, without waiting for the disk.
-    pub fn note(&self, deed: &Deed) {
-        self.note_at(OffsetDateTime::now_utc(), deed);
+    pub fn note(&self, audited: &AuditedOperation) {
+        self.note_at(OffsetDateTime::now_utc(), audited);
     }
 
-    fn note_at(&self, now: OffsetDateTime, deed: &Deed) {
+    fn note_at(&self, now: OffsetDateTime, audited: &AuditedOperation) {
         let (date, time) = (now.date(), now.time());
-        let text = format!("{date}T{:02}:{:02}:{:02}Z {deed}\n", time.hour(), time.minute(), time.second());
-        let is_overflow = !self.quotas.lock().charge(date, &deed.certificate, deed.user, text.len());
+        let text = format!("{date}T{:02}:{:02}:{:02}Z {audited}\n", time.hour(), time.minute(), time.second());
+        let is_overflow = !self.quotas.lock().charge(date, &audited.certificate, audited.user, text.len());
         let limit = if is_overflow { OVERFLOW_QUEUE_BYTES } else { QUEUE_BYTES };
         let reserve = |queued: usize| Some(queued + text.len()).filter(|sum| *sum <= limit);
         let has_room = self.queued_bytes.fetch_update(Relaxed, Relaxed, reserve).is_ok();
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_deed_is_one_line_whatever_the_names_are() {
-        let deed = Deed {
+        let audited = AuditedOperation {
             did: "renamed",
             what: b"/a \"b\"\nremoved \"/c\"".to_vec(),
             to: Some(b"/\xe4\\xe4\xc3\xa4".to_vec()),
@@ -208,7 +208,7 @@ mod tests {
             is_confirmed: true,
         };
         let text = r#"renamed "/a \"b\"\nremoved \"/c\"" to "/\xe4\\xe4ä" certificate=laptop user=1000"#;
-        assert_eq!(deed.to_string(), text);
+        assert_eq!(audited.to_string(), text);
     }
 
     #[test]
@@ -218,7 +218,7 @@ mod tests {
         let note = |certificate: &str, count: usize| {
             // A long certificate name makes a long line cheaply.
             let certificate = certificate.repeat(LINE_BYTES - "1970-01-01T00:00:00Z removed \"\" certificate=\n".len());
-            let deed = Deed {
+            let audited = AuditedOperation {
                 did: "removed",
                 what: vec![],
                 to: None,
@@ -227,7 +227,7 @@ mod tests {
                 user: None,
                 is_confirmed: true,
             };
-            (0..count).for_each(|_| log.note_at(OffsetDateTime::UNIX_EPOCH, &deed));
+            (0..count).for_each(|_| log.note_at(OffsetDateTime::UNIX_EPOCH, &audited));
             lines.try_iter().collect::<Vec<Line>>()
         };
         let quota = super::super::audit_quota::USER_BYTES / LINE_BYTES;
@@ -247,13 +247,13 @@ mod tests {
 
     #[test]
     fn files_are_put_aside_and_the_oldest_goes() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut files = Files::open(folder.path().join("audit.log"), 100).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mut files = Files::open(directory.path().join("audit.log"), 100).unwrap();
         (0..40).for_each(|number| files.write(&format!("line {number:044}\n")).unwrap());
-        let names = std::fs::read_dir(folder.path()).unwrap().count();
+        let names = std::fs::read_dir(directory.path()).unwrap().count();
         assert_eq!(names, 1 + OLD_FILES as usize);
-        let newest = std::fs::read_to_string(folder.path().join("audit.log")).unwrap();
+        let newest = std::fs::read_to_string(directory.path().join("audit.log")).unwrap();
         assert!(newest.ends_with("39\n") && newest.lines().count() == 2, "{newest}");
-        assert!(std::fs::read_to_string(folder.path().join("audit.log.1")).unwrap().ends_with("37\n"));
+        assert!(std::fs::read_to_string(directory.path().join("audit.log.1")).unwrap().ends_with("37\n"));
     }
 }

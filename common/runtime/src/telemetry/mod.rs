@@ -14,7 +14,7 @@ mod panics;
 mod prometheus;
 mod stderr;
 
-pub use audit_log::{AuditLog, Deed};
+pub use audit_log::{AuditLog, AuditedOperation};
 pub use endpoint::{MetricsServer, Page, Pages, TelemetryError, serve_metrics};
 pub use health::Health;
 pub use logging::init;

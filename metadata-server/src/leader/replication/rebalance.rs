@@ -92,12 +92,14 @@ impl Rebalance {
 
 /// Returns the changes for the default pool and the given per-directory pools. All pools share the table's size limit.
 fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, folder_pools: &[PoolId]) -> Plan {
-    let mut owner_budget = table.room_for_owners(table.disks.len() + disks.len());
+    let mut owner_budget = table.capacity_for_owners(table.disks.len() + disks.len());
     let mut all = Plan::default();
     // The small pools come first, because they would otherwise wait for all moves of the default pool.
     for pool in folder_pools.iter().copied().chain([PoolId::DEFAULT]) {
         let (numbers, rows) = (pool.partitions(partitions), table.rows_of(pool));
-        let Some(left) = owner_budget.checked_sub(if rows.is_empty() { table.room_of_pool(pool) } else { 0 }) else {
+        let Some(left) =
+            owner_budget.checked_sub(if rows.is_empty() { table.capacity_needed_by_pool(pool) } else { 0 })
+        else {
             all.is_part = true;
             continue;
         };

@@ -49,18 +49,18 @@ pub struct RaftLog {
 
 impl RaftLog {
     /// Opens or creates the log in a directory, and reads and verifies every entry.
-    pub fn open(folder: &Path) -> io::Result<Self> {
-        let within = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", folder.display()));
+    pub fn open(directory: &Path) -> io::Result<Self> {
+        let within = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", directory.display()));
         // RocksDB would also create the directory, but would not sync its parent.
-        durable_file::create_folder(folder).map_err(io::Error::other)?;
+        durable_file::create_directory(directory).map_err(io::Error::other)?;
         // Data that an earlier process wrote may be trusted only if it has reached the disk.
-        page_cache::settle_folder(folder).map_err(within)?;
-        let db = open_database(folder).map_err(within)?;
+        page_cache::settle_folder(directory).map_err(within)?;
+        let db = open_database(directory).map_err(within)?;
         let positions = reader::recover(&db).map_err(within)?;
         let next = positions.last.as_ref().map_or(0, |last| last.index + 1);
         let shared = Arc::new(Shared {
             db,
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             tail: RwLock::new(Tail::new(next)),
             positions: Mutex::new(positions),
             disk: DiskWait::default(),
@@ -189,16 +189,16 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 }
 
-fn open_database(folder: &Path) -> io::Result<DB> {
-    let error = match DB::open(&options(), folder) {
+fn open_database(directory: &Path) -> io::Result<DB> {
+    let error = match DB::open(&options(), directory) {
         Err(error) if error.kind() == ErrorKind::Corruption => error,
         opened => return opened.map_err(io::Error::other),
     };
-    let Some(cut) = torn_tail::cut(folder)? else { return Err(io::Error::other(error)) };
+    let Some(cut) = torn_tail::cut(directory)? else { return Err(io::Error::other(error)) };
     tracing::warn!(
         file = %cut.file.display(), length = cut.length, bytes = cut.bytes, %error,
         "discarding the last write to the raft log, which was torn by a power failure and was never acknowledged");
-    DB::open(&options(), folder).map_err(io::Error::other)
+    DB::open(&options(), directory).map_err(io::Error::other)
 }
 
 fn options() -> Options {

@@ -12,7 +12,7 @@ use crate::raft::types::{LogId, Vote};
 /// The database and the in-memory state of the log.
 pub(super) struct Shared {
     pub(super) db: DB,
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) tail: RwLock<Tail>,
     pub(super) positions: Mutex<Positions>,
     pub(super) disk: DiskWait,

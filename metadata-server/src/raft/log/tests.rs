@@ -42,10 +42,10 @@ async fn all(log: &RaftLog) -> Vec<Entry> {
 
 #[tokio::test]
 async fn a_restart_finds_everything_after_truncation_and_purge() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let vote = Vote::new(3, 1);
     {
-        let mut log = RaftLog::open(folder.path()).unwrap();
+        let mut log = RaftLog::open(directory.path()).unwrap();
         append(&mut log, (0..50).map(|index| entry(1, index)).collect()).await;
         log.truncate_after(Some(log_id(1, 39))).await.unwrap();
         append(&mut log, (40..60).map(|index| entry(2, index)).collect()).await;
@@ -53,7 +53,7 @@ async fn a_restart_finds_everything_after_truncation_and_purge() {
         log.save_vote(&vote).await.unwrap();
         log.save_committed(Some(log_id(2, 55))).await.unwrap();
     }
-    let mut log = RaftLog::open(folder.path()).unwrap();
+    let mut log = RaftLog::open(directory.path()).unwrap();
     let state = log.get_log_state().await.unwrap();
     assert_eq!(state.last_purged_log_id, Some(log_id(1, 9)));
     assert_eq!(state.last_log_id, Some(log_id(2, 59)));
@@ -65,13 +65,13 @@ async fn a_restart_finds_everything_after_truncation_and_purge() {
     log.purge(log_id(2, 99)).await.unwrap();
     append(&mut log, vec![entry(2, 100)]).await;
     drop(log);
-    assert_eq!(all(&RaftLog::open(folder.path()).unwrap()).await, vec![entry(2, 100)]);
+    assert_eq!(all(&RaftLog::open(directory.path()).unwrap()).await, vec![entry(2, 100)]);
 }
 
 #[tokio::test]
 async fn holes_and_early_purges_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = RaftLog::open(folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut log = RaftLog::open(directory.path()).unwrap();
     append(&mut log, (0..5).map(|index| entry(1, index)).collect()).await;
     assert!(log.append(vec![entry(1, 6)], IOFlushed::noop()).await.is_err());
     log.limit_purge(Arc::new(|| 2));
@@ -80,15 +80,15 @@ async fn holes_and_early_purges_are_refused() {
     log.shared.db.delete(entry_key(4)).unwrap();
     log.shared.db.put(entry_key(6), record::encode(&entry_key(6), &entry(1, 6)).unwrap()).unwrap();
     drop(log);
-    let Err(error) = RaftLog::open(folder.path()) else { panic!("entry 4 and 5 are missing") };
+    let Err(error) = RaftLog::open(directory.path()) else { panic!("entry 4 and 5 are missing") };
     assert!(error.to_string().contains("missing"), "{error}");
 }
 
 /// What is in memory only can be read, and memory is bounded.
 #[tokio::test]
 async fn entries_are_readable_at_once_and_memory_is_bounded() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = RaftLog::open(folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut log = RaftLog::open(directory.path()).unwrap();
     let request = cairn_proto::ids::RequestId(1);
     let big = |index| {
         let action = crate::namespace::command::Action::OpenSession { client: "y".repeat(1 << 20), slots: 1 };
@@ -123,27 +123,27 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn write_ahead_log(folder: &Path) -> PathBuf {
-    let files = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
+fn write_ahead_log(directory: &Path) -> PathBuf {
+    let files = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|e| e == "log")).max().unwrap()
 }
 
 #[tokio::test]
 async fn a_torn_end_is_dropped_and_damage_before_it_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let live = folder.path().join("live");
+    let directory = tempfile::tempdir().unwrap();
+    let live = directory.path().join("live");
     let mut log = RaftLog::open(&live).unwrap();
     for index in 0..30 {
         append(&mut log, vec![entry(1, index)]).await;
     }
-    let torn = folder.path().join("torn");
+    let torn = directory.path().join("torn");
     copy(&live, &torn);
     let file = OpenOptions::new().write(true).open(write_ahead_log(&torn)).unwrap();
     file.set_len(file.metadata().unwrap().len() - 3).unwrap();
     let recovered = all(&RaftLog::open(&torn).unwrap()).await;
     assert_eq!(recovered, (0..29).map(|index| entry(1, index)).collect::<Vec<_>>());
 
-    let flipped = folder.path().join("flipped");
+    let flipped = directory.path().join("flipped");
     copy(&live, &flipped);
     let file = OpenOptions::new().read(true).write(true).open(write_ahead_log(&flipped)).unwrap();
     let middle = file.metadata().unwrap().len() / 2;
@@ -158,10 +158,10 @@ const CHILD: &str = "CAIRN_TEST_LOG_CHILD";
 /// The process that is killed: appends, saves votes, truncates, and says what was acknowledged.
 #[test]
 fn child() {
-    let Ok(folder) = std::env::var(CHILD) else { return };
+    let Ok(directory) = std::env::var(CHILD) else { return };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async move {
-        let mut log = RaftLog::open(Path::new(&folder)).unwrap();
+        let mut log = RaftLog::open(Path::new(&directory)).unwrap();
         let mut next = log.get_log_state().await.unwrap().last_log_id.map_or(0, |last| last.index + 1);
         let say = |text: String| std::io::stdout().lock().write_all(text.as_bytes()).unwrap();
         for round in 0u64.. {
@@ -191,11 +191,11 @@ fn child() {
 
 #[test]
 fn nothing_acknowledged_is_lost_by_kill_9() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for round in 0..8u64 {
         let mut process = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "raft::log::tests::child", "--nocapture", "--test-threads=1"])
-            .env(CHILD, folder.path())
+            .env(CHILD, directory.path())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
@@ -224,7 +224,7 @@ fn nothing_acknowledged_is_lost_by_kill_9() {
 
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let mut log = RaftLog::open(folder.path()).unwrap();
+            let mut log = RaftLog::open(directory.path()).unwrap();
             let state = log.get_log_state().await.unwrap();
             assert!(state.last_log_id.map(|id| id.index) >= entry_seen, "{state:?} after {entry_seen:?}");
             let vote = log.reader().read_vote().await.unwrap();
@@ -239,8 +239,8 @@ fn nothing_acknowledged_is_lost_by_kill_9() {
 /// Of the last write of a loss of power any sectors may be missing.
 #[tokio::test]
 async fn a_last_write_with_holes_is_dropped_and_one_before_it_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let live = folder.path().join("live");
+    let directory = tempfile::tempdir().unwrap();
+    let live = directory.path().join("live");
     let mut log = RaftLog::open(&live).unwrap();
     append(&mut log, (0..30).map(|index| entry(1, index)).collect()).await;
     let before = write_ahead_log(&live).metadata().unwrap().len();
@@ -249,7 +249,7 @@ async fn a_last_write_with_holes_is_dropped_and_one_before_it_is_refused() {
     let after = write_ahead_log(&live).metadata().unwrap().len();
     assert!(after > before + 40_000);
     let with_hole = |name: &str, hole: u64| {
-        let torn = folder.path().join(name);
+        let torn = directory.path().join(name);
         copy(&live, &torn);
         let file = OpenOptions::new().write(true).open(write_ahead_log(&torn)).unwrap();
         file.write_all_at(&[0; 512], hole).unwrap();

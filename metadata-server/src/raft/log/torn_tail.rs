@@ -31,8 +31,8 @@ pub(super) struct Cut {
 
 /// Durably removes a torn write from the end of the newest write-ahead log. Returns `None` if there is no torn write,
 /// or if another write follows the damage.
-pub(super) fn cut(folder: &Path) -> io::Result<Option<Cut>> {
-    let Some(path) = newest_log(folder)? else { return Ok(None) };
+pub(super) fn cut(directory: &Path) -> io::Result<Option<Cut>> {
+    let Some(path) = newest_log(directory)? else { return Ok(None) };
     let log = std::fs::read(&path)?;
     let Some(length) = torn_at(&log) else { return Ok(None) };
     let file = File::options().write(true).open(&path)?;
@@ -41,9 +41,9 @@ pub(super) fn cut(folder: &Path) -> io::Result<Option<Cut>> {
     Ok(Some(Cut { file: path, length: length as u64, bytes: (log.len() - length) as u64 }))
 }
 
-fn newest_log(folder: &Path) -> io::Result<Option<PathBuf>> {
+fn newest_log(directory: &Path) -> io::Result<Option<PathBuf>> {
     let mut newest = None;
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
         let is_log = path.extension().is_some_and(|extension| extension == "log");
         let number = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse::<u64>().ok());

@@ -125,7 +125,7 @@ impl Thread {
         let Batch { writes, appended, waiting, written, .. } = batch;
         let result = result.and_then(|()| self.commit(writes, appended));
         if let Err(error) = &result {
-            tracing::error!(%error, folder = %self.shared.folder.display(), "cannot write the raft log");
+            tracing::error!(%error, folder = %self.shared.directory.display(), "cannot write the raft log");
             self.failed.get_or_insert_with(|| error.to_string());
         } else if let Some(written) = written {
             self.shared.tail.write().set_written(written);

@@ -39,8 +39,8 @@ impl Log {
             let text = std::fs::read_to_string(&self.file).unwrap();
             if text.matches('\n').count() >= count {
                 let short = |line: &str| {
-                    let deed = line.split_once(' ').unwrap().1.split_once(" certificate=").unwrap().0;
-                    format!("{deed}{}", if line.ends_with(" outcome=unknown") { "?" } else { "" })
+                    let audited = line.split_once(' ').unwrap().1.split_once(" certificate=").unwrap().0;
+                    format!("{audited}{}", if line.ends_with(" outcome=unknown") { "?" } else { "" })
                 };
                 return text.lines().map(short).collect();
             }
@@ -125,7 +125,7 @@ async fn it_tells_who_removed_renamed_or_gave_rights_and_nothing_else() {
         r#"removed "/c" certificate=laptop user=1000 from=127.0.0.1:"#,
     ];
     assert_eq!(deeds.len(), expected.len(), "{text}");
-    deeds.iter().zip(expected).for_each(|(deed, expected)| assert!(deed.starts_with(expected), "{deed}"));
+    deeds.iter().zip(expected).for_each(|(audited, expected)| assert!(audited.starts_with(expected), "{audited}"));
     cluster.stop().await;
 }
 

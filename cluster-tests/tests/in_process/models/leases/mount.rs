@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::lease::{Fact, Grant, MutationScope};
+use cairn_client::lease::{Fact, LeaseOutcome, MutationScope};
 use cairn_meta::lease::Renewal;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{CommitSequence, DataVersion, InodeId};
@@ -158,7 +158,7 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
     }
     if let Some(request) = work.request {
         let recalled = mount.cache.exclusive_answered(request, Some(inode(0)));
-        if mount.exclusive.answered(exclusive, recalled, now) == Grant::GiveUp {
+        if mount.exclusive.answered(exclusive, recalled, now) == LeaseOutcome::GiveUp {
             mount.owes_give_up = true;
         }
     }

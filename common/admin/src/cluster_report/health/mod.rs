@@ -32,7 +32,7 @@ pub fn assess(report: &Report) -> Health {
     data::add_full(report, &mut findings);
     servers::add_revoked(report, &mut findings);
     servers::add_metadata(report, &mut findings);
-    servers::add_data_folders(report, &mut findings);
+    servers::add_data_directories(report, &mut findings);
     servers::add_chunk(report, &mut findings);
     servers::add_disks(report, &mut findings);
     data::add_few(report, &mut findings);

@@ -186,7 +186,7 @@ pub(super) fn add_clocks(report: &Report, findings: &mut Vec<Finding>) {
 }
 
 /// Reports metadata servers whose disk is nearly full. A metadata server stops when its disk is full.
-pub(super) fn add_data_folders(report: &Report, findings: &mut Vec<Finding>) {
+pub(super) fn add_data_directories(report: &Report, findings: &mut Vec<Finding>) {
     let share = |node: &NodeReport| {
         let (free, capacity) = (node.data_free_bytes?, node.data_capacity_bytes?);
         Some(free.saturating_mul(100) / capacity.max(1))

@@ -17,7 +17,7 @@ use super::shared::Shared;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::extent_page::AllExtents;
-use crate::lease::{Grant, InFlightRequest};
+use crate::lease::{InFlightRequest, LeaseOutcome};
 use crate::open_files::{FileState, OpenReference};
 
 /// Maintains the cluster's record of the files that this client has open.
@@ -183,7 +183,7 @@ impl Registrations {
                 // While the lease was not held, another client may have set a capability without causing a recall.
                 inner.mark_capability_stale();
             }
-            if inner.exclusive_lease.answered(opened.exclusive, recalled, now) == Grant::GiveUp {
+            if inner.exclusive_lease.answered(opened.exclusive, recalled, now) == LeaseOutcome::GiveUp {
                 inner.exclusive_lease.leave();
                 let (registrations, file) = (self.clone(), file.clone());
                 tokio::spawn(async move {

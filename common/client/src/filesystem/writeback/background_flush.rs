@@ -30,7 +30,7 @@ async fn flush_due_files(writeback: Weak<Writeback>) {
     loop {
         let began = {
             let Some(writeback) = writeback.upgrade() else { return };
-            let pressed = tokio::time::timeout(CHECK_INTERVAL, writeback.grant.pressure()).await.is_ok();
+            let pressed = tokio::time::timeout(CHECK_INTERVAL, writeback.reservation.pressure()).await.is_ok();
             let began = Instant::now();
             let interval = writeback.shared.settings.flush_interval;
             for file in writeback.shared.files.dirty_files() {
@@ -46,7 +46,7 @@ async fn flush_due_files(writeback: Weak<Writeback>) {
                     writeback.flush_in_background(file, Scope::Old);
                 } else if stored >= writeback.shared.settings.commit_batch_bytes || (pressed && stored > 0) {
                     writeback.flush_in_background(file, Scope::Stored);
-                } else if pressed && writeback.grant.is_pressed() && no_upload_under_way(&file) {
+                } else if pressed && writeback.reservation.is_pressed() && no_upload_under_way(&file) {
                     writeback.flush_in_background(file, Scope::All);
                 }
             }
@@ -124,7 +124,9 @@ impl Writeback {
                 return;
             }
             let stored = file.lock().dirty.stored_prefix_bytes();
-            if stored >= writeback.shared.settings.commit_batch_bytes || (stored > 0 && writeback.grant.is_pressed()) {
+            if stored >= writeback.shared.settings.commit_batch_bytes
+                || (stored > 0 && writeback.reservation.is_pressed())
+            {
                 writeback.flush_in_background(file, Scope::Stored);
             }
         });

@@ -49,7 +49,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use crate::cluster::WriteGrant;
+    use crate::cluster::SpaceReservation;
     use cairn_proto::protocol::write_reserve::ReserveShare;
 
     use super::*;
@@ -63,7 +63,7 @@ mod tests {
         assert_eq!(Lost::of(&inner), Lost::Nothing);
         inner.pending = Some(PendingChanges::default());
         assert_eq!(Lost::of(&inner), Lost::Attributes);
-        let grant = Arc::new(WriteGrant::default());
+        let grant = Arc::new(SpaceReservation::default());
         grant.answered(Duration::ZERO, Some(ReserveShare { granted: 1 << 20, full: false }));
         let charge = grant.try_charge(DirtyMap::cost(5)).expect("room");
         inner.dirty.write(0, b"bytes", charge);

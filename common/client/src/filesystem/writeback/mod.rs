@@ -27,7 +27,7 @@ use crate::blocks::block_reader::BlockReader;
 use crate::blocks::discards::Discards;
 use crate::blocks::upload::{Refusal, Upload};
 use crate::blocks::upload_slots::UploadSlots;
-use crate::cluster::{ClientError, WriteGrant};
+use crate::cluster::{ClientError, SpaceReservation};
 use crate::open_files::dirty_map::Committing;
 use crate::open_files::{FileInner, FileState};
 
@@ -55,7 +55,7 @@ pub struct Writeback {
     router: Arc<Router>,
     access_times: Arc<AccessTimes>,
     blocks: Arc<BlockReader>,
-    grant: Arc<WriteGrant>,
+    reservation: Arc<SpaceReservation>,
     uploads: UploadSlots,
     discards: Arc<Discards>,
 }
@@ -68,16 +68,16 @@ impl Writeback {
         access_times: &Arc<AccessTimes>,
         blocks: &Arc<BlockReader>,
     ) -> Arc<Self> {
-        let grant = shared.backend.write_grant();
+        let reservation = shared.backend.space_reservation();
         let uploads = UploadSlots::new(shared.settings.uploads_at_once, shared.settings.dirty_limit_bytes);
-        grant.set_limit(uploads.buffered_bytes_max());
+        reservation.set_limit(uploads.buffered_bytes_max());
         Arc::new(Self {
             shared: shared.clone(),
             delegations: delegations.clone(),
             router: router.clone(),
             access_times: access_times.clone(),
             blocks: blocks.clone(),
-            grant,
+            reservation,
             uploads,
             discards: Arc::default(),
         })
@@ -154,7 +154,7 @@ impl Writeback {
             ClientError::TimedOut { .. } | ClientError::NoSpace { .. } => {
                 // Nothing is lost, because the data stays buffered for the next attempt.
                 if matches!(error, ClientError::NoSpace { .. }) {
-                    self.grant.mark_full(self.shared.leases.time().now);
+                    self.reservation.mark_full(self.shared.leases.time().now);
                 }
                 let mut inner = file.lock();
                 inner.dirty.flush_failed();

@@ -24,7 +24,7 @@ use super::{QuicError, STREAM_NOT_ACCEPTED};
 use crate::identity::{Identity, client_config};
 use crate::transport::answering::{outcome, payload_bytes, received};
 use crate::transport::frame::RequestFrame;
-use crate::transport::patience::Patience;
+use crate::transport::transfer_timeout::TransferTimeout;
 use crate::transport::{AdmittedServer, Answer, Call, Transport, TransportError};
 use cairn_proto::ids::ClusterId;
 use cairn_proto::protocol::Role;
@@ -138,8 +138,8 @@ impl Transport for QuicTransport {
             lane: Lane::of(call.service, payload_bytes(&call.payload), self.bulk_connections, turn),
         };
         let sent = AtomicBool::new(false);
-        let patience = Patience::new(self, Some(address), call.timeout);
-        let result = match patience.wait(self.attempt(key, &call, &sent)).await {
+        let time_limit = TransferTimeout::new(self, Some(address), call.timeout);
+        let result = match time_limit.wait(self.attempt(key, &call, &sent)).await {
             Some(result) => result,
             None => {
                 let within = format!("within {} ms", call.timeout.as_millis());

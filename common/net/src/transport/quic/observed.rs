@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::transport::AdmittedServer;
-use crate::transport::patience::MovingTime;
+use crate::transport::transfer_timeout::MovingTime;
 
 /// Round-trip samples that are this much older than the newest sample are discarded, because the path may have changed.
 const MEMORY: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Opens the data directory (`DataFolder`): locks it, formats it if it is empty, and finds the disks that belong to it.
+//! Opens the data directory (`DataDirectory`): locks it, formats it if it is empty, and finds the disks that belong to it.
 
 use std::path::{Path, PathBuf};
 
@@ -6,19 +6,19 @@ use cairn_proto::ids::{ClusterId, DiskUuid, Incarnation};
 use cairn_runtime::durable_file;
 use cairn_runtime::locked_storage::{self, Locked};
 
-use super::FolderError;
-use super::disk_folder::{DiskFolder, DiskIdentity, holds_segments, identity_of};
+use super::DirectoryError;
+use super::disk_directory::{DiskDirectory, DiskIdentity, holds_segments, identity_of};
 use super::identity_file::{DiskLine, IdentityFile};
-use super::lock::FolderLock;
+use super::lock::DirectoryLock;
 
 const IDENTITY_FILE: &str = "identity.toml";
 
 /// A data directory that this process has locked.
 #[derive(Debug)]
-pub struct DataFolder {
+pub struct DataDirectory {
     incarnation: Incarnation,
     disks: Vec<KnownDisk>,
-    _lock: FolderLock,
+    _lock: DirectoryLock,
 }
 
 /// A disk that belongs to this server.
@@ -36,12 +36,12 @@ pub struct KnownDisk {
 #[derive(Debug)]
 pub enum DiskState {
     /// The disk is present, and this process has locked it.
-    Present(DiskFolder),
+    Present(DiskDirectory),
     /// The disk is missing or unusable, for the given reason.
     Failed(String),
 }
 
-impl DataFolder {
+impl DataDirectory {
     /// Fails if [`Self::open`] would mistake locked encrypted storage for an empty directory. A formatted disk that is
     /// not mounted is accepted, because it may have failed permanently and the other disks must still serve. Such a
     /// disk is never formatted again.
@@ -58,16 +58,16 @@ impl DataFolder {
 
     /// Opens the data directory `data` and the disk directories `disks` for the server `name` of `cluster`. It formats
     /// the data directory if that is empty, and any disk directory that is new in the configuration.
-    pub fn open(data: &Path, disks: &[PathBuf], cluster: ClusterId, name: &str) -> Result<Self, FolderError> {
-        durable_file::create_private_folder(data)?;
-        let lock = FolderLock::take(data)?;
+    pub fn open(data: &Path, disks: &[PathBuf], cluster: ClusterId, name: &str) -> Result<Self, DirectoryError> {
+        durable_file::create_private_directory(data)?;
+        let lock = DirectoryLock::take(data)?;
         let file = data.join(IDENTITY_FILE);
         let (mut identity, is_new) = match IdentityFile::read(&file)? {
             Some(identity) => (identity, false),
             None => (Self::fresh(data, disks, cluster, name)?, true),
         };
         if identity.cluster != cluster || identity.name != name {
-            return Err(FolderError::Foreign {
+            return Err(DirectoryError::Foreign {
                 path: file,
                 owner: format!("{} of cluster {}", identity.name, identity.cluster),
                 expected: format!("{name} of cluster {cluster}"),
@@ -79,7 +79,7 @@ impl DataFolder {
             let line = identity.disks.iter().find(|line| line.path == *path).cloned();
             known.push(match (Self::disk(&mut identity, path, is_new, &mut changed), line) {
                 // Mark this disk as failed, so that the other disks can still serve.
-                (Err(error @ (FolderError::Io { .. } | FolderError::File(_))), Some(line)) => KnownDisk {
+                (Err(error @ (DirectoryError::Io { .. } | DirectoryError::File(_))), Some(line)) => KnownDisk {
                     uuid: line.uuid,
                     capacity_bytes: line.capacity_bytes,
                     state: DiskState::Failed(error.to_string()),
@@ -121,10 +121,10 @@ impl DataFolder {
         std::mem::take(&mut self.disks)
     }
 
-    fn fresh(data: &Path, disks: &[PathBuf], cluster: ClusterId, name: &str) -> Result<IdentityFile, FolderError> {
+    fn fresh(data: &Path, disks: &[PathBuf], cluster: ClusterId, name: &str) -> Result<IdentityFile, DirectoryError> {
         for disk in disks {
             if holds_segments(disk)? {
-                return Err(FolderError::Orphaned { disk: disk.clone(), data: data.to_path_buf() });
+                return Err(DirectoryError::Orphaned { disk: disk.clone(), data: data.to_path_buf() });
             }
         }
         let incarnation = Incarnation::random();
@@ -140,15 +140,15 @@ impl DataFolder {
         path: &Path,
         is_new: bool,
         changed: &mut bool,
-    ) -> Result<KnownDisk, FolderError> {
+    ) -> Result<KnownDisk, DirectoryError> {
         let found = if is_new { None } else { identity_of(path)? };
         if let Some(found) = found {
             if let Some(line) = identity.disks.iter().find(|line| line.uuid == found.uuid) {
-                let state = DiskState::Present(DiskFolder::open(path)?);
+                let state = DiskState::Present(DiskDirectory::open(path)?);
                 return Ok(KnownDisk { uuid: line.uuid, capacity_bytes: line.capacity_bytes, state });
             }
             if found.incarnation != identity.incarnation || holds_segments(path)? {
-                return Err(FolderError::Foreign {
+                return Err(DirectoryError::Foreign {
                     path: path.join("disk.toml"),
                     owner: format!("the server with incarnation {}", found.incarnation),
                     expected: format!("{} with incarnation {}", identity.name, identity.incarnation),
@@ -168,23 +168,23 @@ impl DataFolder {
                 state: DiskState::Failed(reason),
             });
         } else if holds_segments(path)? {
-            return Err(FolderError::Broken { path: path.join("disk.toml"), reason: "it is missing".to_owned() });
+            return Err(DirectoryError::Broken { path: path.join("disk.toml"), reason: "it is missing".to_owned() });
         }
         *changed = true;
         let uuid = DiskUuid::random();
-        let folder = DiskFolder::format(
+        let directory = DiskDirectory::format(
             path,
             &DiskIdentity { uuid, cluster: identity.cluster, incarnation: identity.incarnation },
         )?;
         tracing::info!(path = %path.display(), %uuid, "formatted a disk directory");
-        let stat = rustix::fs::statvfs(path).map_err(|error| FolderError::Io {
+        let stat = rustix::fs::statvfs(path).map_err(|error| DirectoryError::Io {
             action: "measure",
             path: path.to_path_buf(),
             error: error.into(),
         })?;
         let capacity_bytes = stat.f_blocks * stat.f_frsize;
         identity.disks.push(DiskLine { uuid, path: path.to_path_buf(), capacity_bytes });
-        Ok(KnownDisk { uuid, capacity_bytes, state: DiskState::Present(folder) })
+        Ok(KnownDisk { uuid, capacity_bytes, state: DiskState::Present(directory) })
     }
 }
 
@@ -207,14 +207,14 @@ mod tests {
         fn disk(&self, name: &str) -> PathBuf {
             self.root.path().join(name)
         }
-        fn open(&self, disks: &[&str]) -> Result<DataFolder, FolderError> {
+        fn open(&self, disks: &[&str]) -> Result<DataDirectory, DirectoryError> {
             let disks: Vec<PathBuf> = disks.iter().map(|name| self.disk(name)).collect();
-            DataFolder::open(&self.data(), &disks, self.cluster, "chunk1")
+            DataDirectory::open(&self.data(), &disks, self.cluster, "chunk1")
         }
     }
 
-    fn uuids(folder: &DataFolder) -> Vec<DiskUuid> {
-        folder.disks.iter().map(|disk| disk.uuid).collect()
+    fn uuids(directory: &DataDirectory) -> Vec<DiskUuid> {
+        directory.disks.iter().map(|disk| disk.uuid).collect()
     }
 
     #[test]
@@ -225,9 +225,9 @@ mod tests {
         assert_eq!(uuids(&place.open(&["a", "c"]).unwrap()), disks);
         std::fs::rename(place.disk("c"), place.disk("unmounted")).unwrap();
         std::fs::create_dir(place.disk("c")).unwrap();
-        let folder = place.open(&["a", "c"]).unwrap();
-        assert_eq!(uuids(&folder), disks);
-        assert!(matches!(folder.disks[1].state, DiskState::Failed(_)));
+        let directory = place.open(&["a", "c"]).unwrap();
+        assert_eq!(uuids(&directory), disks);
+        assert!(matches!(directory.disks[1].state, DiskState::Failed(_)));
         assert_eq!(std::fs::read_dir(place.disk("c")).unwrap().count(), 0);
     }
 
@@ -249,10 +249,10 @@ mod tests {
     fn two_processes_never_open_one_folder() {
         let place = Place::new();
         let _first = place.open(&["a"]).unwrap();
-        assert!(matches!(place.open(&["a"]), Err(FolderError::Locked { .. })));
+        assert!(matches!(place.open(&["a"]), Err(DirectoryError::Locked { .. })));
         let disks = [place.disk("a")];
-        let other = DataFolder::open(&place.root.path().join("data2"), &disks, place.cluster, "chunk2");
-        assert!(matches!(other, Err(FolderError::Locked { .. })), "nor one disk: {other:?}");
+        let other = DataDirectory::open(&place.root.path().join("data2"), &disks, place.cluster, "chunk2");
+        assert!(matches!(other, Err(DirectoryError::Locked { .. })), "nor one disk: {other:?}");
     }
 
     #[test]
@@ -261,14 +261,14 @@ mod tests {
         let disks = uuids(&place.open(&["a", "b"]).unwrap());
         std::fs::remove_dir_all(place.disk("b")).unwrap();
         for attempt in 0..2 {
-            let folder = place.open(&["a", "b"]).unwrap();
-            assert_eq!(uuids(&folder), disks);
+            let directory = place.open(&["a", "b"]).unwrap();
+            assert_eq!(uuids(&directory), disks);
             assert!(
-                matches!(&folder.disks[1].state, DiskState::Failed(reason) if reason.contains("mount")),
+                matches!(&directory.disks[1].state, DiskState::Failed(reason) if reason.contains("mount")),
                 "{attempt}"
             );
-            assert!(matches!(folder.disks[0].state, DiskState::Present(_)));
-            drop(folder);
+            assert!(matches!(directory.disks[0].state, DiskState::Present(_)));
+            drop(directory);
             // An empty mount point must be treated like a missing directory.
             let _ = std::fs::create_dir(place.disk("b"));
         }
@@ -283,11 +283,11 @@ mod tests {
         std::fs::remove_file(&file).unwrap();
         // Make reading the file fail with an error other than "not found".
         std::fs::create_dir(&file).unwrap();
-        let folder = place.open(&["a", "b"]).unwrap();
-        assert_eq!(uuids(&folder), disks);
-        assert!(matches!(folder.disks[0].state, DiskState::Present(_)));
-        assert!(matches!(&folder.disks[1].state, DiskState::Failed(reason) if reason.contains("disk.toml")));
-        drop(folder);
+        let directory = place.open(&["a", "b"]).unwrap();
+        assert_eq!(uuids(&directory), disks);
+        assert!(matches!(directory.disks[0].state, DiskState::Present(_)));
+        assert!(matches!(&directory.disks[1].state, DiskState::Failed(reason) if reason.contains("disk.toml")));
+        drop(directory);
         std::fs::remove_dir(&file).unwrap();
         std::fs::write(&file, good).unwrap();
         assert!(place.open(&["a", "b"]).unwrap().disks.iter().all(|disk| matches!(disk.state, DiskState::Present(_))));
@@ -309,8 +309,8 @@ mod tests {
     fn broken_foreign_and_lost_identities_are_refused() {
         let place = Place::new();
         drop(place.open(&["a"]).unwrap());
-        let other = DataFolder::open(&place.data(), &[place.disk("a")], ClusterId::random(), "chunk1");
-        assert!(matches!(other, Err(FolderError::Foreign { .. })), "{other:?}");
+        let other = DataDirectory::open(&place.data(), &[place.disk("a")], ClusterId::random(), "chunk1");
+        assert!(matches!(other, Err(DirectoryError::Foreign { .. })), "{other:?}");
 
         let file = place.data().join("identity.toml");
         let good = std::fs::read(&file).unwrap();
@@ -332,7 +332,7 @@ mod tests {
         drop(place.open(&["a"]).unwrap());
         // Simulate a crash before identity.toml was written.
         std::fs::remove_file(place.data().join("identity.toml")).unwrap();
-        let folder = place.open(&["a"]).unwrap();
-        assert!(matches!(folder.disks[0].state, DiskState::Present(_)));
+        let directory = place.open(&["a"]).unwrap();
+        assert!(matches!(directory.disks[0].state, DiskState::Present(_)));
     }
 }

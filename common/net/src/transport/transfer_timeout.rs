@@ -16,7 +16,7 @@ use super::Transport;
 const AT_MOST: u32 = 10;
 
 /// A timeout that is extended by the time spent transferring data since it started.
-pub struct Patience<'a> {
+pub struct TransferTimeout<'a> {
     transport: &'a dyn Transport,
     server: Option<SocketAddr>,
     limit: Duration,
@@ -24,7 +24,7 @@ pub struct Patience<'a> {
     moved: Duration,
 }
 
-impl<'a> Patience<'a> {
+impl<'a> TransferTimeout<'a> {
     /// Starts the timeout now. If `server` is None, transfers with any server extend it.
     pub fn new(transport: &'a dyn Transport, server: Option<SocketAddr>, limit: Duration) -> Self {
         Self { transport, server, limit, begun: Instant::now(), moved: transport.moving(server) }
@@ -124,8 +124,8 @@ mod tests {
             std::future::pending::<()>().await;
         };
         let waits = async {
-            let (one, other) = (Patience::new(&clocks, Some(server(1)), SECOND), Some(server(2)));
-            let other = Patience::new(&clocks, other, SECOND);
+            let (one, other) = (TransferTimeout::new(&clocks, Some(server(1)), SECOND), Some(server(2)));
+            let other = TransferTimeout::new(&clocks, other, SECOND);
             let never = std::future::pending::<()>;
             tokio::join!(async { (one.wait(never()).await, begun.elapsed()) }, async {
                 (other.wait(never()).await, begun.elapsed())
@@ -140,11 +140,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn nothing_is_waited_for_for_ever() {
         let clocks = Clocks::default();
-        let patience = Patience::new(&clocks, None, SECOND);
+        let time_limit = TransferTimeout::new(&clocks, None, SECOND);
         for _ in 0..100 {
             tokio::time::sleep(SECOND / 5).await;
             clocks.0.note(server(1), SECOND / 5);
         }
-        assert_eq!(patience.left(), Duration::ZERO);
+        assert_eq!(time_limit.left(), Duration::ZERO);
     }
 }

@@ -1,4 +1,4 @@
-//! A client's space reservation (`WriteGrant`): its share of the chunk servers' write reserve, which limits how much
+//! A client's space reservation (`SpaceReservation`): its share of the chunk servers' write reserve, which limits how much
 //! data the client may acknowledge before committing it. Each such byte is charged to the reservation before it is
 //! buffered, and stays charged for as long as it may still be sent in a put. Keep-alives report and renew the
 //! reservation.
@@ -25,7 +25,7 @@ const FULL_AT_LEAST: Duration = CHUNK_SERVER_TIMEOUT.saturating_add(CHUNK_HEARTB
 
 /// A client's space reservation, and the bytes that are charged to it.
 #[derive(Debug)]
-pub struct WriteGrant {
+pub struct SpaceReservation {
     state: Mutex<State>,
     /// Notified when bytes are released or the reservation changes.
     changed: Notify,
@@ -74,7 +74,7 @@ impl State {
     }
 }
 
-impl Default for WriteGrant {
+impl Default for SpaceReservation {
     fn default() -> Self {
         let state = State {
             limit: u64::MAX,
@@ -91,7 +91,7 @@ impl Default for WriteGrant {
     }
 }
 
-impl WriteGrant {
+impl SpaceReservation {
     /// Sets the client's own upper limit, in bytes. The client never uses or requests more than this.
     pub fn set_limit(&self, bytes: u64) {
         self.state.lock().limit = bytes;
@@ -242,18 +242,18 @@ impl WriteGrant {
     }
 }
 
-/// Bytes that are charged to a [`WriteGrant`]. They are released when this value is dropped.
+/// Bytes that are charged to a [`SpaceReservation`]. They are released when this value is dropped.
 #[derive(Debug, Default)]
 pub struct Charge {
     /// The reservation. It can be `None` only while the charge is empty.
-    grant: Option<Arc<WriteGrant>>,
+    reservation: Option<Arc<SpaceReservation>>,
     bytes: u64,
 }
 
 impl Charge {
-    /// Wraps bytes that were already charged to `grant`.
-    fn of(grant: Arc<WriteGrant>, bytes: u64) -> Self {
-        Self { grant: Some(grant), bytes }
+    /// Wraps bytes that were already charged to `reservation`.
+    fn of(reservation: Arc<SpaceReservation>, bytes: u64) -> Self {
+        Self { reservation: Some(reservation), bytes }
     }
 
     /// Returns the number of charged bytes.
@@ -264,8 +264,8 @@ impl Charge {
     /// Merges another charge into this one. Both must belong to the same reservation.
     pub fn absorb(&mut self, mut other: Self) {
         self.bytes += std::mem::take(&mut other.bytes);
-        if self.grant.is_none() {
-            self.grant = other.grant.take();
+        if self.reservation.is_none() {
+            self.reservation = other.reservation.take();
         }
     }
 
@@ -273,7 +273,7 @@ impl Charge {
     pub fn split(&mut self, bytes: u64) -> Self {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        Self { grant: self.grant.clone(), bytes }
+        Self { reservation: self.reservation.clone(), bytes }
     }
 
     /// Releases the part of the charge that exceeds `bytes`.
@@ -284,8 +284,8 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        if let Some(grant) = self.grant.take().filter(|_| self.bytes > 0) {
-            grant.release(self.bytes);
+        if let Some(reservation) = self.reservation.take().filter(|_| self.bytes > 0) {
+            reservation.release(self.bytes);
         }
     }
 }
@@ -300,66 +300,70 @@ mod tests {
         Some(ReserveShare { granted, full: false })
     }
 
-    fn granted(bytes: u64) -> Arc<WriteGrant> {
-        let grant = Arc::new(WriteGrant::default());
-        grant.set_limit(1000);
-        grant.report(SECOND);
-        grant.answered(SECOND, share(bytes));
-        grant
+    fn granted(bytes: u64) -> Arc<SpaceReservation> {
+        let reservation = Arc::new(SpaceReservation::default());
+        reservation.set_limit(1000);
+        reservation.report(SECOND);
+        reservation.answered(SECOND, share(bytes));
+        reservation
     }
 
     #[tokio::test(start_paused = true)]
     async fn nothing_is_charged_beyond_the_grant() {
-        let grant = granted(0);
-        assert!(grant.try_charge(1).is_none());
-        assert!(grant.charge(1).await.is_none(), "no answer came in time");
-        assert_eq!(grant.report(SECOND), ReserveReport { number: 2, held: 0, wanted: 1000, full: false });
-        grant.answered(SECOND, share(100));
-        let charge = grant.try_charge(60).unwrap();
-        assert!(grant.try_charge(41).is_none());
-        assert!(grant.charge(101).await.is_none(), "all was asked for, and this is what there is");
-        grant.answered(SECOND, share(10));
-        assert_eq!((grant.report(SECOND).held, grant.is_pressed()), (60, true), "held until it is released");
-        assert!(grant.try_charge(1).is_none());
+        let reservation = granted(0);
+        assert!(reservation.try_charge(1).is_none());
+        assert!(reservation.charge(1).await.is_none(), "no answer came in time");
+        assert_eq!(reservation.report(SECOND), ReserveReport { number: 2, held: 0, wanted: 1000, full: false });
+        reservation.answered(SECOND, share(100));
+        let charge = reservation.try_charge(60).unwrap();
+        assert!(reservation.try_charge(41).is_none());
+        assert!(reservation.charge(101).await.is_none(), "all was asked for, and this is what there is");
+        reservation.answered(SECOND, share(10));
+        assert_eq!(
+            (reservation.report(SECOND).held, reservation.is_pressed()),
+            (60, true),
+            "held until it is released"
+        );
+        assert!(reservation.try_charge(1).is_none());
         drop(charge);
-        assert_eq!((grant.report(SECOND).held, grant.used()), (10, 0));
+        assert_eq!((reservation.report(SECOND).held, reservation.used()), (10, 0));
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_idle_mount_asks_for_little_and_a_writer_at_once_for_all() {
-        let grant = Arc::new(WriteGrant::default());
-        grant.set_limit(64 << 20);
-        assert_eq!(grant.report(SECOND).wanted, IDLE_BYTES);
-        grant.answered(SECOND, share(IDLE_BYTES));
-        let first = grant.try_charge(3 << 20).unwrap();
-        tokio::time::timeout(SECOND, grant.needs_more()).await.expect("half of it is used: asks at once");
+        let reservation = Arc::new(SpaceReservation::default());
+        reservation.set_limit(64 << 20);
+        assert_eq!(reservation.report(SECOND).wanted, IDLE_BYTES);
+        reservation.answered(SECOND, share(IDLE_BYTES));
+        let first = reservation.try_charge(3 << 20).unwrap();
+        tokio::time::timeout(SECOND, reservation.needs_more()).await.expect("half of it is used: asks at once");
         let waiter = tokio::spawn({
-            let grant = grant.clone();
-            async move { grant.charge(20 << 20).await }
+            let reservation = reservation.clone();
+            async move { reservation.charge(20 << 20).await }
         });
         tokio::task::yield_now().await;
-        assert_eq!(grant.report(SECOND).wanted, 64 << 20);
-        grant.answered(SECOND, share(64 << 20));
+        assert_eq!(reservation.report(SECOND).wanted, 64 << 20);
+        reservation.answered(SECOND, share(64 << 20));
         let second = waiter.await.unwrap().expect("granted while it waited");
         drop((first, second));
-        assert_eq!(grant.report(SECOND).wanted, 64 << 20);
-        assert_eq!(grant.report(SECOND * 20).wanted, IDLE_BYTES);
+        assert_eq!(reservation.report(SECOND).wanted, 64 << 20);
+        assert_eq!(reservation.report(SECOND * 20).wanted, IDLE_BYTES);
     }
 
     #[tokio::test]
     async fn full_disks_end_buffering_until_a_late_enough_answer() {
-        let grant = granted(1000);
-        let charge = grant.try_charge(700).unwrap();
-        assert!(grant.mark_full(SECOND * 10) && !grant.mark_full(SECOND * 10));
-        assert!(grant.charge(1).await.is_none());
-        assert_eq!(grant.report(SECOND * 11), ReserveReport { number: 2, held: 700, wanted: 0, full: true });
-        grant.answered(SECOND * 11, share(0));
-        assert!(grant.is_full(), "made of reports of before");
-        grant.answered(SECOND * 14, Some(ReserveShare { granted: 0, full: true }));
-        assert!(grant.is_full());
-        grant.answered(SECOND * 14, share(500));
-        assert!(!grant.is_full() && grant.try_charge(1).is_none());
+        let reservation = granted(1000);
+        let charge = reservation.try_charge(700).unwrap();
+        assert!(reservation.mark_full(SECOND * 10) && !reservation.mark_full(SECOND * 10));
+        assert!(reservation.charge(1).await.is_none());
+        assert_eq!(reservation.report(SECOND * 11), ReserveReport { number: 2, held: 700, wanted: 0, full: true });
+        reservation.answered(SECOND * 11, share(0));
+        assert!(reservation.is_full(), "made of reports of before");
+        reservation.answered(SECOND * 14, Some(ReserveShare { granted: 0, full: true }));
+        assert!(reservation.is_full());
+        reservation.answered(SECOND * 14, share(500));
+        assert!(!reservation.is_full() && reservation.try_charge(1).is_none());
         drop(charge);
-        assert!(grant.try_charge(500).is_some());
+        assert!(reservation.try_charge(500).is_some());
     }
 }

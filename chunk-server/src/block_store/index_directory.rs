@@ -14,13 +14,13 @@ use super::index::Index;
 use super::index_error::IndexError;
 
 /// The location of the index.
-pub(super) struct IndexFolder {
+pub(super) struct IndexDirectory {
     path: PathBuf,
     /// The location of a damaged index while its replacement is being built.
     damaged: PathBuf,
 }
 
-impl IndexFolder {
+impl IndexDirectory {
     pub(super) fn new(path: &Path) -> Self {
         Self { path: path.to_owned(), damaged: path.with_extension("damaged") }
     }
@@ -75,10 +75,10 @@ impl IndexFolder {
         durable_file::rename(&self.path, &self.damaged).map_err(|error| IndexError::Database(error.to_string()))
     }
 
-    fn remove(&self, folder: &Path) -> Result<(), IndexError> {
-        match std::fs::remove_dir_all(folder) {
+    fn remove(&self, directory: &Path) -> Result<(), IndexError> {
+        match std::fs::remove_dir_all(directory) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(IndexError::Database(format!("cannot delete {}: {error}", folder.display())))
+                Err(IndexError::Database(format!("cannot delete {}: {error}", directory.display())))
             }
             _ => Ok(()),
         }

@@ -14,17 +14,17 @@ use super::log::record;
 use super::types::SnapshotMeta;
 
 const META_FILE: &str = "META";
-const DATABASE_FOLDER: &str = "db";
+const DATABASE_DIRECTORY: &str = "db";
 
 /// A snapshot that is complete or is being received. Its files are kept as long as this value exists.
 #[derive(Debug)]
-pub struct SnapshotFolder {
+pub struct SnapshotDirectory {
     path: PathBuf,
     meta: SnapshotMeta,
     doomed: AtomicBool,
 }
 
-impl SnapshotFolder {
+impl SnapshotDirectory {
     /// Creates an empty directory for a new snapshot. The directory is removed if the value is dropped before
     /// [`Self::complete`].
     pub(super) fn create(path: PathBuf, meta: SnapshotMeta) -> io::Result<Self> {
@@ -40,7 +40,7 @@ impl SnapshotFolder {
             Err(e) => return Err(io::Error::other(e)),
         };
         let meta = record::decode(META_FILE.as_bytes(), &bytes).map_err(|e| within(&path, &e))?;
-        page_cache::settle_folder(&path.join(DATABASE_FOLDER))?;
+        page_cache::settle_folder(&path.join(DATABASE_DIRECTORY))?;
         Ok(Some(Self { path, meta, doomed: AtomicBool::new(false) }))
     }
 
@@ -49,7 +49,7 @@ impl SnapshotFolder {
         let bytes = record::encode(META_FILE.as_bytes(), &meta)?;
         durable_file::write(&self.path.join(META_FILE), &bytes).map_err(io::Error::other)?;
         if let Some(parent) = self.path.parent() {
-            durable_file::sync_folder(parent).map_err(io::Error::other)?;
+            durable_file::sync_directory(parent).map_err(io::Error::other)?;
         }
         self.doomed.store(false, Ordering::Release);
         Ok(Arc::new(Self { path: self.path.clone(), meta, doomed: AtomicBool::new(false) }))
@@ -67,7 +67,7 @@ impl SnapshotFolder {
 
     /// Returns the directory that contains the engine's files.
     pub fn database(&self) -> PathBuf {
-        self.path.join(DATABASE_FOLDER)
+        self.path.join(DATABASE_DIRECTORY)
     }
 
     /// Marks the snapshot as obsolete. Its files are removed when the last reference to it is dropped.
@@ -80,7 +80,7 @@ impl SnapshotFolder {
     }
 }
 
-impl Drop for SnapshotFolder {
+impl Drop for SnapshotDirectory {
     fn drop(&mut self) {
         if self.doomed.load(Ordering::Acquire)
             && let Err(error) = std::fs::remove_dir_all(&self.path)
@@ -103,9 +103,9 @@ pub(super) fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
             File::open(&target).and_then(|file| file.sync_all()).map_err(|e| within(&target, &e))?;
         }
     }
-    durable_file::sync_folder(to).map_err(io::Error::other)?;
+    durable_file::sync_directory(to).map_err(io::Error::other)?;
     if let Some(parent) = to.parent() {
-        durable_file::sync_folder(parent).map_err(io::Error::other)?;
+        durable_file::sync_directory(parent).map_err(io::Error::other)?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A disk directory (`DiskFolder`), which contains `disk.toml` with the disk's UUID, `segments/`, `index/` and a lock
+//! A disk directory (`DiskDirectory`), which contains `disk.toml` with the disk's UUID, `segments/`, `index/` and a lock
 //! file.
 
 use std::path::{Path, PathBuf};
@@ -7,8 +7,8 @@ use cairn_proto::ids::{ClusterId, DiskUuid, Incarnation};
 use cairn_runtime::durable_file;
 use serde::{Deserialize, Serialize};
 
-use super::FolderError;
-use super::lock::FolderLock;
+use super::DirectoryError;
+use super::lock::DirectoryLock;
 
 const VERSION: u32 = 1;
 
@@ -31,25 +31,25 @@ pub(super) struct DiskIdentity {
 
 /// A disk directory that this process has locked.
 #[derive(Debug)]
-pub struct DiskFolder {
+pub struct DiskDirectory {
     path: PathBuf,
-    _lock: FolderLock,
+    _lock: DirectoryLock,
 }
 
-impl DiskFolder {
+impl DiskDirectory {
     /// Locks an existing, formatted disk directory.
-    pub(super) fn open(path: &Path) -> Result<Self, FolderError> {
-        durable_file::create_private_folder(path)?;
-        let folder = Self { path: path.to_path_buf(), _lock: FolderLock::take(path)? };
-        durable_file::create_folder(&folder.segments())?;
-        Ok(folder)
+    pub(super) fn open(path: &Path) -> Result<Self, DirectoryError> {
+        durable_file::create_private_directory(path)?;
+        let directory = Self { path: path.to_path_buf(), _lock: DirectoryLock::take(path)? };
+        durable_file::create_directory(&directory.segments())?;
+        Ok(directory)
     }
 
     /// Formats an empty directory.
-    pub(super) fn format(path: &Path, identity: &DiskIdentity) -> Result<Self, FolderError> {
-        durable_file::create_private_folder(path)?;
-        let folder = Self { path: path.to_path_buf(), _lock: FolderLock::take(path)? };
-        durable_file::create_folder(&folder.segments())?;
+    pub(super) fn format(path: &Path, identity: &DiskIdentity) -> Result<Self, DirectoryError> {
+        durable_file::create_private_directory(path)?;
+        let directory = Self { path: path.to_path_buf(), _lock: DirectoryLock::take(path)? };
+        durable_file::create_directory(&directory.segments())?;
         let text = Text {
             version: VERSION,
             uuid: identity.uuid.to_string(),
@@ -58,9 +58,9 @@ impl DiskFolder {
         };
         let file = path.join("disk.toml");
         let text = toml::to_string(&text)
-            .map_err(|error| FolderError::Broken { path: file.clone(), reason: error.to_string() })?;
+            .map_err(|error| DirectoryError::Broken { path: file.clone(), reason: error.to_string() })?;
         durable_file::write(&file, text.as_bytes())?;
-        Ok(folder)
+        Ok(directory)
     }
 
     /// Returns the directory of the segments.
@@ -75,14 +75,14 @@ impl DiskFolder {
 }
 
 /// Reads the identity of a disk. Returns `None` if the directory is missing or not formatted.
-pub(super) fn identity_of(path: &Path) -> Result<Option<DiskIdentity>, FolderError> {
+pub(super) fn identity_of(path: &Path) -> Result<Option<DiskIdentity>, DirectoryError> {
     let file = path.join("disk.toml");
     let text = match durable_file::read_settled_to_string(&file) {
         Ok(text) => text,
         Err(error) if error.is_not_found() => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    let broken = |reason: String| FolderError::Broken { path: file.clone(), reason };
+    let broken = |reason: String| DirectoryError::Broken { path: file.clone(), reason };
     let text: Text = toml::from_str(&text).map_err(|error| broken(error.to_string()))?;
     if text.version != VERSION {
         return Err(broken(format!("this release does not support format version {}", text.version)));
@@ -97,11 +97,11 @@ pub(super) fn identity_of(path: &Path) -> Result<Option<DiskIdentity>, FolderErr
 
 /// Returns whether a disk directory contains segments. An unreadable directory is an error, because it must not be
 /// mistaken for an empty one.
-pub(super) fn holds_segments(path: &Path) -> Result<bool, FolderError> {
+pub(super) fn holds_segments(path: &Path) -> Result<bool, DirectoryError> {
     let segments = path.join("segments");
     match std::fs::read_dir(&segments) {
         Ok(mut entries) => Ok(entries.next().is_some()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(FolderError::Io { action: "list", path: segments, error }),
+        Err(error) => Err(DirectoryError::Io { action: "list", path: segments, error }),
     }
 }

@@ -66,7 +66,7 @@ impl fmt::Display for CopiesView {
         let mut numbers = String::new();
         for (copies, blocks) in self.blocks_by_copies.iter().enumerate().filter(|(_, blocks)| **blocks > 0) {
             let comma = if numbers.is_empty() { "" } else { ", " };
-            write!(numbers, "{comma}{blocks} blocks have {copies}")?;
+            write!(numbers, "{comma}{} {copies}", super::text::counted_with(*blocks, "block", super::text::HAS))?;
         }
         writeln!(f, "copies    {numbers} of {}{progress}", self.wanted())
     }
@@ -100,6 +100,7 @@ mod tests {
     fn the_truth_is_said_in_words() {
         assert_eq!(text(vec![0, 0, 0], true), "copies    every block has 3\n");
         assert_eq!(text(vec![0, 0, 0], false), "copies    being counted\n");
+        assert_eq!(text(vec![0, 1, 2], true), "copies    1 block has 1, 2 blocks have 2 of 3\n");
         assert_eq!(text(vec![0, 120, 900], true), "copies    120 blocks have 1, 900 blocks have 2 of 3\n");
         let damaged = text(vec![2, 0, 0], false);
         assert!(damaged.contains("2 blocks have 0 of 3 (still"), "{damaged}");

@@ -24,6 +24,16 @@ pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
+/// Formats a count with its noun and the form of a verb that agrees with it, as in "1 block has" and "2 blocks have".
+pub(super) fn counted_with(count: u64, noun: &str, (singular, plural): (&str, &str)) -> String {
+    format!("{} {}", counted(count, noun), if count == 1 { singular } else { plural })
+}
+
+/// The forms of "to have" for [`counted_with`].
+pub(super) const HAS: (&str, &str) = ("has", "have");
+/// The forms of "to be" for [`counted_with`].
+pub(super) const IS: (&str, &str) = ("is", "are");
+
 /// Formats a waiting time. Times of two minutes or more are rounded to minutes.
 pub(super) fn duration(seconds: u64) -> String {
     if seconds < 120 { counted(seconds, "second") } else { counted(seconds.saturating_add(30) / 60, "minute") }

@@ -14,7 +14,6 @@ mod held;
 mod introduction;
 pub mod lease_clock;
 mod link_rate;
-mod local_read;
 pub mod metadata_client;
 mod metadata_settings;
 pub mod put_queue;

@@ -31,8 +31,8 @@ const DEFAULT_FILTER: &str = "info,openraft::core::heartbeat=error,openraft::rep
 /// Starts logging and metrics. Every daemon calls this first. `program` and `name` appear in the first log line and as
 /// labels on every metric. A second call in the same process has no effect.
 pub fn init(program: &'static str, name: &str) {
-    let wish = std::env::var("CAIRN_LOG").unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
-    let (filter, invalid) = match EnvFilter::try_new(&wish) {
+    let requested = std::env::var("CAIRN_LOG").unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
+    let (filter, invalid) = match EnvFilter::try_new(with_split_crates(&requested)) {
         Ok(filter) => (filter, None),
         Err(error) => (EnvFilter::new(DEFAULT_FILTER), Some(error)),
     };
@@ -52,9 +52,28 @@ pub fn init(program: &'static str, name: &str) {
         panics::log_and_count(json);
         tracing::info!(program, name, version = crate::program_version::text(), pid = std::process::id(), "starting");
         if let Some(error) = invalid {
-            tracing::warn!(%error, "CAIRN_LOG={wish:?} is not a valid filter; logging at level info");
+            tracing::warn!(%error, "CAIRN_LOG={requested:?} is not a valid filter; logging at level info");
         }
     }
+}
+
+/// Crates that filters for earlier releases may name, each with the crates that now contain its code.
+const SPLIT_CRATES: [(&str, &[&str]); 2] = [
+    ("cairn_common", &["cairn_proto", "cairn_runtime", "cairn_net", "cairn_admin", "cairn_client::cluster"]),
+    ("cairn_mount", &["cairn_client"]),
+];
+
+/// Extends each directive that names one of [`SPLIT_CRATES`] to its successors. The added directives come first, so the
+/// filter's own directives override them.
+fn with_split_crates(filter: &str) -> String {
+    let mut extended = String::new();
+    for directive in filter.split(',') {
+        let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
+        for (_, successors) in SPLIT_CRATES.iter().filter(|(former, _)| *former == target) {
+            extended.extend(successors.iter().map(|successor| format!("{successor}{level},")));
+        }
+    }
+    extended + filter
 }
 
 /// Writes an event to stderr as one line without control characters, whatever its fields contain. The subscriber passes
@@ -86,5 +105,27 @@ impl Write for EscapedEvent {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether a filter lets the debug events of the client library and of the transport pass.
+    fn debugs(filter: &str) -> (bool, bool) {
+        let subscriber = tracing_subscriber::registry().with(EnvFilter::new(with_split_crates(filter)));
+        tracing::subscriber::with_default(subscriber, || {
+            let client = tracing::enabled!(target: "cairn_client::filesystem", Level::DEBUG);
+            (client, tracing::enabled!(target: "cairn_net::transport", Level::DEBUG))
+        })
+    }
+
+    #[test]
+    fn filters_for_the_crates_of_earlier_releases_still_work() {
+        assert_eq!(debugs("cairn_meta=debug,info"), (false, false));
+        assert_eq!(debugs("cairn_mount=debug,info"), (true, false));
+        assert_eq!(debugs("info,cairn_common"), (false, true));
+        assert_eq!(debugs("cairn_client=info,cairn_mount=debug"), (false, false));
     }
 }

@@ -3,7 +3,7 @@
 use super::advice;
 use super::finding::{Finding, Severity};
 use crate::cluster_report::report::Report;
-use crate::cluster_report::text::{bytes, counted, some_of};
+use crate::cluster_report::text::{HAS, IS, bytes, counted, counted_with, some_of};
 use cairn_proto::protocol::weights::FULL_WEIGHT;
 
 /// The maximum number of files that the report of lost blocks lists.
@@ -19,15 +19,16 @@ pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
         let files = copies.damaged_files.iter().take(NAMED_FILES).map(|inode| format!("`find MOUNT -inum {inode}`"));
         let files = files.collect::<Vec<_>>().join(", ");
         let named = if files.is_empty() { String::new() } else { format!(" (some of them: {files})") };
-        let text = format!("{} blocks have no replica on a working disk: their files cannot be read{named}.", with(0));
+        let lost = counted_with(with(0), "block", HAS);
+        let text = format!("{lost} no replica on a working disk: the affected files cannot be read{named}.");
         let action = "start the servers and mount the disks that held them; the cluster then finds the blocks \
                       automatically. If they are permanently lost, restore the files from a backup, or delete them";
         findings.push(Finding::new("lost-blocks", Severity::Affected, Vec::new(), text, action));
     }
     if with(1) > 0 {
         let text = format!(
-            "{} blocks have only 1 replica of {}: one more failure may destroy them.",
-            with(1),
+            "{} only 1 replica of {}: one more failure may destroy data.",
+            counted_with(with(1), "block", HAS),
             copies.wanted()
         );
         findings.push(Finding::new("one-copy", Severity::Affected, Vec::new(), text, advice::repair(report)));
@@ -42,7 +43,7 @@ pub(super) fn add_few(report: &Report, findings: &mut Vec<Finding>) {
         None => report.under_replicated.unwrap_or(0),
     };
     if few > 0 {
-        let text = format!("{few} blocks have too few replicas.");
+        let text = format!("{} too few replicas.", counted_with(few, "block", HAS));
         findings.push(Finding::new("few-copies", Severity::Degraded, Vec::new(), text, advice::repair(report)));
     }
     if report.copies.as_ref().is_some_and(|copies| !copies.counted) {
@@ -174,7 +175,7 @@ pub(super) fn add_full_disks(report: &Report, findings: &mut Vec<Finding>) {
 /// Adds informational notices.
 pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
     if let Some(moving) = report.moving_partitions.filter(|moving| *moving > 0) {
-        let text = format!("{moving} partitions are moving to other disks.");
+        let text = format!("{} moving to other disks.", counted_with(moving, "partition", IS));
         let awaited = report.repair.as_ref().map(|repair| repair.awaited()).unwrap_or_default();
         let action = match awaited.is_empty() {
             true => "no action is needed; run `cairnctl node may-stop` before you stop a server".to_owned(),

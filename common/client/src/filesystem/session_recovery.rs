@@ -62,8 +62,8 @@ impl Filesystem {
         for (number, directory) in lost.directories.table().all() {
             self.directories.table().insert_as(number, directory);
         }
-        self.handles.table().continue_after(&lost.handles.table());
-        self.directories.table().continue_after(&lost.directories.table());
+        self.handles.table().continue_after(lost.handles.table());
+        self.directories.table().continue_after(lost.directories.table());
         for file in lost.shared.files.dirty_files() {
             let was_lost = Lost::of(&file.lock());
             was_lost.report(file.inode, &"the cluster has ended the session");

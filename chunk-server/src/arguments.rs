@@ -28,7 +28,7 @@ pub struct Arguments {
     /// The data directory [default: `data` in the configuration]
     #[arg(long, value_name = "DIR", help_heading = "Storage")]
     pub data: Option<PathBuf>,
-    /// The address to listen on. Clients and other servers must be able to reach it [default: `listen` in the
+    /// The address to listen on. Clients and other servers must be able to reach this address [default: `listen` in the
     /// configuration]
     #[arg(long, value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
     pub listen: Option<SocketAddr>,
@@ -46,12 +46,12 @@ pub struct Arguments {
     /// `disk1` in the data directory]
     #[arg(long, value_name = "DIR", help_heading = "Storage")]
     pub disk: Vec<PathBuf>,
-    /// The maximum number of bytes to store on each disk, or 0 for the size of its file system [default:
-    /// `capacity_bytes` in the configuration, or 0]
+    /// The maximum number of bytes to store on each disk, or 0 to allow the full size of the disk's file system
+    /// [default: `capacity_bytes` in the configuration, or 0]
     #[arg(long, value_name = "BYTES", help_heading = "Storage")]
     pub capacity_bytes: Option<u64>,
-    /// The number of bytes per second to read from each disk in the background to detect corruption, or 0 to disable
-    /// scrubbing [default: 8388608]
+    /// The rate of scrubbing, in bytes per second for each disk. Scrubbing reads stored blocks in the background to
+    /// detect corruption. A rate of 0 disables it [default: 8388608]
     #[arg(long, value_name = "BYTES", help_heading = "Storage")]
     pub scrub_bytes_per_second: Option<u64>,
 }

@@ -24,17 +24,18 @@ use tokio::time::Instant;
 
 use crate::error::ControlError;
 
-/// If no leader responds within this time, the cluster is assumed to have none.
+/// If no leader responds within this time, the cluster is assumed to have no leader.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which the progress of a long operation is polled.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Every command waits this long for an election that is in progress.
+/// The maximum time for which any command waits for a leader election to finish.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before a request is sent again to a server that is not the leader.
 const ELECTION_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long the cluster may be without a leader while a command waits for a long operation.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout of a change. It is long because a membership change transfers a snapshot.
+/// The timeout of a request that changes the cluster. It is long because adding a metadata server involves transferring
+/// a snapshot.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A connection to the metadata servers with the administrator's identity.
@@ -60,8 +61,8 @@ impl AdminClient {
         self.certificate_directory.as_deref()
     }
 
-    /// Sends the leader a request that earlier releases do not support. A leader of such a release causes
-    /// [`ControlError::OldLeader`].
+    /// Sends the leader a request that older versions of Cairn do not support. Returns [`ControlError::OldLeader`] if
+    /// the leader runs such a version.
     pub(crate) async fn request_if_supported(
         &self,
         leader: SocketAddr,
@@ -185,7 +186,8 @@ impl AdminClient {
                 _ => {}
             }
         }
-        // Prefer the leader's rejection, because the other servers only report that they are not the leader.
+        // If the leader rejected the request, return its error. The other servers only report that they are not the
+        // leader.
         Err(refused.unwrap_or(ControlError::NoResponse { what, tried }))
     }
 
@@ -249,8 +251,8 @@ impl AdminClient {
         }
     }
 
-    /// Returns the feature level. If `raise` is set, it is first raised to the highest that all metadata servers
-    /// support.
+    /// Returns the feature level. If `raise` is set, the leader first raises it to the highest level that all metadata
+    /// servers support.
     pub(crate) async fn feature_level(&self, raise: bool) -> Result<FeatureLevelStatus, ControlError> {
         let what = if raise { "raise the feature level" } else { "report the feature level" };
         let (leader, _) = self.status(STATUS_TIMEOUT).await?;
@@ -269,7 +271,7 @@ impl AdminClient {
         }
     }
 
-    /// Sends a request to the leader. If that server has just lost its leadership, the request goes to the next one.
+    /// Sends a request to the leader. If that server has just lost its leadership, the request goes to the new leader.
     pub(crate) async fn request_from_leader(
         &self,
         what: &'static str,
@@ -289,8 +291,8 @@ impl AdminClient {
         }
     }
 
-    /// Sends a request to all servers in parallel, and returns the leader's response. Use it for requests that finish
-    /// quickly.
+    /// Sends a request to all servers in parallel, and returns the leader's response. Use this method for requests that
+    /// finish quickly.
     pub(crate) async fn request(
         &self,
         what: &'static str,
@@ -300,8 +302,8 @@ impl AdminClient {
         self.send_to_leader(what, message, timeout).await.map(|(_, reply)| reply)
     }
 
-    /// Works like [`Self::request`], but waits for an election. Use it to poll an operation that continues under a new
-    /// leader.
+    /// Works like [`Self::request`], but also waits for a leader election to finish. Use this method to poll an
+    /// operation that continues under a new leader.
     pub(crate) async fn follow(&self, what: &'static str, message: &AdminRequest) -> Result<AdminReply, ControlError> {
         let started = Instant::now();
         loop {
@@ -355,7 +357,7 @@ fn failure(leader: SocketAddr, what: &'static str, error: TransportError) -> Con
     }
 }
 
-/// Describes an error without the server's address, which the caller prints next to it.
+/// Describes an error. The description omits the server's address, because the caller prints the address.
 pub(crate) fn reason(error: &TransportError) -> String {
     match error {
         TransportError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
@@ -395,7 +397,7 @@ pub(crate) fn empty_status() -> ClusterStatus {
     }
 }
 
-/// Returns a client whose leader runs release 0.2.0, for tests.
+/// Returns a client whose leader runs version 0.2.0, for tests.
 #[cfg(test)]
 pub(crate) fn client_of_old_leader() -> AdminClient {
     use cairn_net::transport::{Answer, Call};
@@ -470,8 +472,8 @@ mod tests {
         }
     }
 
-    /// Two servers, of which the first never responds. The second rejects requests until it is elected. If `flaps` is
-    /// set, it responds to status requests even before that.
+    /// Two mock servers. The first never responds, and the second rejects requests until it is elected. If `flaps` is
+    /// set, the second server responds to status requests even before its election.
     struct Electing {
         elected: Instant,
         flaps: bool,

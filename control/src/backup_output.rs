@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The destination of a backup.
 pub(crate) struct BackupOutput {
     file: File,
-    /// `None` stands for standard output.
+    /// The path of the backup file, or `None` for standard output.
     path: Option<PathBuf>,
 }
 
@@ -68,7 +68,7 @@ impl BackupOutput {
         self.path.as_deref().unwrap_or(Path::new(STANDARD_OUTPUT))
     }
 
-    /// Waits until everything is on the disk, or has been read from the pipe.
+    /// Waits until the whole backup is on the disk, or has been read from the pipe.
     pub(crate) async fn finish(&self) -> Result<(), ControlError> {
         let kind = self.file.metadata().doing("write", self.name())?.file_type();
         if kind.is_fifo() {
@@ -97,7 +97,7 @@ impl BackupOutput {
         self.own_partial().map_or(Ok(()), |partial| std::fs::remove_file(&partial).doing("remove", partial))
     }
 
-    /// Returns the path of the temporary file, unless a later backup has replaced that file.
+    /// Returns the path of the temporary file, unless another backup command has since replaced that file.
     fn own_partial(&self) -> Option<PathBuf> {
         let partial = partial_name(self.path.as_ref()?);
         (partial.symlink_metadata().ok()?.ino() == self.file.metadata().ok()?.ino()).then_some(partial)
@@ -122,10 +122,11 @@ fn partial_name(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Fails if the reader closes the pipe before it has read everything. A small backup fits into the pipe's buffer, so no
-/// write would notice that.
+/// Waits until the pipe is empty, and fails if the reader closes the pipe with data still unread. A small backup fits
+/// into the pipe's buffer, so the writes succeed even if the reader never reads the data.
 async fn wait_until_read(pipe: &File) -> io::Result<()> {
-    // This leaves the pipe in blocking mode, which other processes may rely on. Nothing is written through it.
+    // This constructor leaves the pipe in blocking mode, which other processes may rely on. Nothing is written through
+    // `watched`.
     let watched = Sender::from_file_unchecked(pipe.try_clone()?)?;
     let mut is_closed = false;
     while rustix::io::ioctl_fionread(pipe)? > 0 {

@@ -15,7 +15,7 @@ pub(crate) fn device_of(path: &Path) -> Option<u64> {
     path.ancestors().find_map(|path| BackingDevice::of(path).ok()).map(|found| found.number())
 }
 
-/// Returns whether a device is a mount of any cluster.
+/// Returns whether a device number belongs to a mount of any Cairn cluster.
 pub(crate) fn is_cairn(device: u64) -> bool {
     let (table, number) = (std::fs::read("/proc/self/mountinfo"), format!("{}:{}", major(device), minor(device)));
     String::from_utf8_lossy(&table.unwrap_or_default())
@@ -23,7 +23,7 @@ pub(crate) fn is_cairn(device: u64) -> bool {
         .any(|line| line.split(' ').nth(2) == Some(&*number) && line.contains(" - fuse.cairn "))
 }
 
-/// Refuses a directory on a mount of any cluster.
+/// Fails if the directory is on a mount of any Cairn cluster.
 pub(crate) fn check_local(directory: &Path) -> Result<(), ControlError> {
     match device_of(directory).is_some_and(is_cairn) {
         true => Err(ControlError::unusable(directory, "it is on a Cairn mount: specify a directory on a local disk")),
@@ -31,7 +31,7 @@ pub(crate) fn check_local(directory: &Path) -> Result<(), ControlError> {
     }
 }
 
-/// Returns whether a device is the mount of one of these sessions. A session's client name has the form
+/// Returns whether a device number belongs to the mount of one of these sessions. A session's client name has the form
 /// `HOST:MOUNT_POINT (NAME)`.
 pub(crate) fn has_session(device: u64, sessions: &[SessionStatus]) -> bool {
     let host = format!("{}:", rustix::system::uname().nodename().to_string_lossy());

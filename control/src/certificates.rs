@@ -69,9 +69,10 @@ pub(crate) enum CertificateCommand {
         /// The certificate file (NAME.pem), copied from the machine that has its private key.
         file: PathBuf,
     },
-    /// Stop accepting unknown certificates that were obtained with a token.
+    /// Stop accepting token-issued certificates that the cluster has no record of.
     ///
-    /// Run this after an upgrade from release 0.2.0.
+    /// Run this command after an upgrade from version 0.2.0, which did not record the certificates of joining machines.
+    /// First check that `cairnctl certificate list` shows every machine as admitted.
     #[command(after_help = examples(&[
         ("Finish an upgrade from release 0.2.0", "cairnctl certificate require-records"),
     ]))]
@@ -93,7 +94,8 @@ struct RevocationView {
 struct KeyView {
     role: &'static str,
     name: String,
-    /// One of "admitted", "revoked" and "unrecorded". The last means that only the name is known.
+    /// The state is "admitted", "revoked" or "unrecorded". "unrecorded" means that the cluster knows the certificate's
+    /// name but not its key.
     state: &'static str,
     /// The hash of the public key.
     key: Option<String>,

@@ -20,7 +20,7 @@ use crate::error::ControlError;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request to all metadata servers, and returns the leader's response. If no leader responds and one of the
-/// servers is too old for the request, the error is [`ControlError::OldLeader`].
+/// servers is too old to support the request, the error is [`ControlError::OldLeader`].
 pub(crate) async fn request_from_leader(
     config: &NodeConfig,
     what: &'static str,

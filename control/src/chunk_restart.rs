@@ -15,17 +15,17 @@ const WHAT: &str = "check whether the server can be restarted safely";
 /// The options of a command that restarts a chunk server.
 #[derive(Args)]
 pub(crate) struct RestartOptions {
-    /// Do not restart the chunk server. The change takes effect when you restart it yourself.
+    /// Do not restart the chunk server. The change takes effect when you restart the server yourself.
     #[arg(long)]
     pub(crate) no_start: bool,
-    /// Restart the chunk server even if the check of `cairnctl node may-stop` fails or cannot be run.
+    /// Restart the chunk server even if the safety check (see `cairnctl node may-stop`) fails or cannot be run.
     #[arg(long, conflicts_with = "no_start")]
     pub(crate) force: bool,
 }
 
 /// The systemd unit of a chunk server, and whether the command may restart it.
 pub(crate) struct ChunkUnit {
-    /// This is `None` if systemd does not run the server.
+    /// The name of the unit, or `None` if systemd does not run the server.
     name: Option<String>,
     restarts: bool,
     is_forced: bool,
@@ -59,7 +59,7 @@ impl ChunkUnit {
         self.marker.exists()
     }
 
-    /// Refuses a restart that the cluster cannot tolerate now. It changes nothing.
+    /// Fails if the cluster cannot currently tolerate a restart of the server. The check changes nothing.
     pub(crate) async fn check_restart(&self, config: &NodeConfig) -> Result<(), ControlError> {
         let Some(unit) = self.name.as_ref().filter(|_| self.restarts) else { return Ok(()) };
         units::check_installed(unit)?;
@@ -89,7 +89,7 @@ impl ChunkUnit {
         if reasons.is_empty() { Ok(()) } else { Err(ControlError::MayNotStop { name: name.clone(), reasons }) }
     }
 
-    /// Allows the unit to write to these disks after its next start.
+    /// Allows the server to write to these disks from the next start of its unit.
     pub(crate) fn allow_disks(&self, disks: &[PathBuf]) -> Result<(), ControlError> {
         self.name.as_ref().map_or(Ok(()), |unit| units::allow_disks(unit, disks))
     }

@@ -53,18 +53,20 @@ pub(crate) enum ClusterCommand {
         ),
     ]))]
     Init {
-        /// The directory to create. It receives ca.pem, ca.key (which must stay secret), NAME.pem and NAME.key.
+        /// The directory to create. The command writes ca.pem, ca.key (which must stay secret), NAME.pem and NAME.key
+        /// into this directory.
         #[arg(long, value_name = "PKI")]
         dir: PathBuf,
         /// The name of the administrator.
         #[arg(long, default_value = "admin")]
         name: String,
-        /// An initial member of the metadata group, for which an identity is also issued. Give this option 1, 3 or 5
-        /// times [default: none, so that only the CA and the administrator are created]
+        /// An initial member of the metadata group. The command also issues a certificate and key for each member. Give
+        /// this option 1, 3 or 5 times [default: none, so that only the CA and the administrator are created]
         #[arg(long = "metadata", value_name = "NAME=ADDRESS:PORT", value_parser = parse_server)]
         metadata: Vec<(String, SocketAddr)>,
     },
-    /// Create a CA to replace the cluster's current one, and print the remaining steps.
+    /// Create a new certificate authority (CA) to replace the cluster's current CA, and print the remaining steps of
+    /// the replacement.
     ///
     /// The first step is to make every machine trust both CAs.
     #[command(after_help = examples(&[("Start replacing the CA", "cairnctl cluster next-authority --dir /root/pki")]))]
@@ -87,7 +89,7 @@ pub(crate) enum ClusterCommand {
         /// The role, which determines what the holder of the certificate may do.
         #[arg(long)]
         role: RoleArgument,
-        /// The holder's name, which must match `name` in its configuration.
+        /// The name of the certificate's holder. It must match the `name` setting in the holder's configuration.
         #[arg(long)]
         name: String,
     },
@@ -240,7 +242,7 @@ fn next_authority(dir: &Path) -> Result<(), ControlError> {
         }
         let current = load_authority(dir)?;
         let next = current.successor()?;
-        // The current CA stays first in the file, because joining machines identify the cluster by it.
+        // The current CA stays first in the file, because joining machines identify the cluster by the first CA.
         let both = [current.certificate_pem(), next.certificate_pem()].concat();
         Ok(vec![
             NewFile::secret("next.key", next.key_pem()),

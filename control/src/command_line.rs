@@ -9,10 +9,10 @@ use clap::Parser;
 
 /// The largest number of arguments into which line breaks may have split a token.
 const MAX_PIECES: usize = 8;
-/// The minimum length of a word that counts as a piece of a token once a token's prefix has been seen. The secret in a
-/// token has 22 characters.
+/// The minimum length at which a word counts as a piece of a token, if the token prefix has already appeared on the
+/// command line. The secret in a token has 22 characters.
 const MIN_PIECE: usize = 16;
-/// A word of this length counts as a token even if the prefix is missing.
+/// A word of at least this length counts as a token even if the token prefix is missing.
 const MIN_WITHOUT_PREFIX: usize = 64;
 
 /// The arguments of this process.
@@ -28,8 +28,8 @@ impl CommandLine {
     /// Joins the pieces of a token that the shell has split into several arguments.
     pub(crate) fn new(mut arguments: Vec<OsString>) -> Self {
         let texts: Vec<String> = arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
-        // Choose the last possible start and the first possible end. A wider range could swallow neighboring arguments,
-        // because the token parser skips surrounding text.
+        // Choose the shortest range of arguments that forms a token: the last possible start and the first possible
+        // end. A wider range could include unrelated arguments, because the token parser skips surrounding text.
         let starts = (1..texts.len()).rev().filter(|start| JoinToken::has_prefix(&texts[*start]));
         let mut ranges =
             starts.flat_map(|start| (start + 1..=texts.len().min(start + MAX_PIECES)).map(move |end| start..end));
@@ -41,7 +41,7 @@ impl CommandLine {
         Self { arguments, token, secrets: secrets(&texts) }
     }
 
-    /// Parses the arguments. If that fails, it prints the reason and returns the exit code.
+    /// Parses the arguments. If parsing fails, prints the reason and returns the exit code.
     pub(crate) fn parse<T: Parser>(&self) -> Result<T, ExitCode> {
         T::try_parse_from(&self.arguments).map_err(|error| {
             if self.secrets.is_empty() || !error.use_stderr() {
@@ -57,14 +57,14 @@ impl CommandLine {
         self.token.map(|index| &*self.arguments[index])
     }
 
-    /// Removes from a message everything that looks like part of a token on this command line.
+    /// Returns the message with every word removed that looks like part of a token on this command line.
     pub(crate) fn redact(&self, message: &str) -> String {
         self.secrets.iter().fold(message.to_owned(), |message, secret| message.replace(secret, "[token]"))
     }
 
     /// Executes this program again with the token in an environment variable. Every local user can read the arguments
-    /// of a process, but not its environment. The function returns only if that fails, in which case the command can
-    /// still run.
+    /// of a process, but not its environment. The function returns only if exec(2) fails, in which case the command can
+    /// still run in this process.
     pub(crate) fn restart_without_token(&self, variable: &str) {
         let (Some(index), Ok(program)) = (self.token, std::env::current_exe()) else { return };
         let mut arguments = self.arguments.clone();

@@ -13,8 +13,8 @@ use cairn_runtime::config::IdentityFiles;
 use crate::admin_client::AdminClient;
 use crate::error::ControlError;
 
-/// Returns a client for these metadata servers that uses the given identity. It connects when it sends its first
-/// request.
+/// Returns a client for these metadata servers that uses the given identity. The client does not connect until its
+/// first request.
 pub(crate) fn connect(files: &IdentityFiles, metadata: Vec<SocketAddr>) -> Result<AdminClient, ControlError> {
     let identity = Identity::load(files)?;
     let transport = Arc::new(QuicTransport::new(&identity)?);

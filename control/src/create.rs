@@ -35,8 +35,8 @@ pub(crate) struct CreateArguments {
     replicas: u8,
 }
 
-/// Creates the cluster, starts a metadata server and a chunk server on this machine, and prints how other machines
-/// join.
+/// Creates the cluster, starts a metadata server and a chunk server on this machine, and prints the commands with which
+/// other machines join.
 pub(crate) async fn run(arguments: &CreateArguments) -> Result<(), ControlError> {
     let machine = &arguments.machine;
     let options = format!("--replicas {}{}", arguments.replicas, machine.options());

@@ -23,7 +23,8 @@ pub(crate) fn absolute_parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| absolute(&path))
 }
 
-/// Returns the absolute form of a path, without `.` and `..`, which systemd refuses. The path need not exist.
+/// Returns the absolute form of a path. The result has no `.` or `..` components, because systemd rejects them. The
+/// path need not exist.
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
     if path.starts_with("~") {
         return Err(ControlError::unusable(path, "the shell did not expand the ~, so specify the full path"));
@@ -41,7 +42,8 @@ pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ControlError> {
     Ok(resolved)
 }
 
-/// Returns the absolute form of a path, if configurations, units and environment files can represent it.
+/// Returns the absolute form of a path. Fails if the path cannot be represented in configuration files, systemd units
+/// and environment files.
 pub(crate) fn configurable(path: &Path) -> Result<PathBuf, ControlError> {
     let path = absolute(path)?;
     // systemd treats the noncharacters of Unicode as invalid UTF-8.
@@ -63,7 +65,7 @@ pub(crate) fn is_unused(directory: &Path) -> Result<bool, ControlError> {
     }
 }
 
-/// Refuses a directory that contains anything.
+/// Fails if the directory is not empty.
 pub(crate) fn check_unused(directory: &Path) -> Result<(), ControlError> {
     match is_unused(directory)? {
         true => Ok(()),
@@ -75,23 +77,23 @@ pub(crate) fn check_unused(directory: &Path) -> Result<(), ControlError> {
     }
 }
 
-/// Refuses a directory that cannot be written or, if it is missing, cannot be created.
+/// Fails if the directory is not writable, or if it is missing and cannot be created.
 pub(crate) fn check_writable(directory: &Path) -> Result<(), ControlError> {
     let existing = directory.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(directory);
     if ["/proc", "/sys"].iter().any(|kernel| existing.starts_with(kernel)) {
         return Err(ControlError::unusable(directory, "it is not on a disk: specify a different directory"));
     }
-    // The dot makes this fail for anything but a directory.
+    // Appending `.` makes the check fail if the path is not a directory.
     access(existing.join("."), Access::WRITE_OK).map_err(io::Error::from).doing("write to", directory)
 }
 
-/// Returns the path with all symbolic links resolved. It need not exist.
+/// Returns the path with all symbolic links resolved. The path need not exist.
 pub(crate) fn real(path: &Path) -> PathBuf {
     let resolve = |ancestor: &Path| Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?));
     path.ancestors().find_map(resolve).as_deref().unwrap_or(path).components().collect()
 }
 
-/// Returns the cluster that a chunk server's `identity.toml` or `disk.toml` names, if the file is readable.
+/// Returns the cluster ID in a chunk server's `identity.toml` or `disk.toml`, if the file is readable.
 pub(crate) fn cluster_in(file: &Path) -> Option<ClusterId> {
     let table: toml::Table = durable_file::read_to_string(file).ok()?.parse().ok()?;
     table.get("cluster")?.as_str()?.parse().ok()

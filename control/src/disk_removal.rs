@@ -26,8 +26,8 @@ struct Disk {
     path: Option<PathBuf>,
 }
 
-/// Fails with the reason, unless the leader confirms that the disk in this directory may be removed or the server has
-/// never used the directory.
+/// Succeeds if the leader confirms that the disk in this directory may be removed, or if the chunk server has never
+/// used the directory. Otherwise the error gives the reason.
 pub(crate) async fn check(config: &NodeConfig, directory: &Path) -> Result<(), ControlError> {
     let Some(uuid) = uuid_of(config.data()?, directory)? else { return Ok(()) };
     let what = "approve the removal of the disk";

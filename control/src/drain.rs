@@ -25,8 +25,8 @@ pub(crate) struct DrainArguments {
     /// The names of the chunk servers, as shown by `cairnctl status`.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
-    /// Wait until all data has moved to other servers. Ctrl-C stops the waiting but not the drain. Run the command
-    /// again to resume waiting.
+    /// Wait until all data has moved to other servers. If you press Ctrl-C, the command exits but the drain continues.
+    /// Run the command again to resume waiting.
     #[arg(long)]
     wait: bool,
 }
@@ -65,9 +65,9 @@ pub(crate) enum DiskCommand {
     /// The command fails while any block still depends on the disk.
     #[command(after_help = examples(&[("Remove a disk that has been drained", "cairnctl disk remove /mnt/old/cairn")]))]
     Remove(RemoveArguments),
-    /// Move all data from the given disks to other disks, so that they can be removed.
+    /// Move all data off the given disks, so that these disks can be removed.
     ///
-    /// They keep serving data in the meantime.
+    /// The disks keep serving data while they are being drained.
     #[command(after_help = examples(&[("Drain disk 7, and wait until it is empty", "cairnctl disk drain --wait 7")]))]
     Drain {
         #[command(flatten)]
@@ -75,7 +75,8 @@ pub(crate) enum DiskCommand {
         /// The disk IDs, as shown by `cairnctl status --json`.
         #[arg(required = true, value_name = "DISK")]
         disks: Vec<u32>,
-        /// Wait until all data has moved to other disks. Ctrl-C stops the waiting but not the drain.
+        /// Wait until all data has moved to other disks. If you press Ctrl-C, the command exits but the drain
+        /// continues.
         #[arg(long)]
         wait: bool,
     },
@@ -136,7 +137,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
     }
 }
 
-/// Returns a warning if the drain leaves too few failure domains to keep each replica of a block in a different one.
+/// Returns a warning if the drain leaves too few failure domains to keep each replica of a block in a separate domain.
 fn shared_domains(status: &ClusterStatus, names: &[String]) -> Option<String> {
     let domains = |servers: &mut dyn Iterator<Item = &ChunkStatus>| {
         servers.map(|server| server.failure_domain.clone()).collect::<BTreeSet<_>>().len()
@@ -163,7 +164,7 @@ fn named(of: &[Weighed]) -> String {
     of.iter().map(name).collect::<Vec<_>>().join(", ")
 }
 
-/// Starts draining servers or disks. Returns true if it has waited until all their data has moved.
+/// Starts draining servers or disks. Returns true if the function waited for the drain to finish.
 async fn start_drain(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Result<bool, ControlError> {
     client.execute("start the drain", &AdminRequest::SetWeight { of: of.clone(), percent: 0 }).await?;
     if waits {

@@ -33,7 +33,7 @@ pub(crate) enum ControlError {
     BadFile {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the content.
         reason: String,
     },
     /// The directory contains files that do not belong to a local cluster.
@@ -58,9 +58,9 @@ pub(crate) enum ControlError {
     BadSize {
         /// The flag.
         flag: &'static str,
-        /// Its value.
+        /// The value that was given for the flag.
         wanted: u64,
-        /// The rule that it breaks.
+        /// The rule that the value violates.
         rule: &'static str,
     },
     /// A flag contradicts the settings with which the cluster was created.
@@ -124,7 +124,7 @@ pub(crate) enum ControlError {
     PortTaken {
         /// The server.
         name: String,
-        /// Its address.
+        /// The address on which the server should listen.
         address: SocketAddr,
         /// The operating system's reason.
         source: io::Error,
@@ -149,7 +149,7 @@ pub(crate) enum ControlError {
     Spawn {
         /// The server.
         name: String,
-        /// Its program.
+        /// The path of the server's binary.
         program: PathBuf,
         /// The operating system's reason.
         source: io::Error,
@@ -181,7 +181,7 @@ pub(crate) enum ControlError {
     Unkillable {
         /// The server.
         name: String,
-        /// Its process ID.
+        /// The server's process ID.
         pid: u32,
     },
     /// The mount point cannot be used.
@@ -211,7 +211,7 @@ pub(crate) enum ControlError {
         address: SocketAddr,
         /// A description of the request.
         what: &'static str,
-        /// Its reason.
+        /// The leader's reason for the rejection.
         error: ServiceError,
     },
     /// A command would restrict a certificate that the cluster does not know.
@@ -227,12 +227,12 @@ pub(crate) enum ControlError {
         /// A sentence that suggests similar names, or an empty string.
         hint: String,
     },
-    /// A certificate that is to be admitted belongs to another cluster.
+    /// The certificate that was given to `cairnctl certificate admit` belongs to another cluster.
     #[error("the certificate of {name} belongs to another cluster, {cluster}: check the file and --config")]
     CertificateOfAnotherCluster {
         /// The name in the certificate.
         name: String,
-        /// Its cluster.
+        /// The cluster that the certificate belongs to.
         cluster: cairn_proto::ids::ClusterId,
     },
     /// The leader is too old to support the request.
@@ -290,7 +290,7 @@ pub(crate) enum ControlError {
     NoServer {
         /// The requested name.
         name: String,
-        /// The names that exist.
+        /// The names of the existing servers.
         known: String,
     },
     /// No metadata server has this name.
@@ -298,7 +298,7 @@ pub(crate) enum ControlError {
     NoSuchServer {
         /// The requested name.
         name: String,
-        /// The names that exist.
+        /// The names of the existing metadata servers.
         known: String,
     },
     /// The directory already contains a CA.
@@ -314,7 +314,7 @@ pub(crate) enum ControlError {
     IdentityExists {
         /// The name of the identity.
         name: String,
-        /// Its certificate.
+        /// The path of the existing certificate.
         path: PathBuf,
     },
     /// Files that a command would create already exist.
@@ -332,15 +332,15 @@ pub(crate) enum ControlError {
         "this machine has already joined the cluster as {names}. Nothing was changed, and the token was not used.{advice}"
     )]
     AlreadyJoined {
-        /// The names of the programs.
+        /// The names under which this machine's programs have joined.
         names: String,
-        /// How each of them can join again.
+        /// Instructions for joining again with each of these programs.
         advice: String,
     },
     /// The leader rejected the token, and this machine has already joined the cluster.
     #[error("{cause}\nThis machine has already joined the cluster as {names}. Nothing was changed.")]
     RefusedMember {
-        /// The refusal.
+        /// The leader's rejection.
         cause: Box<ControlError>,
         /// The names of the machine's programs.
         names: String,
@@ -352,7 +352,7 @@ pub(crate) enum ControlError {
         ShellPath(record)
     )]
     Unfinished {
-        /// Why it failed.
+        /// The error that made the command fail.
         cause: Box<ControlError>,
         /// The record from which the command resumes.
         record: PathBuf,
@@ -365,9 +365,9 @@ pub(crate) enum ControlError {
         ShellPath(record)
     )]
     OtherOptions {
-        /// The earlier options.
+        /// The options of the interrupted run.
         options: String,
-        /// The record of the earlier command.
+        /// The file that records the interrupted run.
         record: PathBuf,
     },
     /// The cluster cannot currently tolerate the restart of a server.
@@ -387,7 +387,7 @@ pub(crate) enum ControlError {
     StillRunning {
         /// The server.
         name: String,
-        /// Its process ID.
+        /// The server's process ID.
         pid: u32,
     },
     /// The data directory of a server that is to be replaced is not empty.
@@ -399,7 +399,7 @@ pub(crate) enum ControlError {
     DirectoryInUse {
         /// The server.
         name: String,
-        /// Its data directory.
+        /// The server's data directory.
         path: PathBuf,
     },
     /// An argument is invalid.
@@ -407,9 +407,9 @@ pub(crate) enum ControlError {
     BadArgument {
         /// A description of the argument.
         what: &'static str,
-        /// The text.
+        /// The value that was given.
         given: String,
-        /// What is expected.
+        /// A description of the valid values.
         rule: &'static str,
     },
     /// The text that was given as a token is not a valid token.
@@ -417,16 +417,16 @@ pub(crate) enum ControlError {
     BadToken {
         /// Where the text came from.
         origin: String,
-        /// What is wrong with it.
+        /// The reason why the text is not a valid token.
         error: TokenError,
     },
-    /// A token was given where something else is expected.
+    /// A token was given in place of a name or a path.
     #[error(
         "a token was given in place of a name or a path. Check that each option has its value, as in `cairnctl join \
          --mount DIR TOKEN`"
     )]
     MisplacedToken,
-    /// An option would be ignored.
+    /// An option was given that would have no effect.
     #[error("{option} would have no effect, because {reason}. Nothing was changed, and the token was not used.")]
     NoEffect {
         /// The option.
@@ -473,7 +473,7 @@ pub(crate) struct Failure {
     pub(crate) name: String,
     /// What went wrong.
     pub(crate) reason: String,
-    /// Its log.
+    /// The path of the server's log file.
     pub(crate) log: Option<PathBuf>,
     /// The last lines of the log.
     pub(crate) last_lines: Vec<String>,

@@ -15,8 +15,8 @@ use crate::target::Target;
 pub(crate) struct FeatureLevelArguments {
     #[command(flatten)]
     target: Target,
-    /// Raise the feature level to the highest that all metadata servers support. This cannot be undone, and older
-    /// releases cannot read the metadata afterwards.
+    /// Raise the feature level to the highest level that all metadata servers support. This cannot be undone, and older
+    /// versions of Cairn cannot read the metadata afterwards.
     #[arg(long)]
     raise: bool,
     /// Print the output as JSON.
@@ -38,7 +38,7 @@ struct Report {
 #[derive(Serialize)]
 struct OlderServer {
     name: String,
-    /// The highest level that the server supports, or null if it does not respond.
+    /// The highest level that the server supports, or null if the server does not respond.
     newest: Option<u32>,
 }
 

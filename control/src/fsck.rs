@@ -31,7 +31,7 @@ const EXIT_PROBLEM_FOUND: u8 = 4;
 pub(crate) struct FsckArguments {
     #[command(flatten)]
     target: Target,
-    /// Recreate missing and damaged replicas from intact ones.
+    /// Recreate missing and damaged replicas by copying intact replicas.
     #[arg(long)]
     repair: bool,
     /// Print the output as JSON.
@@ -44,7 +44,7 @@ pub(crate) struct FsckArguments {
 struct Findings {
     /// Whether every disk was checked completely and nothing is missing or damaged.
     sound: bool,
-    /// The number of blocks without a usable replica. The files that reference them have lost data.
+    /// The number of blocks without a usable replica. The files that reference these blocks have lost data.
     lost_blocks: u64,
     /// The number of blocks with too few replicas, including the lost blocks.
     under_replicated: u64,
@@ -205,7 +205,8 @@ async fn check(
                 findings.add(&page);
                 files.extend(page.findings.iter().flat_map(|finding| &finding.files));
                 let Some(next) = page.next else { return findings };
-                // Block hashes are uniformly distributed, so the next hash indicates the progress.
+                // Block hashes are uniformly distributed and are checked in order, so the next hash indicates how much
+                // of the disk has been checked.
                 let [high, low] = [next.hash.0[0], next.hash.0[1]];
                 progress.percent(f64::from(u16::from_be_bytes([high, low])) / 655.36);
                 after = Some(next);

@@ -19,15 +19,16 @@ use crate::target::Target;
 /// `cairnctl grant …`
 #[derive(Subcommand)]
 pub(crate) enum GrantCommand {
-    /// Set what a client certificate may access, replacing any earlier grant.
+    /// Set a client certificate's grant, the rule that determines what the client may access.
     ///
-    /// Clients that use the certificate start new sessions under the new grant.
+    /// The grant replaces any earlier grant for the certificate. Clients that use the certificate start new sessions
+    /// under the new grant.
     #[command(after_help = examples(&[
         ("Restrict a client to one directory", "cairnctl grant add laptop-mount --folder /teams/one"),
         ("Let a client read the whole file system but change nothing", "cairnctl grant add laptop-mount --read-only"),
     ]))]
     Add(AddArguments),
-    /// List the grants.
+    /// List the grants, which are the access rules of client certificates.
     ///
     /// A certificate that is not listed has unrestricted access.
     #[command(after_help = examples(&[("Show the grants in effect", "cairnctl grant list")]))]
@@ -38,7 +39,7 @@ pub(crate) enum GrantCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Deny a client certificate all access until `cairnctl grant add` is run for it.
+    /// Deny all access to a client certificate until you give it a new grant with `cairnctl grant add`.
     #[command(after_help = examples(&[("Deny a client all access", "cairnctl grant remove laptop-mount")]))]
     Remove {
         #[command(flatten)]
@@ -66,8 +67,7 @@ pub(crate) struct AddArguments {
     /// Give root on the client's machine no special privileges. Files that root creates belong to the user `nobody`.
     #[arg(long, conflicts_with = "users", help_heading = "Restrictions")]
     squash_root: bool,
-    /// The range of user and group IDs for which the client may act. All other IDs are mapped to `nobody` [default: all
-    /// IDs]
+    /// The range of user and group IDs that the client may use. All other IDs are mapped to `nobody` [default: all IDs]
     #[arg(long, value_name = "FIRST-LAST", value_parser = parse_users, help_heading = "Restrictions")]
     users: Option<(u32, u32)>,
     #[command(flatten)]

@@ -15,7 +15,7 @@ use cairn_proto::protocol::{Service, ServiceError};
 use crate::admin_client::reason;
 use crate::error::ControlError;
 
-/// The description of a guest's requests in error messages.
+/// The description that error messages use for the requests of a joining machine.
 pub(crate) const WHAT: &str = "join the cluster";
 /// The timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(10);

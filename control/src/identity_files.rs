@@ -1,6 +1,6 @@
-//! Generates a program's files: its certificate and key, its configuration, and the joining CA, with which metadata
-//! servers issue certificates to new machines. A configuration refers to these files by relative paths, so that the
-//! directory can be copied.
+//! Generates a program's files: its certificate and key, its configuration, and the joining CA. Metadata servers use
+//! the joining CA to issue certificates to new machines. A configuration refers to these files by relative paths, so
+//! that the directory can be copied.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use crate::pending::NewFile;
 /// The file names of the joining CA's certificate and key.
 pub(crate) const JOINING: [&str; 2] = ["joining.pem", "joining.key"];
 
-/// Returns the file `INSTANCE.toml` with a configuration.
+/// Returns the file `INSTANCE.toml`, which contains the given configuration.
 pub(crate) fn config_file(instance: &str, config: &NodeConfig) -> Result<NewFile, ControlError> {
     let name = format!("{instance}.toml");
     let text = config.to_toml().map_err(|error| ControlError::unusable(&name, error.to_string()))?;

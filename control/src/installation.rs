@@ -30,7 +30,7 @@ pub(crate) struct Setup {
     pub(crate) metadata: Vec<SocketAddr>,
     /// The new metadata server of this machine.
     pub(crate) member: Option<MetadataMember>,
-    /// The token that was used. If there is none, the new metadata server is the first member of a new cluster.
+    /// The token that was used. If no token was used, the new metadata server is the first member of a new cluster.
     pub(crate) token: Option<TokenId>,
     /// The arguments that follow `--config FILE` on the client's command line, if a client is started.
     pub(crate) mount_arguments: Option<String>,
@@ -65,14 +65,15 @@ impl Setup {
     }
 }
 
-/// Writes the files, creates the directories and formats a metadata server, unless an earlier attempt has done that.
+/// Writes the files, creates the directories and formats a metadata server's data directory, unless an earlier run of
+/// the command has completed these steps.
 pub(crate) fn install(machine: &Machine, pending: &mut Pending<Setup>) -> Result<Vec<OwnProgram>, ControlError> {
     let setup = pending.plan();
     // A metadata server that may have run must never be formatted again with the same node ID.
     if pending.is_installed() {
         return setup.load_programs(machine);
     }
-    // A program that joins again may still run with its old key, which the cluster no longer admits.
+    // A program that joins again may still be running with its old key, which the cluster no longer accepts.
     for program in setup.programs.iter().filter(|program| program.is_kept && setup.starts(program.role)) {
         if machine.uses_units() {
             units::systemctl("stop", units::name(program.role, &program.instance).as_slice())?;
@@ -89,7 +90,8 @@ pub(crate) fn install(machine: &Machine, pending: &mut Pending<Setup>) -> Result
     pending.mark_installed().map(|()| programs)
 }
 
-/// Creates a server's directories, and makes the server's user the owner of them and of the joining CA's key.
+/// Creates a server's directories. The user that the server runs as becomes the owner of these directories and of the
+/// joining CA's key.
 fn create_directories(machine: &Machine, server: &OwnProgram) -> Result<(), ControlError> {
     let config = &server.config;
     if let Some(parent) = config.data()?.parent().filter(|_| server.role == Role::Metadata) {
@@ -129,7 +131,8 @@ fn format(machine: &Machine, server: &OwnProgram, setup: &Setup, member: &Metada
     transfer_to_server_user(machine, server, data, true)
 }
 
-/// Changes the owner of a path to the user that the units run as or, without units, to the owner of `--data-dir`.
+/// Changes the owner of a path to the user that the systemd units run as. If systemd units are not used, the owner of
+/// `--data-dir` becomes the owner.
 fn transfer_to_server_user(
     machine: &Machine,
     server: &OwnProgram,
@@ -142,7 +145,7 @@ fn transfer_to_server_user(
 }
 
 /// Starts the programs and enables them at boot. Programs that are already running are not affected. If systemd units
-/// are not used, it prints the start commands instead and returns false.
+/// are not used, the function prints the start commands instead and returns false.
 pub(crate) fn start(machine: &Machine, setup: &Setup, programs: &[OwnProgram]) -> Result<bool, ControlError> {
     let started: Vec<&OwnProgram> = programs.iter().filter(|program| setup.starts(program.role)).collect();
     if started.is_empty() {

@@ -61,14 +61,15 @@ pub(crate) async fn run(arguments: &JoinArguments) -> Result<(), ControlError> {
         }
     }
     let (files, setup) = match decide(arguments, &token).await {
-        // The earlier command has already installed everything that this token provides.
+        // The interrupted run has already installed all programs that this token allows.
         Err(ControlError::AlreadyJoined { .. }) if is_repeated => return Ok(()),
         decided => decided?,
     };
     finish(machine, Pending::begin(machine.config_directory(), &record, &options, files, setup)?).await
 }
 
-/// Checks the machine, uses the token, and returns what has to be installed. It changes nothing on this machine.
+/// Checks the machine, uses the token, and returns the files and programs to install. The function changes nothing on
+/// this machine.
 async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<NewFile>, Setup), ControlError> {
     let (machine, guest) = (&arguments.machine, Guest::new(token)?);
     let address = machine.own_address(token.metadata.first().copied())?;
@@ -80,7 +81,8 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
         preflight::check(machine, &programs, token.cluster, mount.is_some()).map(|()| (programs, mount))
     };
     let send = async |message: JoiningRequest| match guest.request(&message).await {
-        // The leader does not reveal the roles of an exhausted token, and this machine may have used it up itself.
+        // The leader does not reveal the roles of a token that has no uses left. This machine may have consumed the
+        // last use itself.
         Err(error @ ControlError::Refused { error: ServiceError::Forbidden { .. }, .. }) => {
             Err(match join_plan::joined_names(machine, token, address) {
                 Some(names) => ControlError::RefusedMember { cause: Box::new(error), names },
@@ -125,7 +127,8 @@ struct Certified {
     joined: Joined,
 }
 
-/// Fetches the token's roles, checks that their programs can be installed, and exchanges the token for certificates.
+/// Fetches the token's roles, checks that the programs for these roles can be installed, and exchanges the token for
+/// certificates.
 async fn obtain_certificates(
     secret: TokenSecret,
     prepare: impl Fn(&[Role]) -> Result<(Vec<OwnProgram>, Option<BootMount>), ControlError>,
@@ -148,8 +151,8 @@ async fn obtain_certificates(
         if !matches!(error, ControlError::Refused { error: ServiceError::Unavailable { .. }, .. }) {
             return Err(error);
         }
-        // Another machine may have taken the last place for a metadata server in the meantime. If the error has any
-        // other cause, the token may have been used, so the request is not repeated.
+        // Another machine may have joined as a metadata server in the meantime, so that the token no longer offers that
+        // role. If the error has any other cause, the token may have been used, so the request is not repeated.
         match token_roles().await {
             Ok(fewer) if fewer.len() < roles.len() => roles = fewer,
             _ => return Err(error),
@@ -254,8 +257,8 @@ mod tests {
     use crate::machine::tests::machine;
     use crate::token_source::tests::token;
 
-    /// Joins a leader that answers the first `Join` with `Unavailable`, and afterwards offers `later_roles`. Returns
-    /// whether that succeeded, and the roles of each `Join`.
+    /// Joins through a mock leader that responds to the first `Join` with `Unavailable`, and afterwards offers
+    /// `later_roles`. Returns whether joining succeeded, and the roles in each `Join` request.
     async fn join_after_refusal(later_roles: &[Role]) -> (bool, Vec<Vec<Role>>) {
         let (directory, token, joins) = (tempfile::tempdir().unwrap(), token(), RefCell::new(Vec::new()));
         let machine = machine(&["--name=a", "--config-dir", directory.path().to_str().unwrap()]);

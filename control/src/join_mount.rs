@@ -19,7 +19,7 @@ use crate::{cairn_mounts, directories, output};
 #[derive(Args)]
 pub(crate) struct MountOptions {
     /// Mount the file system at this directory, now and at every boot. This requires a token for a client. The mount
-    /// has the options nosuid and nodev unless you allow more [default: do not mount]
+    /// uses nosuid unless you pass --allow-suid, and nodev unless you pass --allow-devices [default: do not mount]
     #[arg(long, value_name = "DIR", value_parser = directories::parser(), help_heading = "Mounting")]
     mount: Option<PathBuf>,
     /// Honor setuid and setgid bits and file capabilities on the mount. The root user of any machine with write access
@@ -37,12 +37,12 @@ pub(crate) struct BootMount {
     instance: String,
     point: PathBuf,
     flags: Vec<String>,
-    /// Whether its environment file already exists with these settings.
+    /// Whether the mount's environment file already exists with the requested settings.
     is_kept: bool,
 }
 
 impl MountOptions {
-    /// Returns the options, each after a space, as on a command line.
+    /// Formats the options as on a command line, with a space before each option.
     pub(crate) fn options(&self) -> String {
         let point = self.mount.as_ref().map(|point| format!(" --mount {}", ShellPath(point)));
         let flags = [self.allow_suid.then_some(" --allow-suid"), self.allow_devices.then_some(" --allow-devices")];
@@ -60,7 +60,7 @@ impl MountOptions {
         Err(ControlError::NoEffect { option: "--mount", reason })
     }
 
-    /// Returns the mount that the options ask for, or the reason why it cannot be set up.
+    /// Returns the mount that the options describe, or the reason why the mount cannot be set up.
     pub(crate) fn plan(
         &self,
         machine: &Machine,
@@ -103,7 +103,7 @@ impl BootMount {
         (!self.is_kept).then(|| NewFile::public(format!("{}.env", self.instance), self.environment()))
     }
 
-    /// Returns the same settings as arguments of `cairn-mount`, for a shell.
+    /// Returns the mount's settings as arguments of `cairn-mount`, quoted for a shell.
     pub(crate) fn arguments(&self) -> String {
         // An IPv6 address contains brackets, which must be quoted for the shell.
         let flags =
@@ -127,8 +127,8 @@ fn other_environments(directory: &Path, own: &Path) -> Vec<(PathBuf, String)> {
     files.filter_map(|file| durable_file::read_to_string(&file).ok().map(|text| (file, text))).collect()
 }
 
-/// Returns the metrics address in the mount's existing environment file or, for a new mount, the first unused address
-/// starting at `first`.
+/// Returns the metrics address in the mount's existing environment file. For a new mount, returns the first unused
+/// address starting at `first`.
 fn metrics_address(
     first: SocketAddr,
     kept: Option<&str>,
@@ -151,7 +151,7 @@ fn metrics_address(
 
 /// Rejects a directory on which a new mount would fail or would hide existing files.
 fn check_point(point: &Path, others: &[(PathBuf, String)]) -> Result<(), ControlError> {
-    // Release 0.2.0 wrote the path without quotes.
+    // Version 0.2.0 wrote the path without quotes.
     let lines = [point_line(point).trim_end().to_owned(), format!("MOUNT_POINT={}", point.display())];
     if let Some((file, _)) =
         others.iter().find(|(_, text)| text.lines().any(|line| lines.iter().any(|own| own == line)))

@@ -17,8 +17,8 @@ use crate::machine::{Machine, OwnProgram};
 /// The number of characters of a cluster's identifier that distinguish its files from those of another cluster.
 const SHORT_ID: usize = 8;
 
-/// Returns the programs for the roles that a token provides. It omits those that have already joined the cluster, and
-/// fails if none remains.
+/// Returns the programs for the roles that a token provides. Programs that have already joined the cluster are omitted.
+/// Fails if all of the programs have already joined.
 pub(crate) fn programs(
     machine: &Machine,
     token: &JoinToken,
@@ -104,8 +104,8 @@ fn program(machine: &Machine, token: &JoinToken, role: Role, address: IpAddr) ->
 }
 
 /// Returns the base name of a program's files. If the usual files of a client or an administrator belong to another
-/// cluster, part of the cluster ID is appended. Servers are not handled this way, because they would also need their
-/// own ports and data directory.
+/// cluster, part of the cluster ID is appended. A server's name gets no such suffix, because a second server would also
+/// need its own ports and data directory.
 fn instance(machine: &Machine, token: &JoinToken, role: Role, name: &str) -> String {
     let further = format!("{name}-{}", &token.cluster.to_string()[..SHORT_ID]);
     let exists = |instance: &str| ["toml", "pem"].iter().any(|ending| machine.file(instance, ending).exists());
@@ -156,7 +156,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let machine = machine(&["--name=a", "--config-dir", directory.path().to_str().unwrap()]);
         let base = token();
-        // All three claim the same identifier.
+        // All three CAs claim the same cluster ID.
         let [first, second, third] = [(); 3].map(|()| {
             let pem = ClusterAuthority::generate(base.cluster).unwrap().certificate_pem().to_owned();
             (JoinToken { authority: AuthorityPin::all_in(pem.as_bytes())[0], ..base.clone() }, pem)

@@ -1,5 +1,5 @@
-//! The certificate names that a cluster knows. A command that restricts a certificate first checks the name against
-//! them, because restricting a mistyped name would succeed without any effect.
+//! The certificate names that a cluster knows. A command that restricts a certificate first checks that the given name
+//! is known, because restricting a mistyped name would succeed without any effect.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::admin_client::{AdminClient, STATUS_TIMEOUT};
 use crate::create::AUTHORITY;
 use crate::error::ControlError;
 
-/// A known name is suggested if at most this many characters differ.
+/// A known name is suggested if it differs from the given name in at most this many characters.
 const MAX_TYPOS: usize = 2;
 /// The maximum number of names to suggest.
 const MAX_SUGGESTIONS: usize = 5;
@@ -27,7 +27,7 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    /// Fetches the list from the leader.
+    /// Fetches the access list from the leader.
     pub(crate) async fn fetch(client: &AdminClient) -> Result<Self, ControlError> {
         let what = "list the certificates";
         let (mut entries, mut names, mut version) = (Vec::new(), BTreeSet::new(), None);
@@ -54,8 +54,8 @@ impl Known {
 /// The option that permits a name that the cluster has never seen.
 #[derive(Args)]
 pub(crate) struct NameCheck {
-    /// Accept a name that the cluster does not know. Use this for a certificate that was issued with `cairnctl cluster
-    /// issue` and has not been used yet.
+    /// Accept a certificate name that the cluster does not know. Use this option for a certificate that was issued with
+    /// `cairnctl cluster issue` and has not been used yet.
     #[arg(long)]
     unused: bool,
 }

@@ -49,10 +49,11 @@ pub(crate) enum SessionCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Forcibly end a client's session, which releases its locks and discards the writes that it has not yet stored.
+    /// Forcibly end a client's session.
     ///
-    /// The client is notified at its next keep-alive, and then opens a new session. If the client is unresponsive, the
-    /// command may wait until its exclusive leases expire.
+    /// The client loses its locks and any writes that it has not yet stored in the cluster. The client is notified at
+    /// its next keep-alive, and then opens a new session. If the client is unresponsive, the command may wait until the
+    /// client's exclusive leases expire.
     #[command(after_help = examples(&[("Evict the client with session 12", "cairnctl session evict --session 12")]))]
     Evict {
         #[command(flatten)]
@@ -272,7 +273,7 @@ pub(crate) async fn run(command: &SessionCommand) -> Result<(), ControlError> {
             let client = target.client()?;
             let report = client.leases(&LeasesOf::Cluster, STATUS_TIMEOUT).await?;
             let mut sessions = Leases::of(report, false).sessions;
-            // An older leader supports neither of these requests.
+            // A leader of an older version supports neither of the following two requests.
             let origins = client.request_from_leader("sessions", &AdminRequest::Sessions).await;
             let grants = client.request_from_leader("grants", &AdminRequest::Grants).await;
             if let (Ok(AdminReply::Sessions(origins)), Ok(AdminReply::Grants(grants))) = (origins, grants) {

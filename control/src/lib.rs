@@ -114,7 +114,7 @@ enum Command {
     Status(status::StatusArguments),
     /// Start re-creating the replicas of chunk servers that are down.
     ///
-    /// Without this command, the cluster waits 10 minutes for the servers to return.
+    /// Without this command, the cluster first waits 10 minutes for the chunk servers to come back.
     #[command(after_help = examples(&[
         ("Stop waiting for a server that has failed permanently", "cairnctl repair node4-chunk"),
     ]))]
@@ -142,8 +142,8 @@ enum Command {
     Locks(locks::LocksArguments),
     /// List the background workers of the metadata leader, with their state and last error.
     ///
-    /// Workers do the cluster's maintenance, such as repair, rebalancing and garbage collection. The counts start at 0
-    /// when a server becomes the leader.
+    /// Workers do the cluster's maintenance, such as repair, rebalancing and garbage collection. The counters in the
+    /// output restart at 0 whenever the leader changes.
     #[command(after_help = examples(&[
         ("Check whether background work is failing or stuck", "cairnctl workers"),
     ]))]
@@ -160,7 +160,8 @@ enum Command {
     /// Back up and restore the metadata.
     #[command(subcommand)]
     Meta(meta::MetaCommand),
-    /// Check that the disks have all blocks that files reference, while the cluster is in use.
+    /// Check that every block that a file references is present on the disks. The cluster stays in use during the
+    /// check.
     ///
     /// The exit code is 4 if anything is missing or damaged.
     #[command(after_help = examples(&[
@@ -168,7 +169,8 @@ enum Command {
         ("Check all disks, and repair what is found", "cairnctl fsck --repair"),
     ]))]
     Fsck(fsck::FsckArguments),
-    /// Show the cluster's feature level, or raise it after all metadata servers have been upgraded.
+    /// Show the cluster's feature level, or raise it to enable new features after all metadata servers have been
+    /// upgraded.
     #[command(after_help = examples(&[
         ("Show the current and the highest supported level", "cairnctl feature-level"),
         ("Raise the level after an upgrade", "cairnctl feature-level --raise"),
@@ -202,14 +204,14 @@ pub fn run() -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Ensures that only the owner can write to what this program and its children create.
+/// Ensures that files and directories that this program and its children create are writable only by their owner.
 fn restrict_umask() {
     let others_write = Mode::WGRP | Mode::WOTH;
     umask(umask(others_write).difference(Mode::RWXU) | others_write);
 }
 
-/// Rejects a token that was given in place of a name or a path, where it would be stored or printed. For `join`, it
-/// removes the token from the process list.
+/// Rejects a token that was given in place of a name or a path, because the token would then be stored or printed. For
+/// `join`, the function removes the token from the process list.
 fn check_token(line: &CommandLine, command: &Command) -> Result<(), ControlError> {
     match (line.token(), command) {
         (None, _) | (_, Command::Token(tokens::TokenCommand::Remove { .. })) => Ok(()),

@@ -23,8 +23,8 @@ use crate::{disk_removal, output};
 /// `cairnctl disk add`
 #[derive(Args)]
 pub(crate) struct AddArguments {
-    /// An empty directory on each new disk. If the server already has the disk, only the server's systemd unit is
-    /// updated.
+    /// An empty directory on each new disk. If a directory is already in the server's configuration, the command only
+    /// updates the server's systemd unit.
     #[arg(required = true, value_name = "DIR", value_parser = directories::parser())]
     directories: Vec<PathBuf>,
     /// The chunk server's configuration file [default: the only NAME-chunk.toml in /etc/cairn]
@@ -81,7 +81,8 @@ pub(crate) async fn run_add(arguments: &AddArguments) -> Result<(), ControlError
         durable_file::create_directory(directory)?;
         copy_owner(directory, owner, false)?;
     }
-    // The unit must never start with a disk in its configuration that it may not write to.
+    // Update the unit first, so that the server never starts with a configured disk that the unit does not let it write
+    // to.
     unit.allow_disks(&disks)?;
     unit.restart_after(|| write(&file, &text, &config, &disks))?;
     output::line(match unit.restarts() {
@@ -119,7 +120,7 @@ pub(crate) async fn run_remove(arguments: &RemoveArguments) -> Result<(), Contro
     Ok(())
 }
 
-/// Loads the configuration of a chunk server, and refuses one that cannot be changed or belongs to another program.
+/// Loads the configuration of a chunk server. Fails if the file cannot be changed or belongs to another program.
 fn load(file: &Path) -> Result<NodeConfig, ControlError> {
     let config = config::load(file)?;
     if ShownCertificate::read(&config.identity.certificate).is_ok_and(|shown| shown.key.role != Role::Chunk) {
@@ -138,8 +139,8 @@ fn write(file: &Path, text: &str, config: &NodeConfig, disks: &[PathBuf]) -> Res
     Ok(())
 }
 
-/// Returns the path of the server's configuration file. The path is absolute, so that paths that are read from the file
-/// and written back are also absolute.
+/// Returns the absolute path of the server's configuration file. Paths in the file are resolved against this path, so
+/// they are also absolute when they are written back.
 fn server_file(named: Option<&Path>) -> Result<PathBuf, ControlError> {
     named.map_or_else(|| only_config(Path::new(CONFIG_DIRECTORY), Role::Chunk, "--server"), directories::absolute)
 }
@@ -165,7 +166,7 @@ fn check(directory: &Path, disks: &[PathBuf], config: &NodeConfig, same_disk: bo
     Ok(())
 }
 
-/// Returns the text of a configuration with this list of disks.
+/// Returns the text of the configuration file, with its list of disks replaced by `disks`.
 fn with_disks(file: &Path, disks: &[PathBuf]) -> Result<String, ControlError> {
     let text = durable_file::read_to_string(file)?;
     let broken = |reason: String| ControlError::BadFile { path: file.to_owned(), reason };

@@ -26,8 +26,8 @@ const ROUTE_PROBE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new
 /// The options that describe this machine.
 #[derive(Args)]
 pub(crate) struct Machine {
-    /// The name of this machine in the cluster. Its servers are named NAME-meta and NAME-chunk, and other roles follow
-    /// the same pattern [default: the host name]
+    /// The name of this machine in the cluster. The machine's servers are named NAME-meta and NAME-chunk, its client
+    /// NAME-mount, and its administrator NAME-admin [default: the host name]
     #[arg(long)]
     name: Option<String>,
     /// The address at which other machines reach this machine's servers [default: the source address of the route to
@@ -43,8 +43,8 @@ pub(crate) struct Machine {
     #[arg(long = "disk", value_name = "DIR", value_parser = directories::parser(), help_heading = "Storage")]
     disks: Vec<PathBuf>,
     /// Serve metrics and the status page on this machine's address, without authentication. The ports are 9001 for the
-    /// metadata server, 9101 for the chunk server and 9201 for the client of --mount. Additional clients get the next
-    /// free port.
+    /// metadata server, 9101 for the chunk server and 9201 for the client that --mount starts. Each additional client
+    /// gets the next free port.
     #[arg(long, help_heading = "Network")]
     metrics: bool,
     /// The directory for configuration files, certificates and keys.
@@ -62,24 +62,24 @@ pub(crate) struct Machine {
 /// A server, client or administrator that is configured on this machine.
 pub(crate) struct OwnProgram {
     pub(crate) role: Role,
-    /// The base name of the program's files, and the instance name of its systemd unit. It differs from the program's
-    /// name in the cluster only if this machine already uses that name for another cluster.
+    /// The base name of the program's files, and the instance name of its systemd unit. This name differs from the
+    /// program's name in the cluster only if this machine already uses the program's name for another cluster.
     pub(crate) instance: String,
     /// The configuration. Its relative paths are resolved against the configuration directory.
     pub(crate) config: NodeConfig,
-    /// Whether the configuration existed before this command, in which case it is not changed.
+    /// Whether the configuration existed before this command ran. An existing configuration is not changed.
     pub(crate) is_kept: bool,
 }
 
 impl OwnProgram {
-    /// Returns the unit that runs it.
+    /// Returns the name of the systemd unit that runs the program.
     pub(crate) fn unit(&self) -> Option<String> {
         units::name(self.role, &self.instance)
     }
 }
 
 impl Machine {
-    /// Returns the options that differ from the defaults, each after a space, as on a command line.
+    /// Formats the options that differ from their defaults as on a command line, with a space before each option.
     pub(crate) fn options(&self) -> String {
         let path = |option: &str, path: &Path| format!(" {option} {}", ShellPath(path));
         let options = [
@@ -130,9 +130,10 @@ impl Machine {
         Ok(name)
     }
 
-    /// Returns the files that must not exist before a program is installed. There are none for a metadata server with
-    /// an existing configuration, whose identity is replaced. That is safe because its data directory is empty, and the
-    /// leader rejects it as long as its name is in the group.
+    /// Returns the files that must not exist before a program is installed. The list is empty for a metadata server
+    /// with an existing configuration, because its certificate and key are replaced. Replacing them is safe, because
+    /// the server's data directory is empty, and the leader does not let a server join under a name that is still in
+    /// the metadata group.
     pub(crate) fn new_files(&self, program: &OwnProgram) -> Vec<PathBuf> {
         if program.is_kept && program.role == Role::Metadata {
             return Vec::new();
@@ -142,7 +143,8 @@ impl Machine {
         files.into_iter().chain((!program.is_kept).then(|| self.file(&program.instance, "toml"))).collect()
     }
 
-    /// Refuses options that none of these programs would use. `has_mount_point` says whether a mount is started.
+    /// Rejects options that none of these programs would use. `has_mount_point` says whether the command mounts the
+    /// file system.
     pub(crate) fn check_options(&self, programs: &[OwnProgram], has_mount_point: bool) -> Result<(), ControlError> {
         let has = |role| programs.iter().any(|program| program.role == role);
         let no_chunk_server = "this command adds no chunk server: omit the option, or use a token created with `--for \
@@ -161,7 +163,7 @@ impl Machine {
     }
 
     /// Returns the server options that were given although none of these programs is a server. Such options are
-    /// accepted, because provisioning scripts pass the same description of a machine for every role.
+    /// accepted, because provisioning scripts pass the same options for every role.
     pub(crate) fn unused_options(&self, programs: &[OwnProgram]) -> Vec<&'static str> {
         let options = [
             self.address.filter(|_| !self.metrics).map(|_| "--address"),
@@ -197,7 +199,8 @@ impl Machine {
         self.config_dir.join(format!("{name}.{ending}"))
     }
 
-    /// Returns the address from `--address`, or else the source address of the route to `towards` or to other networks.
+    /// Returns the address from `--address`. Without that option, returns the source address of the route to `towards`,
+    /// or of the default route if `towards` is `None`.
     pub(crate) fn own_address(&self, towards: Option<SocketAddr>) -> Result<IpAddr, ControlError> {
         if let Some(address) = self.address {
             return Ok(address);
@@ -257,8 +260,8 @@ fn name_ending(role: Role) -> String {
     format!("-{}", if role == Role::Metadata { "meta" } else { role.as_str() })
 }
 
-/// Returns the configuration file that `cluster create` or `join` wrote into a directory for a role. If there is not
-/// exactly one, the error asks the user to select a file with `flag`.
+/// Returns the configuration file that `cluster create` or `join` wrote into a directory for a role. If there is no
+/// such file, or more than one, the error asks the user to select a file with `flag`.
 pub(crate) fn only_config(directory: &Path, role: Role, flag: &str) -> Result<PathBuf, ControlError> {
     let ending = format!("{}.toml", name_ending(role));
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());

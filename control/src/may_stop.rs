@@ -1,6 +1,6 @@
-//! `cairnctl node may-stop`: checks whether servers can be stopped with no more effect on applications than a brief
-//! stall. The reason identifiers and JSON field names are a stable interface: they may be added to, but are never
-//! renamed.
+//! `cairnctl node may-stop`: checks whether servers can be stopped without causing applications more than a brief
+//! stall. The reason identifiers and JSON field names are a stable interface: new ones may be added, but existing ones
+//! are never renamed.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -92,7 +92,8 @@ fn check_names(status: &ClusterStatus, names: &[String]) -> Result<(), ControlEr
 /// Returns the reasons against stopping the named metadata servers. An up-to-date majority must remain.
 fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     let is_named = |server: &&MetadataStatus| names.contains(&server.member.name);
-    // A server that has just stopped is still listed as up, but no longer reports its clock.
+    // A server that has just stopped is still listed as up. It can be recognized because it no longer reports the time
+    // of its clock.
     let is_up = |server: &&MetadataStatus| server.state == NodeState::Up && server.clock_skew_ms.is_some();
     let voters: Vec<&MetadataStatus> =
         status.metadata.iter().filter(|server| server.state != NodeState::Learner).collect();
@@ -137,7 +138,8 @@ pub(crate) fn chunk_objections(without: &Availability, replicas: u8) -> Vec<Stri
     chunk_reasons(without, replicas).into_iter().map(|reason| reason.text).collect()
 }
 
-/// Returns the reasons against stopping chunk servers, given the availability of the data without them.
+/// Returns the reasons against stopping chunk servers. `without` describes how available the data would be without
+/// those servers.
 fn chunk_reasons(without: &Availability, replicas: u8) -> Vec<Reason> {
     let mut reasons = Vec::new();
     let share = |part: u64| format!("{}%", (part * 100).div_ceil(without.partitions.max(1)));

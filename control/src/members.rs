@@ -1,5 +1,5 @@
 //! Writes the initial member list that `cairn-meta format` reads. The file consists of `[[member]]` tables with a node
-//! ID, an incarnation, a name and an address. `cairnctl` never reads it.
+//! ID, an incarnation, a name and an address. `cairnctl` never reads the file.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -24,7 +24,7 @@ pub(crate) struct Member {
     pub(crate) node: u64,
     /// The incarnation of the member's data directory, as a UUID.
     pub(crate) incarnation: String,
-    /// Its name.
+    /// The member's name.
     pub(crate) name: String,
     /// The address on which the member listens.
     pub(crate) address: SocketAddr,

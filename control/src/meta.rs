@@ -50,9 +50,10 @@ pub(crate) enum MetaCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Stop retaining data for a backup.
+    /// Stop retaining the file data that a backup references.
     ///
-    /// The backup should not be restored afterwards.
+    /// The cluster can then reclaim data that was deleted or overwritten after the backup was taken. Do not restore the
+    /// backup afterwards, because that data may be missing.
     #[command(after_help = examples(&[("Release the data of backup 3", "cairnctl meta forget 3")]))]
     Forget {
         #[command(flatten)]
@@ -72,11 +73,11 @@ pub(crate) enum MetaCommand {
     Restore {
         /// The backup file, or `-` for standard input.
         file: PathBuf,
-        /// The configuration file of the new metadata server. Its data directory must be empty.
+        /// The configuration file of the new metadata server. The server's data directory must be empty.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// The file `access-list.json` from the data directory of a chunk server. It contains the revocations, grants
-        /// and machines that were added after the backup was taken [default: only what the backup contains]
+        /// The file `access-list.json` from the data directory of a chunk server. The file contains the revocations,
+        /// grants and machines that were added after the backup was taken [default: only what the backup contains]
         #[arg(long, value_name = "FILE")]
         access_list: Option<PathBuf>,
     },
@@ -101,7 +102,7 @@ struct BackupView {
     made_s: i64,
     /// The time until which the data is retained, in seconds since 1970.
     until_s: i64,
-    /// This is false while the backup is in progress.
+    /// Whether the backup is complete. The value is false while the backup is in progress.
     complete: bool,
 }
 
@@ -194,8 +195,8 @@ async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32)
     Ok(head.made)
 }
 
-/// Runs `cairn-meta restore`, and then makes the server's user the owner of the restored data. The restore does not run
-/// as that user, who may be unable to read the backup.
+/// Runs `cairn-meta restore`, and then transfers the ownership of the restored data to the user that the server runs
+/// as. The restore itself does not run as that user, because that user may be unable to read the backup.
 fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(), ControlError> {
     let program = program("cairn-meta")?;
     let data = config::load(config)?.data()?.to_owned();
@@ -210,7 +211,7 @@ fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(),
     }
     let status = command.arg("--").arg(file).status();
     let status = status.map_err(|source| ControlError::Spawn { name: "cairn-meta".to_owned(), program, source })?;
-    // This also completes an earlier restore that was interrupted just before this step.
+    // This step also completes an earlier restore that was interrupted before it had changed the owner.
     if data.join("identity.toml").exists() {
         copy_owner(&data, owner, true)?;
     }

@@ -18,7 +18,7 @@ use crate::target::Target;
 
 /// The interval between retries, and between polls for the new server.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How long to wait for a group that has no leader.
+/// How long to wait for the metadata group to elect a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between progress messages during a long operation.
 const NOTE_INTERVAL: Duration = Duration::from_secs(20);
@@ -32,11 +32,12 @@ pub(crate) struct AddArguments {
     /// when they start.
     #[arg(long, value_name = "NAME=ADDRESS:PORT", value_parser = parse_server)]
     metadata: (String, SocketAddr),
-    /// The node ID that an interrupted run of this command printed. With this option, the command resumes that run
+    /// The node ID that an interrupted run of this command printed. Give this option to resume the interrupted run
     /// [default: allocate a new ID]
     #[arg(long, requires = "incarnation", value_name = "N", help_heading = "Resuming")]
     node_id: Option<u64>,
-    /// The incarnation that the interrupted run printed [default: allocate a new one]
+    /// The incarnation (the unique ID of the server's data directory) that an interrupted run of this command printed
+    /// [default: allocate a new one]
     #[arg(long, requires = "node_id", value_name = "UUID", help_heading = "Resuming")]
     incarnation: Option<Incarnation>,
 }
@@ -124,7 +125,7 @@ pub(crate) async fn remove(client: &AdminClient, node: MetadataNodeId) -> Result
     until_done(client, "remove the metadata server", &AdminRequest::RemoveMetadata { node }).await
 }
 
-/// Replaces a lost metadata server as a voter, once the new server has caught up.
+/// Makes the new metadata server a voter in place of the lost server, once the new server has caught up.
 pub(crate) async fn replace(
     client: &AdminClient,
     lost: MetadataNodeId,

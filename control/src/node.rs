@@ -38,14 +38,15 @@ pub(crate) enum NodeCommand {
     List(ListArguments),
     /// Check whether servers can be stopped safely, for example for an upgrade.
     ///
-    /// The exit code is 0 if they can. Otherwise it is 3, and the reasons are printed.
+    /// The exit code is 0 if the servers can be stopped safely. Otherwise the command prints the reasons and exits with
+    /// code 3.
     #[command(after_help = examples(&[
         ("Check whether the machine node2 can be rebooted", "cairnctl node may-stop node2-meta node2-chunk"),
     ]))]
     MayStop(MayStopArguments),
-    /// Move all data from the given chunk servers to other servers, so that they can be removed.
+    /// Move all data off the given chunk servers, so that these servers can be removed.
     ///
-    /// They keep serving data in the meantime.
+    /// The servers keep serving data while they are being drained.
     #[command(after_help = examples(&[
         ("Drain a server, and wait until it is empty", "cairnctl node drain --wait node4-chunk"),
     ]))]
@@ -53,7 +54,7 @@ pub(crate) enum NodeCommand {
     /// Allow drained chunk servers to store data again.
     #[command(after_help = examples(&[("Cancel a drain", "cairnctl node undrain node4-chunk")]))]
     Undrain(UndrainArguments),
-    /// Set the weight of a chunk server, so that it stores less data than its capacity would imply.
+    /// Set the weight of a chunk server, so that the server receives less data than its full share by capacity.
     #[command(after_help = examples(&[
         ("Count only half of a server's capacity", "cairnctl node weight node2-chunk 50"),
     ]))]
@@ -65,7 +66,7 @@ pub(crate) enum NodeCommand {
     Remove(RemoveArguments),
     /// Add a metadata server to the group.
     ///
-    /// The command prints what to run on the new server, and then waits for that server.
+    /// The command prints the commands to run on the new server, and then waits for the new server to join.
     #[command(after_help = examples(&[
         ("Add a server that was set up manually", "cairnctl node add --metadata meta4=192.0.2.4:7001"),
     ]))]
@@ -75,8 +76,8 @@ pub(crate) enum NodeCommand {
     Lead(LeadArguments),
     /// Replace a lost metadata server with a new one.
     ///
-    /// Run the command without --node-id first. It then allocates a node ID, and prints what to run on the new server
-    /// and how to finish the replacement.
+    /// First run this command without --node-id. The command then allocates a node ID, and prints the commands that
+    /// start the new server and finish the replacement.
     #[command(after_help = examples(&[
         (
             "Replace a server that has lost its data directory, at the same address",
@@ -112,7 +113,8 @@ pub(crate) struct ReplaceArguments {
     /// The node ID that the first run of this command printed [default: allocate a new ID]
     #[arg(long, requires = "incarnation", value_name = "N", help_heading = "Finishing the replacement")]
     node_id: Option<u64>,
-    /// The incarnation that the first run of this command printed [default: allocate a new one]
+    /// The incarnation (the unique ID of the server's data directory) that the first run of this command printed
+    /// [default: allocate a new one]
     #[arg(long, requires = "node_id", value_name = "UUID", help_heading = "Finishing the replacement")]
     incarnation: Option<Incarnation>,
 }

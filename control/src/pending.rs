@@ -1,6 +1,6 @@
-//! Lets a command that writes several files resume after an interruption. The command first decides everything, and
-//! stores the result atomically in a record. If it is interrupted after that, the next run finds the record and
-//! continues from it.
+//! Lets a command that writes several files resume after an interruption. The command first plans all its changes, and
+//! stores the plan atomically in a file, which is called the record. If the command is interrupted after that point,
+//! the next run finds the record and continues with the stored plan.
 
 use std::path::{Path, PathBuf};
 
@@ -31,7 +31,7 @@ impl NewFile {
     }
 }
 
-/// Refuses files that exist or are listed twice. The error names all that exist.
+/// Fails if any of the files already exists or is listed twice. The error names all existing files.
 pub(crate) fn check_new(directory: &Path, files: &[NewFile]) -> Result<(), ControlError> {
     let paths: Vec<PathBuf> = files.iter().map(|file| directory.join(&file.name)).collect();
     if let Some((_, twice)) = paths.iter().enumerate().find(|(index, path)| paths[..*index].contains(path)) {
@@ -40,7 +40,7 @@ pub(crate) fn check_new(directory: &Path, files: &[NewFile]) -> Result<(), Contr
     check_absent(paths)
 }
 
-/// Refuses paths that exist. The error names all of them.
+/// Fails if any of the paths exists. The error names all existing paths.
 pub(crate) fn check_absent(mut paths: Vec<PathBuf>) -> Result<(), ControlError> {
     paths.retain(|path| path.symlink_metadata().is_ok());
     if paths.is_empty() { Ok(()) } else { Err(ControlError::FilesExist { paths }) }
@@ -49,12 +49,12 @@ pub(crate) fn check_absent(mut paths: Vec<PathBuf>) -> Result<(), ControlError> 
 #[derive(Serialize, Deserialize)]
 struct Content<T> {
     options: String,
-    /// The files to write. The list is emptied once they have been installed.
+    /// The files to write. The list is emptied once the files have been installed.
     files: Vec<NewFile>,
     plan: T,
 }
 
-/// A command that has begun and is not finished. `T` is what it needs in addition to its files.
+/// A command that has begun and is not finished. `T` is the data that the command needs in addition to its files.
 pub(crate) struct Pending<T> {
     directory: PathBuf,
     record: PathBuf,
@@ -62,7 +62,8 @@ pub(crate) struct Pending<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> Pending<T> {
-    /// Returns the interrupted command with this name, if there is one. It must have had the same options.
+    /// Returns the interrupted command with this name, if there is one. Fails if that command was run with different
+    /// options.
     pub(crate) fn find(directory: &Path, name: &str, options: &str) -> Result<Option<Self>, ControlError> {
         let record = record_path(directory, name);
         if !record.exists() {
@@ -99,7 +100,8 @@ impl<T: Serialize + DeserializeOwned> Pending<T> {
         self.content.files.is_empty()
     }
 
-    /// Writes the files in their order. A missing subdirectory is created for the owner only.
+    /// Writes the files in the order in which they are listed. Missing subdirectories are created with access for the
+    /// owner only.
     pub(crate) fn write_files(&self) -> Result<(), ControlError> {
         for file in &self.content.files {
             let path = self.directory.join(&file.name);
@@ -112,14 +114,15 @@ impl<T: Serialize + DeserializeOwned> Pending<T> {
         Ok(())
     }
 
-    /// Removes the files from the record, so that a later run does not overwrite changes that were made to them in the
-    /// meantime.
+    /// Removes the list of files from the record, so that a resumed run does not write the files again and overwrite
+    /// later edits.
     pub(crate) fn mark_installed(&mut self) -> Result<(), ControlError> {
         self.content.files.clear();
         self.store()
     }
 
-    /// Removes the record if the command succeeded. Otherwise it adds instructions for resuming to the error.
+    /// Removes the record if the command succeeded. If the command failed, extends its error with instructions on how
+    /// to resume.
     pub(crate) fn finish(self, outcome: Result<(), ControlError>) -> Result<(), ControlError> {
         match outcome {
             Ok(()) => Ok(durable_file::remove(&self.record)?),
@@ -134,7 +137,7 @@ impl<T: Serialize + DeserializeOwned> Pending<T> {
     }
 }
 
-/// Carries out a command that only writes files. `decide` is not called if an interrupted command is continued.
+/// Runs a command that only writes files. `decide` is not called when an interrupted command is resumed.
 pub(crate) fn write_all(
     directory: &Path,
     name: &str,

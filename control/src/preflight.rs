@@ -1,4 +1,4 @@
-//! Checks everything that could make `cluster create` or `join` fail on this machine. It changes nothing.
+//! Checks this machine for problems that could make `cluster create` or `join` fail. The checks change nothing.
 
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
@@ -13,7 +13,8 @@ use crate::error::ControlError;
 use crate::machine::{Machine, OwnProgram};
 use crate::{cairn_mounts, dev, pending, units};
 
-/// Refuses programs that could not be installed or started. `has_mount_point` says whether a mount is started.
+/// Fails if any of the programs could not be installed or started. `has_mount_point` says whether the command mounts
+/// the file system.
 pub(crate) fn check(
     machine: &Machine,
     programs: &[OwnProgram],

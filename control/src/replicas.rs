@@ -27,7 +27,7 @@ const LIST: &str = "list the replication factors";
 pub(crate) enum ReplicasCommand {
     /// Set the replication factor for the files in a directory and its subdirectories.
     ///
-    /// Existing files are converted in the background.
+    /// The cluster converts existing files to the new replication factor in the background.
     #[command(after_help = examples(&[
         ("Keep two replicas of temporary data", "cairnctl replicas set /scratch 2"),
         ("Keep five replicas, and wait until they exist", "cairnctl replicas set --wait /archive 5"),
@@ -42,7 +42,9 @@ pub(crate) enum ReplicasCommand {
     /// Make a directory inherit the replication factor of its parent again.
     #[command(after_help = examples(&[("Remove the setting of a directory", "cairnctl replicas unset /scratch")]))]
     Unset(DirectoryArguments),
-    /// List the directories that have their own replication factor, and show the progress of the conversion.
+    /// List the directories that have their own replication factor.
+    ///
+    /// The command also shows the progress of converting existing files to a changed replication factor.
     #[command(after_help = examples(&[("Show all settings", "cairnctl replicas list")]))]
     List {
         #[command(flatten)]
@@ -60,7 +62,8 @@ pub(crate) struct DirectoryArguments {
     target: Target,
     /// The directory, given as a path from the root of the Cairn file system.
     path: PathBuf,
-    /// Wait until all existing data has been converted. Ctrl-C stops the waiting but not the conversion.
+    /// Wait until all existing data has the new replication factor. If you press Ctrl-C, the command exits but the
+    /// cluster continues to convert the data.
     #[arg(long)]
     wait: bool,
 }
@@ -69,7 +72,8 @@ pub(crate) struct DirectoryArguments {
 struct ReplicasView {
     default: u8,
     folders: Vec<DirectoryView>,
-    /// A lower bound on the number of files and directories that the conversion still has to examine.
+    /// A lower bound on the number of files and directories that the cluster still has to check for data with an
+    /// outdated replication factor.
     pending: u64,
     converted_bytes: u64,
     waits_for: Option<String>,

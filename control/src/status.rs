@@ -22,9 +22,9 @@ pub(crate) struct StatusArguments {
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
-    /// Print only problems, and report the result in the exit code. The code is 0 if the cluster is healthy, 3 if it is
-    /// degraded but fully usable, 4 if applications are affected or data is at risk, and 1 if the cluster could not be
-    /// queried.
+    /// Print only problems, and report the result in the exit code. The code is 0 if the cluster is healthy, and 3 if
+    /// the cluster is degraded but fully usable. It is 4 if applications are affected or data is at risk, and 1 if the
+    /// cluster could not be queried.
     #[arg(long)]
     check: bool,
 }
@@ -63,8 +63,8 @@ async fn check(client: &AdminClient, target: &Target) -> Result<Health, ControlE
     }
 }
 
-/// Returns the report for a cluster without a leader, provided that at least one metadata server responds. If none
-/// responds, it returns `error`, because this machine may be the one that is disconnected.
+/// Returns the report for a cluster without a leader, provided that at least one metadata server responds. If no server
+/// responds, the function returns `error`, because the cause may be this machine's own network connection.
 async fn leaderless(client: &AdminClient, error: ControlError) -> Result<Report, ControlError> {
     let local_statuses = client.local_statuses(STATUS_TIMEOUT).await;
     if local_statuses.iter().all(|(_, local)| local.is_err()) {

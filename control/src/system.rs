@@ -16,7 +16,7 @@ pub(crate) fn copy_owner(path: &Path, directory: &Path, is_recursive: bool) -> R
     run("chown", &mut command)
 }
 
-/// Runs a program. If it fails, the error contains its standard error.
+/// Runs a program. If the program fails, the returned error contains the program's standard error output.
 pub(crate) fn run(name: &str, command: &mut Command) -> Result<(), ControlError> {
     output_of(name, command).map(drop)
 }

@@ -29,7 +29,7 @@ pub(crate) struct Target {
     data: Option<PathBuf>,
 }
 
-/// Shows the option as it was given, quoted for a shell.
+/// Formats the option that selected the cluster as the user gave it, quoted for a shell.
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.config, &self.data) {

@@ -15,12 +15,12 @@ pub(crate) const VARIABLE: &str = "CAIRN_TOKEN";
 /// Reading stops after this many bytes, which is more than the parser accepts.
 const MAX_BYTES: u64 = 64 << 10;
 
-/// The options that give a token.
+/// The options that supply a token.
 #[derive(Args)]
 pub(crate) struct TokenSource {
-    /// The token that `cairnctl token create` printed, or `-` for standard input. If you omit it, the token is read
-    /// from --token-file, the environment variable CAIRN_TOKEN or standard input, which keeps it out of the shell's
-    /// history.
+    /// The token that `cairnctl token create` printed, or `-` for standard input. If you omit this argument, the token
+    /// is read from --token-file, the environment variable CAIRN_TOKEN or standard input. These methods keep the token
+    /// out of the shell's history.
     token: Option<OsString>,
     /// Read the token from this file [default: the environment variable CAIRN_TOKEN, or standard input]
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
@@ -67,7 +67,7 @@ fn read_standard_input() -> io::Result<Vec<u8>> {
     read_pasted(io::stdin().lock())
 }
 
-/// Reads lines until they contain a token, or until one is empty.
+/// Reads lines until the text contains a token, or until a line is empty.
 fn read_pasted(terminal: impl BufRead) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     for line in terminal.take(MAX_BYTES).split(b'\n') {

@@ -62,7 +62,7 @@ pub(crate) enum TokenCommand {
 /// The role of the machines that join with a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum TokenRole {
-    /// A chunk server, and also a metadata server if the cluster has fewer than three.
+    /// A chunk server. The machine also runs a metadata server if the cluster has fewer than three metadata servers.
     Server,
     /// A metadata server.
     Metadata,

@@ -1,4 +1,4 @@
-//! The systemd units in `deploy/systemd`: the drop-ins and environment files that adapt them, and `systemctl`.
+//! Manages the systemd units in `deploy/systemd`: generates their drop-ins and environment files, and runs `systemctl`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -14,11 +14,12 @@ use crate::system::{output_of, run};
 
 /// The directory in which the units look for configurations.
 pub(crate) const CONFIG_DIRECTORY: &str = "/etc/cairn";
-/// The directory in which servers may write without a drop-in. It belongs to the user that they run as.
+/// The directory in which servers may write without a systemd drop-in. The directory belongs to the user that the
+/// servers run as.
 pub(crate) const DATA_DIRECTORY: &str = "/var/lib/cairn";
-/// The drop-in with the disks of a chunk server.
+/// The name of the systemd drop-in that lists the disks of a chunk server.
 const DISKS: &str = "disks.conf";
-/// The drop-in with the data directory of a server.
+/// The name of the systemd drop-in that lets a server write to its data directory.
 const DATA: &str = "data.conf";
 /// This directory exists if the machine was booted with systemd.
 const SYSTEMD: &str = "/run/systemd/system";
@@ -28,7 +29,7 @@ const HIDDEN: [&str; 3] = ["/run/user", "/tmp", "/var/tmp"];
 /// `ProtectHome=yes` hides these directories, unless a drop-in overrides it.
 const HOMES: [&str; 2] = ["/home", "/root"];
 
-/// Returns whether units run the programs whose configurations are in this directory.
+/// Returns whether systemd units are used to run the programs that are configured in this directory.
 pub(crate) fn are_used_for(directory: &Path) -> bool {
     directory == Path::new(CONFIG_DIRECTORY) && Path::new(SYSTEMD).exists()
 }
@@ -43,12 +44,12 @@ pub(crate) fn executable(role: Role) -> Option<&'static str> {
     }
 }
 
-/// Returns the unit that runs the configuration `INSTANCE.toml`.
+/// Returns the name of the unit that runs a program with the configuration `INSTANCE.toml`.
 pub(crate) fn name(role: Role, instance: &str) -> Option<String> {
     executable(role).map(|template| format!("{template}@{instance}"))
 }
 
-/// Refuses a unit whose template is missing.
+/// Fails if the unit's template is not installed.
 pub(crate) fn check_installed(unit: &str) -> Result<(), ControlError> {
     systemctl("cat", &[unit.to_owned()]).map_err(|error| ControlError::Failed {
         name: unit.to_owned(),
@@ -62,7 +63,7 @@ pub(crate) fn is_active(unit: &str) -> Result<bool, ControlError> {
     Ok(state.trim() == "active")
 }
 
-/// Refuses a directory that a server could not reach under its unit. The directory need not exist.
+/// Fails if a server that runs as a systemd unit could not access this directory. The directory need not exist.
 pub(crate) fn check_usable(directory: &Path) -> Result<(), ControlError> {
     if let Some(hidden) = HIDDEN.iter().find(|hidden| is_below(directory, hidden)) {
         let reason = format!(
@@ -75,8 +76,8 @@ pub(crate) fn check_usable(directory: &Path) -> Result<(), ControlError> {
     let (Some(above), Ok(home)) = (above, Path::new(DATA_DIRECTORY).metadata()) else { return Ok(()) };
     let mut command = Command::new("setpriv");
     command.args([format!("--reuid={}", home.uid()), format!("--regid={}", home.gid())]);
-    // Only a silent failure comes from `test` itself. A missing program or user causes an error message, and says
-    // nothing about the directory.
+    // `test` fails without printing anything. A failure with an error message means that a program or the user account
+    // is missing, which says nothing about the directory.
     let tested = command.args(["--init-groups", "test", "-x"]).arg(above).output();
     if tested.is_ok_and(|output| !output.status.success() && output.stderr.is_empty()) {
         let reason = format!(
@@ -93,7 +94,8 @@ fn is_below(directory: &Path, ancestor: &str) -> bool {
     directory.starts_with(ancestor) || real(directory).starts_with(ancestor)
 }
 
-/// Lets the unit of a server write to its data directory, without which it does not start.
+/// Lets the unit of a server write to the server's data directory. The unit does not start if that directory is
+/// missing.
 pub(crate) fn allow_data(unit: &str, data: &Path) -> Result<(), ControlError> {
     install_drop_in(unit, DATA, &writable_paths(&[data.to_owned()], "")?)
 }
@@ -105,7 +107,8 @@ pub(crate) fn allow_disks(unit: &str, disks: &[PathBuf]) -> Result<(), ControlEr
     install_drop_in(unit, DISKS, &text)
 }
 
-/// Returns the section that lets a server write to these directories. With the prefix `-` they may be missing.
+/// Returns the section of a unit file that lets a server write to these directories. If `prefix` is `-`, the
+/// directories may be missing.
 fn writable_paths(directories: &[PathBuf], prefix: &str) -> Result<String, ControlError> {
     let mut text = "[Service]\n".to_owned();
     if directories.iter().any(|directory| HOMES.iter().any(|home| is_below(directory, home))) {
@@ -118,9 +121,9 @@ fn writable_paths(directories: &[PathBuf], prefix: &str) -> Result<String, Contr
     Ok(text)
 }
 
-/// Returns the section that starts a server only after systemd has tried to mount its disks. Services do not otherwise
-/// wait for a file system with `nofail`. File systems with `_netdev` are omitted, because the servers start before
-/// remote file systems are mounted.
+/// Returns the section of a unit file that starts a server only after systemd has tried to mount the server's disks.
+/// Without this section, services do not wait for a file system with `nofail`. File systems with `_netdev` are omitted,
+/// because the servers start before remote file systems are mounted.
 fn start_after_mounts(disks: &[PathBuf], fstab: &str) -> String {
     let mut text = "[Unit]\n".to_owned();
     for line in fstab.lines().filter(|line| !line.trim_start().starts_with('#')) {

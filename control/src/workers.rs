@@ -59,7 +59,7 @@ async fn fetch(client: &AdminClient) -> Result<Vec<Worker>, ControlError> {
     }
 }
 
-/// Formats one row for each worker, followed by the last error of each worker that has had one.
+/// Formats one row for each worker, followed by the last error of each worker that has reported an error.
 fn table(workers: &[Worker]) -> String {
     let row = |[name, state, runs, ago, took, errors, task]: [&str; 7]| {
         format!("{name:<17} {state:<8} {runs:>8} {ago:>12} {took:>9} {errors:>6}  {task}")
@@ -81,7 +81,7 @@ fn table(workers: &[Worker]) -> String {
     lines.join("\n")
 }
 
-/// Formats a duration in the largest unit that it reaches.
+/// Formats a duration in the largest unit in which the value is at least 1.
 fn duration(time: Duration) -> String {
     let seconds = time.as_secs_f64();
     let units = [(3600.0, "h"), (60.0, "min"), (1.0, "s")];

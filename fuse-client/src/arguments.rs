@@ -26,8 +26,8 @@ pub struct Arguments {
     #[arg(long, required_unless_present = "protect", value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Protect the mount point instead of mounting, so that applications cannot write to the local directory. This
-    /// creates the mount point, detaches a dead Cairn mount from it, and makes it immutable if it is empty. To undo the
-    /// protection, run `chattr -i`
+    /// option creates the mount point, detaches any Cairn mount whose client has died, and makes the directory
+    /// immutable if it is empty. To undo the protection, run `chattr -i`
     #[arg(long, conflicts_with = "config")]
     pub protect: bool,
     /// Connect to the metadata servers at these comma-separated addresses [default: `metadata` in the configuration]
@@ -36,7 +36,8 @@ pub struct Arguments {
     /// Serve Prometheus metrics at this address [default: `metrics` in the configuration, or none]
     #[arg(long, value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
     pub metrics: Option<SocketAddr>,
-    /// Buffer at most this many MiB of written data that is not stored yet. Values below 8 are treated as 8
+    /// Buffer at most this many MiB of data that has been written but not yet stored in the cluster. Values below 8 are
+    /// treated as 8
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Buffering")]
     pub dirty_limit_mib: u64,
     /// Fail a file system call with ETIMEDOUT after this many seconds without progress
@@ -54,12 +55,13 @@ pub struct Arguments {
     /// Do not update the access time of a directory when it is listed
     #[arg(long, help_heading = "Access times")]
     pub nodiratime: bool,
-    /// Store every write before it returns, as with O_DSYNC. Implies --delay-names=false
+    /// Store the data of every write in the cluster before the write returns, as with O_DSYNC. Implies
+    /// --delay-names=false
     #[arg(long, help_heading = "Buffering")]
     pub sync: bool,
-    /// Perform namespace operations and grant file locks locally where possible. The client sends namespace operations
-    /// to the cluster within a second, and sends both before another client could observe them. With `false`, each
-    /// operation waits for the cluster
+    /// Perform namespace operations (such as create, rename and unlink) and acquire file locks locally where possible.
+    /// The client sends namespace operations to the cluster within a second. It sends operations and locks immediately
+    /// when another client needs to see them. With `false`, each operation waits for the cluster
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value_t = true, action = clap::ArgAction::Set, help_heading = "Buffering")]
     pub delay_names: bool,
@@ -80,13 +82,13 @@ pub struct Arguments {
     /// Do not follow symbolic links when resolving paths. Requires root
     #[arg(long, help_heading = "Access control")]
     pub nosymfollow: bool,
-    /// Allow other users to access the mount. This is always allowed when root mounts
+    /// Allow other users to access the mount. If root mounts the file system, other users always have access
     #[arg(long, help_heading = "Access control")]
     pub allow_other: bool,
     /// Show this name as the source in the kernel's mount table
     #[arg(long, default_value = "cairn", value_name = "NAME")]
     pub source: String,
-    /// Report to the parent process when the mount is ready: see [`crate::background`]
+    /// Notify the parent process when the mount is ready: see [`crate::background`]
     #[arg(long, hide = true)]
     pub in_background: bool,
     /// The file to which the mount helper has redirected standard error. A remount compares its `log=` option with this

@@ -29,7 +29,7 @@ pub struct Arguments {
 pub enum Command {
     /// Initialize a new data directory.
     ///
-    /// Run this once, before the first start.
+    /// Run this command once, before the server starts for the first time.
     #[command(after_help = examples(&[
         (
             "Initialize a member of a new group, with the files from `cairnctl cluster init`",
@@ -39,7 +39,8 @@ pub enum Command {
     Format(FormatArguments),
     /// Recover from the permanent loss of a majority of the metadata servers.
     ///
-    /// Prints the last log entry that this server has. With `--alone`, also makes it the only metadata server.
+    /// Prints the last Raft log entry that this server has. With `--alone`, the command also makes this server the only
+    /// metadata server.
     #[command(after_help = examples(&[
         ("Print a surviving server's last log entry", "cairn-meta recover --config /etc/cairn/meta3.toml"),
         ("Continue with only this server", "cairn-meta recover --config /etc/cairn/meta3.toml --alone"),
@@ -62,11 +63,11 @@ pub enum Command {
 pub struct RestoreArguments {
     /// Backup file, or `-` for standard input.
     pub backup: PathBuf,
-    /// Configuration file (TOML) of the new server. Its data directory must be empty.
+    /// Configuration file (TOML) of the new server. The server's data directory must be empty.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// The file `access-list.json` from the data directory of a chunk server. It supplies the revocations, grants and
-    /// machines that were added after the backup [default: only what the backup contains]
+    /// The file `access-list.json` from the data directory of a chunk server. The file supplies the revocations, grants
+    /// and machines that were added after the backup was taken [default: only what the backup contains]
     #[arg(long, value_name = "FILE")]
     pub access_list: Option<PathBuf>,
 }
@@ -77,8 +78,8 @@ pub struct RecoverArguments {
     /// Configuration file (TOML) of the server, which must be stopped.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Make this server the only member of the group. The other metadata servers must never run again with their
-    /// existing data.
+    /// Make this server the only member of the metadata group. The other metadata servers must never run again with
+    /// their existing data.
     #[arg(long)]
     pub alone: bool,
 }
@@ -107,11 +108,11 @@ pub struct FormatArguments {
     /// Configuration file (TOML). Its `data` setting names the directory to initialize.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// ID of this server in the metadata group. It must never have been used before [default: the ID in the `--members`
-    /// file]
+    /// ID of this server in the metadata group. The ID must never have been used before [default: the ID in the
+    /// `--members` file]
     #[arg(long, value_name = "N", required_unless_present = "members", help_heading = "Identity of the server")]
     pub node_id: Option<u64>,
-    /// Unique ID of this data directory, which changes whenever the directory is initialized again [default: the
+    /// Unique ID of this data directory. A directory gets a new incarnation each time it is initialized [default: the
     /// incarnation in the `--members` file]
     #[arg(long, value_name = "UUID", required_unless_present = "members", help_heading = "Identity of the server")]
     pub incarnation: Option<Incarnation>,

@@ -1,5 +1,5 @@
-//! `dev down`: unmounts a local cluster and stops its processes, but keeps its data. Every step has a timeout. After
-//! the timeout, the command detaches the mount or kills the process, and reports that it did so.
+//! `dev down`: unmounts a local cluster and stops its processes, but keeps its data. If a step times out, the command
+//! detaches the mount or kills the process, and reports this to the user.
 
 use std::path::Path;
 

@@ -45,8 +45,8 @@ pub(crate) enum DevCommand {
     Up {
         #[command(flatten)]
         data: DataDirectory,
-        /// The mount point, which is created if necessary. Mount points from earlier runs are also mounted again
-        /// [default: only those from earlier runs]
+        /// The mount point, which is created if necessary. The command also mounts all mount points from its earlier
+        /// runs again [default: only those from earlier runs]
         #[arg(long, value_name = "DIR")]
         mount: Option<PathBuf>,
         /// The number of metadata servers in a new cluster: 1, 3 or 5 [default: 3]
@@ -58,8 +58,8 @@ pub(crate) enum DevCommand {
         /// The replication factor of a new cluster [default: 3, or the number of chunk servers if that is lower]
         #[arg(long, value_name = "R", help_heading = "New cluster")]
         replicas: Option<u64>,
-        /// The address on which the servers of a new cluster listen. Set it to let clients on other machines connect
-        /// [default: a loopback address]
+        /// The address on which the servers of a new cluster listen. Set this option to let clients on other machines
+        /// connect [default: a loopback address]
         #[arg(long, value_name = "IP", help_heading = "New cluster")]
         address: Option<IpAddr>,
     },
@@ -132,8 +132,8 @@ pub(crate) fn administrator(data: &std::path::Path) -> Result<AdminClient, Contr
     admin_client(&layout, &settings)
 }
 
-/// Stops a server that was removed from the local cluster in `data`, and ensures that it is not started again. Its data
-/// directory is kept.
+/// Stops a server that was removed from the local cluster in `data`, and ensures that the server is not started again.
+/// The server's data directory is kept.
 pub(crate) fn forget_server(data: &std::path::Path, name: &str) -> Result<(), ControlError> {
     let layout = Layout::open(data)?;
     let _lock = layout.lock()?;

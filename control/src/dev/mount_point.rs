@@ -59,7 +59,8 @@ pub(crate) fn prepare(path: &Path) -> Result<(), ControlError> {
             let reason = "another FUSE file system is mounted there; unmount it, or specify a different directory";
             return Err(ControlError::MountPoint { path: path.to_owned(), reason: reason.to_owned() });
         }
-        // Abort the FUSE connection. Until then, a thread of the client may hang in the kernel and block applications.
+        // Abort the FUSE connection. Until it is aborted, a thread of the client may hang in the kernel and block
+        // applications.
         detach(path, UnmountFlags::DETACH | UnmountFlags::FORCE).doing("unmount the dead mount on", path)?;
     }
     fs::create_dir_all(path).doing("create", path)?;
@@ -118,10 +119,9 @@ pub(crate) enum Probe {
     Unresponsive,
 }
 
-/// Requests the attributes of a mount's root from its client, and waits at most [`PROBE_TIMEOUT`]. A plain stat would
-/// not be enough, because the kernel can serve it from its cache after the client has died. If the call hangs, its
-/// thread
-/// is abandoned.
+/// Requests the attributes of a mount's root directory from the client, and waits at most [`PROBE_TIMEOUT`]. A plain
+/// stat would not be enough, because the kernel can serve cached attributes after the client has died. If the call
+/// hangs, the thread that made the call is abandoned.
 pub(crate) fn probe(path: &Path) -> Probe {
     let (sender, receiver) = mpsc::channel();
     let path = path.to_owned();
@@ -171,7 +171,7 @@ fn detach(path: &Path, flags: UnmountFlags) -> io::Result<()> {
     }
 }
 
-/// Calls umount(2), or runs fusermount3 if the user lacks the permission for that.
+/// Calls umount(2), or runs fusermount3 if the user is not permitted to call umount(2).
 fn unmount_once(path: &Path, flags: UnmountFlags) -> io::Result<()> {
     match unmount(path, flags) {
         Err(rustix::io::Errno::PERM) => {}

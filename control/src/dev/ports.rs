@@ -1,7 +1,7 @@
-//! Chooses loopback addresses for a new cluster. Each cluster gets its own IP address in 127.0.0.0/8, all of which is
-//! local on Linux. A stopped cluster needs its ports to be free when it restarts, and on a shared address another
-//! cluster could have taken one in the meantime. Ports are chosen at random below the kernel's ephemeral range, because
-//! another program may listen on all addresses.
+//! Chooses loopback addresses for a new cluster. Each cluster gets its own IP address in 127.0.0.0/8, a range that is
+//! entirely local on Linux. A stopped cluster needs its ports to be free when it restarts. If clusters shared an IP
+//! address, another cluster could take one of those ports in the meantime. Ports are chosen at random below the
+//! kernel's ephemeral range, because another program may listen on all addresses.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
@@ -10,7 +10,7 @@ use crate::error::ControlError;
 const LOW: u16 = 10_000;
 const HIGH: u16 = 32_000;
 
-/// Returns one of 4 million loopback addresses at random, so that two clusters are unlikely to get the same one.
+/// Returns one of 4 million loopback addresses at random, so that two clusters are unlikely to get the same address.
 pub(crate) fn random_host() -> IpAddr {
     let [a, b, c, ..] = random().to_le_bytes();
     // 127.64/10 avoids 127.0.0.1 and the addresses of local DNS resolvers. The last byte is never 0 or 255.
@@ -54,7 +54,8 @@ mod tests {
         let all: Vec<_> = (LOW..HIGH).map(|port| SocketAddr::from((host, port))).collect();
         let (free, promised) = all.split_first().unwrap();
         assert!(free_addresses(host, 1, &all).is_err());
-        // Only one of the 22,000 ports is free. The search may miss it, but must never return another port.
+        // Only one of the 22,000 ports is free. The search may miss the free port, but must never return any other
+        // port.
         let found = (0..200).find_map(|_| free_addresses(host, 1, promised).ok());
         assert!(found.is_none_or(|found| found == [*free]));
     }

@@ -1,6 +1,6 @@
 //! Starts and stops the processes of a local cluster. Each process runs detached in its own session and is tracked by a
-//! PID file. Because PIDs are reused, a PID counts only while the command line of its process contains this cluster's
-//! configuration file.
+//! PID file. Because PIDs are reused, a recorded PID is trusted only if the command line of that process contains the
+//! path of this cluster's configuration file.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,17 +23,17 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of log lines that an error message shows.
 const LAST_LINES: usize = 12;
-/// The number of bytes that are read from the end of a log to find those lines.
+/// The number of bytes that are read from the end of a log file to find its last lines.
 const LAST_BYTES: u64 = 16 << 10;
 
-/// Returns the path of a Cairn binary in the same directory as this one.
+/// Returns the path of a Cairn binary in the same directory as the running executable.
 pub(crate) fn program(name: &str) -> Result<PathBuf, ControlError> {
     let own = std::env::current_exe().doing("find", "/proc/self/exe")?;
     let path = own.with_file_name(name);
     if path.is_file() { Ok(path) } else { Err(ControlError::NoProgram { path }) }
 }
 
-/// Raises the soft limit on open files to the hard limit. Processes that are started later inherit it.
+/// Raises the soft limit on open files to the hard limit. Child processes inherit the raised limit.
 pub(crate) fn raise_file_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
@@ -41,15 +41,15 @@ pub(crate) fn raise_file_limit() {
     let _ = setrlimit(Resource::Nofile, limit);
 }
 
-/// Starts a process that outlives this one, with its output redirected to its log. Returns its PID.
+/// Starts a process that outlives `cairnctl`, and redirects its output to its log file. Returns the PID.
 pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&Path]) -> Result<u32, ControlError> {
     let log_path = layout.log(name);
     let log = File::options().create(true).append(true).open(&log_path).doing("open", &log_path)?;
     let second = log.try_clone().doing("open", &log_path)?;
     let mut command = Command::new(program);
     command.arg("--config").arg(layout.config(name)).args(arguments);
-    // Disable backtraces for errors, which would push the error itself out of the log lines that are shown. Backtraces
-    // for panics are not affected.
+    // Disable backtraces for errors, because a backtrace would push the error message out of the last log lines that
+    // are shown to the user. Backtraces for panics are not affected.
     command.env("RUST_LIB_BACKTRACE", "0");
     command.current_dir("/").stdin(Stdio::null()).stdout(log).stderr(second);
     // SAFETY: setsid is async-signal-safe and touches no memory of this process.
@@ -79,8 +79,8 @@ pub(crate) fn running(layout: &Layout, name: &str) -> Option<u32> {
     is_ours(layout, name, pid).then_some(pid)
 }
 
-/// Returns whether a PID belongs to the named process of this cluster. A zombie has no command line, so it does not
-/// count.
+/// Returns whether a PID belongs to the named process of this cluster. The result is false for a zombie, which has no
+/// command line.
 fn is_ours(layout: &Layout, name: &str, pid: u32) -> bool {
     let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else { return false };
     let config = layout.config(name);
@@ -121,8 +121,8 @@ fn wait_for_exit<'a>(layout: &Layout, targets: &[(&'a String, u32)], wait: Durat
     }
 }
 
-/// Returns whether a process still has threads besides its main thread. A process appears to have exited when its main
-/// thread has, but it holds its ports and locks until its last thread exits.
+/// Returns whether a process still has threads besides its main thread. A process appears to have exited as soon as its
+/// main thread exits, but it holds its ports and locks until its last thread exits.
 fn has_threads(pid: u32) -> bool {
     fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1)
 }
@@ -134,7 +134,7 @@ fn signal(pid: u32, signal: Signal) {
     }
 }
 
-/// Returns a failure report for a process that includes the end of its log.
+/// Returns a failure report for a process. The report includes the end of the process's log file.
 pub(crate) fn failure(layout: &Layout, name: &str, reason: String) -> Failure {
     let log = layout.log(name);
     let last_lines = last_lines(&log).unwrap_or_default();

@@ -19,7 +19,7 @@ use crate::progress::Progress;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Replaces the lost metadata server of this name with a new, empty one.
+/// Replaces the lost metadata server that has this name with a new, empty server.
 pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError> {
     let layout = Layout::open(data)?;
     let _lock = layout.lock()?;

@@ -1,5 +1,5 @@
-//! Prepares what the processes of a local cluster need before they start: identities, configuration files and formatted
-//! metadata directories. Every step is idempotent.
+//! Prepares the identities, configuration files and formatted metadata directories that the processes of a local
+//! cluster need before they start. Every step is idempotent.
 
 use std::fs;
 use std::net::SocketAddr;

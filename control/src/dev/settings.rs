@@ -66,7 +66,8 @@ pub(crate) struct MetadataEntry {
     pub(crate) address: SocketAddr,
     /// The address of the server's metrics endpoint.
     pub(crate) metrics: SocketAddr,
-    /// Whether the data directory has been formatted with this node ID. It is never formatted with the same ID again.
+    /// Whether the data directory has been formatted with this node ID. A directory is never formatted twice with the
+    /// same ID.
     #[serde(default)]
     pub(crate) formatted: bool,
 }
@@ -153,7 +154,7 @@ impl Settings {
         Ok(cairn_runtime::durable_file::write(&path, format!("{header}{text}").as_bytes())?)
     }
 
-    /// Refuses flags that contradict the settings.
+    /// Fails if the requested settings contradict those of the existing cluster.
     pub(crate) fn check(&self, requested: RequestedSettings, layout: &Layout) -> Result<(), ControlError> {
         let RequestedSettings { sizes, address } = requested;
         let kept = self.metadata.first().map(|server| server.address.ip());
@@ -174,8 +175,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Records a mount point, and returns the name of its client. A mount point that is already recorded keeps its
-    /// name.
+    /// Records a mount point, and returns the name of its client. If the mount point is already recorded, the client
+    /// keeps its existing name.
     pub(crate) fn remember_mount(&mut self, path: &Path) -> Result<String, ControlError> {
         if let Some(known) = self.mount.iter().find(|mount| mount.path == path) {
             return Ok(known.name.clone());

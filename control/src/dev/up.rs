@@ -26,7 +26,7 @@ const PORT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn up(data: &Path, mount: Option<&Path>, requested: RequestedSettings) -> Result<(), ControlError> {
     let mut progress = Progress::new();
     let existing = data.join("cluster.toml").exists();
-    // Sizes are checked before anything is written.
+    // The numbers of servers and replicas are validated before anything is written.
     let fresh = if existing { None } else { Some(Settings::new(requested)?) };
     let layout = Layout::create(data)?;
     let _lock = layout.lock()?;
@@ -105,7 +105,7 @@ fn reject_unrelated_files(layout: &Layout) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// Starts the servers that are not running. Returns those that cannot be started, with the reasons.
+/// Starts the servers that are not running. Returns the servers that cannot be started, with the reasons.
 fn start_servers(layout: &Layout, settings: &mut Settings) -> Result<Vec<Failure>, ControlError> {
     let (meta, chunk) = (program("cairn-meta")?, program("cairn-chunk")?);
     let directories = servers::format_new(layout, settings)?;
@@ -159,7 +159,7 @@ fn wait_until_free(address: std::net::SocketAddr) -> std::io::Result<()> {
     }
 }
 
-/// Mounts one mount point, unless it is mounted.
+/// Starts the client for one mount point, unless the file system is already mounted there.
 async fn mount_one(layout: &Layout, entry: &MountEntry) -> Result<(), Failure> {
     let failed = |error: ControlError| Failure {
         name: entry.name.clone(),

@@ -17,7 +17,8 @@ pub(crate) async fn put<F: Future<Output = Result<Vec<(PutOutcome, Generation)>,
     Answer::message(&ChunkReply::Put(stored.into_iter().map(|(outcome, _)| outcome).collect()))
 }
 
-/// Returns the equivalent request for a leader that is too old for this one, if there is one.
+/// Returns a request that an older leader understands and that is equivalent to `message`, or `None` if there is no
+/// such request.
 pub(crate) fn older_request(message: &ChunkControlRequest) -> Option<ChunkControlRequest> {
     match message {
         ChunkControlRequest::HeartbeatFrom { heartbeat, .. } => Some(ChunkControlRequest::Heartbeat(heartbeat.clone())),

@@ -1,6 +1,6 @@
 //! All disks of this server, and the IDs that the cluster has assigned to them. A failed disk keeps its slot and its
-//! ID, so that the failure is reported to the cluster, and it can be reopened later ([`crate::reopening`]). A disk that
-//! is still being opened also has a slot and an ID, but serves no requests yet.
+//! ID, so that the failure is reported to the cluster and the disk can be reopened later ([`crate::reopening`]). A disk
+//! that is still being opened also has a slot and an ID, but serves no requests yet.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -22,7 +22,7 @@ use crate::identity::{DiskState, KnownDisk};
 
 /// One disk.
 pub struct DiskSlot {
-    /// Its UUID.
+    /// The disk's UUID.
     pub uuid: DiskUuid,
     capacity_bytes: u64,
     state: RwLock<SlotState>,
@@ -30,8 +30,8 @@ pub struct DiskSlot {
     returns: AtomicBool,
 }
 
-/// The state of a disk. Its directory stays locked in all states. `directory` is `None` in tests, and if the directory is
-/// unavailable.
+/// The state of a disk. The disk's directory stays locked in all states. The field `directory` is `None` in tests, and
+/// for a disk whose directory is unavailable.
 enum SlotState {
     /// The disk has been opening since this time.
     Opening(Instant),
@@ -164,7 +164,8 @@ impl DiskSlot {
         if let DiskState::Present(directory) = &state
             && let Ok(space) = FileDisk::new(&directory.segments()).space()
         {
-            // Report the same capacity as the open disk will, because the cluster distributes partitions by capacity.
+            // Report the capacity that the disk will have once it is open, because the cluster distributes partitions
+            // by capacity.
             capacity_bytes = options.capacity(space.total_bytes);
         }
         let opening = SlotState::Opening(Instant::now()).into();
@@ -197,7 +198,7 @@ impl DiskSlot {
                 directory
             }
             SlotState::Failed { directory: Some(directory), .. } => directory,
-            // This process holds no locked directory for the disk, so it cannot reopen it.
+            // This process has not locked a directory for the disk, so the disk cannot be reopened.
             other => return *self.state.write() = other,
         };
         tracing::info!(disk = %self.uuid, "reopening a failed disk");
@@ -265,7 +266,8 @@ impl DiskSlot {
     }
 }
 
-/// Waits until all other references to a store are dropped, and then closes it so that its index can be reopened.
+/// Waits until all other references to a store are dropped, and then closes the store so that its index can be
+/// reopened.
 fn until_unused(mut store: Arc<DiskStore>) {
     const POLL_INTERVAL: Duration = Duration::from_millis(10);
     while let Err(shared) = Arc::try_unwrap(store).map(drop) {

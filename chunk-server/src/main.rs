@@ -28,8 +28,8 @@ use cairn_runtime::workers;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
-// The server constantly allocates and frees buffers of up to 4 MiB. The C library's allocator would return each one to
-// the kernel, and then fault its pages in again.
+// The server constantly allocates and frees buffers of up to 4 MiB. The C library's allocator would return each freed
+// buffer to the kernel, so the next allocation would cause page faults again.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

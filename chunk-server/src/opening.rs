@@ -1,6 +1,6 @@
 //! Opens the disks when a server starts. A disk whose index must be rebuilt is read completely, which can take hours,
 //! so the other disks serve requests in the meantime. While no disk is open, the server extends the service manager's
-//! start timeout as long as it makes progress. A start that hangs therefore still times out.
+//! start timeout, but only as long as recovery makes progress. A start that hangs therefore still times out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::block_store::{Progress, StoreOptions};
 use crate::disk_set::{DiskSet, DiskSlot};
 use crate::identity::KnownDisk;
 
-/// How long the server waits for all disks before it serves with only some of them. In a normal start, all disks open
-/// within this time.
+/// How long the server waits for all disks to open before it starts serving requests from the disks that are open. In a
+/// normal start, all disks open within this time.
 const GRACE: Duration = Duration::from_secs(10);
 /// The interval at which the server checks whether enough disks are open.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ struct Notice {
 }
 
 impl Notice {
-    /// Returns the next status message, or `None` if nothing has been read since the last one.
+    /// Returns the next status message, or `None` if recovery has read nothing since the previous message.
     fn next(&mut self, progress: &Progress) -> Option<String> {
         let (done, total) = (progress.done_bytes(), progress.total_bytes());
         if std::mem::replace(&mut self.reported_bytes, done) == done {

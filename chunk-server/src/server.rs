@@ -26,7 +26,7 @@ const STOP_GRACE: Duration = Duration::from_secs(5);
 
 /// The settings with which a server starts.
 pub struct ServerSettings {
-    /// The address to listen on. Clients and other servers must be able to reach it.
+    /// The address to listen on. Clients and other servers must be able to reach this address.
     pub listen: SocketAddr,
     /// The metadata servers.
     pub metadata: KnownServers,
@@ -50,7 +50,7 @@ pub enum ServerError {
     Unreachable(SocketAddr),
 }
 
-/// A server that serves and reports until it is stopped.
+/// A running chunk server, which serves requests and sends heartbeats until it is stopped.
 pub struct ChunkServer {
     quic: QuicServerHandle,
     reporter: JoinHandle<()>,
@@ -125,7 +125,8 @@ impl ChunkServer {
         self.registered.clone()
     }
 
-    /// Returns a check that the server has a usable disk and is registered. Its error says what is missing.
+    /// Returns a function that checks whether the server has a usable disk and is registered. The function's error says
+    /// which condition is not met.
     pub fn readiness(&self) -> impl Fn() -> Result<(), String> + Send + Sync + use<> {
         let (registered, disks) = (self.registered.clone(), self.disks.clone());
         move || {

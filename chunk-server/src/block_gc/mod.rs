@@ -3,8 +3,8 @@
 //! (`cluster-tests/tests/in_process/models/block_gc`). `docs/design/chunk-store-and-gc.md` describes the whole
 //! protocol.
 //!
-//! Durability: a step is complete only when its result is on stable storage, whether it writes data or only raises a
-//! generation. The server must not respond before that.
+//! Durability: a step is complete only when its result is on stable storage, whether the step writes data or only
+//! raises a replica's generation. The server must not respond before the step is complete.
 
 mod replica;
 

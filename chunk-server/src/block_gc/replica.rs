@@ -5,8 +5,8 @@ use cairn_proto::ids::Generation;
 /// The state of a block's replica on one disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Replica {
-    /// The highest generation with which the block was put. A delete for an older generation does not affect the
-    /// replica.
+    /// The highest garbage collection generation with which the block was stored. A delete request for an older
+    /// generation does not affect the replica.
     pub generation: Generation,
     /// Whether the data is corrupt. Such a replica counts as missing, but keeps its generation.
     pub is_quarantined: bool,
@@ -19,15 +19,15 @@ pub enum Step {
     Nothing,
     /// Store the bytes with this generation.
     Write(Generation),
-    /// Keep the bytes, store the new generation.
+    /// Keep the existing data, and store the new generation.
     Raise(Generation),
     /// Remove the replica.
     Delete,
 }
 
 impl Replica {
-    /// Returns the step for a client's put. An existing replica counts as newly written, so it takes the put's
-    /// generation if that is newer.
+    /// Returns the step for a client's put request. An existing replica counts as newly written, so its generation is
+    /// raised to `put` if `put` is newer.
     pub fn put(here: Option<Self>, put: Generation) -> Step {
         match here {
             None => Step::Write(put),
@@ -37,9 +37,10 @@ impl Replica {
         }
     }
 
-    /// Returns the step for a repair copy from a replica of generation `source`. The copy gets the generation of its
-    /// source, because repair would otherwise revive condemned blocks. An intact local replica is also raised to that
-    /// generation, because a delayed delete could otherwise still remove it.
+    /// Returns the step for a repair that copies the block from a replica of generation `source`. The new replica gets
+    /// the generation of its source, because repair would otherwise revive blocks that are marked for deletion. An
+    /// intact local replica is also raised to `source`, because a delayed delete request could otherwise still remove
+    /// the replica.
     pub fn copy(here: Option<Self>, source: Generation) -> Step {
         Self::put(here, source)
     }
@@ -52,14 +53,16 @@ impl Replica {
         }
     }
 
-    /// Returns the replica's generation if a client may count the replica without sending the data. The client's commit
-    /// includes that generation, so it cannot rely on a replica that is about to be deleted.
+    /// Returns the replica's generation if a client may count the replica as stored without sending the data. The
+    /// client includes this generation in its commit, so that the commit cannot rely on a replica that is about to be
+    /// deleted.
     pub fn has(here: Option<Self>) -> Option<Generation> {
         here.filter(|here| !here.is_quarantined).map(|here| here.generation)
     }
 
-    /// Returns whether a repair is complete. That requires intact data, and a generation that protects the replica from
-    /// any delete sent before the commit that requested the repair. `wanted` is the generation of that commit's puts.
+    /// Returns whether a repair is complete. The replica must be intact, and its generation must be at least `wanted`,
+    /// which is the generation of the puts of the commit that requested the repair. That generation protects the
+    /// replica from any delete request that was sent before the commit.
     pub fn is_repaired(here: Option<Self>, wanted: Generation) -> bool {
         Self::has(here).is_some_and(|generation| generation >= wanted)
     }

@@ -5,9 +5,10 @@
 //! the index, and only then responds. No put returns `Durable` before all of these steps. A failed sync marks the disk
 //! as failed.
 //!
-//! A small batch appends zeros after its records, and later small batches overwrite those zeros. This makes their syncs
-//! cheaper. Syncing data that extends a file or fills preallocated space forces the file system to commit its own
-//! metadata as well: at least the inode, and usually a journal, which needs additional flushes.
+//! After a small batch of records, the committer appends zeros, which the next small batches overwrite. Overwriting
+//! makes the syncs of those batches cheaper. A sync of data that extends a file or fills preallocated space forces the
+//! file system to commit its own metadata as well: at least the inode, and usually a journal, which needs additional
+//! flushes.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
@@ -55,7 +56,7 @@ pub(super) struct Committer {
     folder_is_dirty: bool,
     /// Whether the disk has enough free space to preallocate some for a segment.
     is_plentiful: bool,
-    /// The bytes written since the free space was last updated. The file system may not have counted them yet.
+    /// The bytes written since the free space was last updated. The file system may not have counted these bytes yet.
     uncounted_bytes: u64,
 }
 
@@ -170,8 +171,9 @@ impl Committer {
         places.into_iter().map(|places| places.into_iter().map(outcome).collect()).collect()
     }
 
-    /// Makes the file system update its free space when the write reserve is near. Its figure may lack recent writes,
-    /// so these and the `incoming` bytes count as used. Returns whether an update was requested.
+    /// Makes the file system update its free space figure if the next write might reach into the write reserve. The
+    /// figure may not include recent writes, so the recently written bytes and the `incoming` bytes count as used.
+    /// Returns whether an update was requested.
     fn update_space(&mut self, free_space: FreeSpace, incoming: u64) -> bool {
         let is_due = self.uncounted_bytes > 0 && self.uncounted_bytes + incoming > free_space.for_puts(false);
         if is_due {
@@ -214,7 +216,7 @@ impl Committer {
             return Place::Known(refused(PutOutcome::NoSpace));
         }
         free_space.take(bytes);
-        // A copy made for a segment rewrite may turn out to be unnecessary, so a put must not rely on it.
+        // A record that is copied for a segment rewrite may be discarded later, so a put must not rely on the copy.
         if block.origin().is_none() {
             first.insert(name, writes.len());
         }
@@ -229,7 +231,7 @@ impl Committer {
         let entry = index.entry(&name)?;
         if let Some(origin) = block.origin() {
             let is_copied = entry.is_some_and(|entry| entry.same_record(&origin) && !entry.damaged);
-            // If the block was deleted or put again in the meantime, the copy is not needed.
+            // If the block was deleted or stored again since the rewrite read it, the copy is not needed.
             return Ok(if is_copied {
                 BlockState::Nothing
             } else {
@@ -253,8 +255,8 @@ impl Committer {
         Ok(BlockState::Replica(place))
     }
 
-    /// Returns how many of the writes fit into the active segment. The result is at least one, even if that write needs
-    /// a new segment.
+    /// Returns how many of the writes fit into the active segment. The result is at least one, even if the first write
+    /// needs a new segment.
     fn run_length(&self, writes: &[Write<'_>]) -> usize {
         let mut free_space = match &self.active {
             Some(active) => self.shared.options.segment_bytes.saturating_sub(active.end),
@@ -339,7 +341,7 @@ impl Committer {
         let fits = |active: &Active| active.end == 0 || active.end + bytes <= self.shared.options.segment_bytes;
         if !self.active.as_ref().is_some_and(fits) {
             if let Some(full) = self.active.take() {
-                // This only releases the unused space after the last record, so a failure is harmless.
+                // The truncation only releases the unused space after the last record, so a failure is harmless.
                 if let Err(error) = full.file.truncate(full.end) {
                     tracing::warn!(
                         segment = %full.segment, %error,
@@ -373,7 +375,7 @@ impl Committer {
     }
 
     /// Handles a failed write. If the disk is full, the segment is truncated to its last record and the disk stays in
-    /// service. Any other error fails the disk.
+    /// service. After any other error, the disk is marked as failed.
     fn written_badly(active: &mut Active, error: &io::Error) -> Failure {
         if is_full(error) {
             match active.file.truncate(active.end) {

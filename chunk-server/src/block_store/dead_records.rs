@@ -1,5 +1,6 @@
-//! Tracks dead records, which the index no longer references. Their space may be reclaimed only after the index change
-//! that removed them is durable. A crash before that restores the index entry, so its record must still exist.
+//! Tracks dead records, which are records that the index no longer references. The space of a dead record may be
+//! reclaimed only after the removal of its index entry is durable. Until then, a crash would restore the index entry,
+//! so the record must still exist.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -48,8 +49,8 @@ impl DeadRecords {
         self.waiting.len()
     }
 
-    /// Marks the first `count` waiting records as reclaimable after a flush. `count` is the number that were waiting
-    /// when the flush began, and no other flush may have finished since then.
+    /// Marks the first `count` waiting records as reclaimable after an index flush. `count` is the number of records
+    /// that were waiting when the flush began. No other flush may have finished in the meantime.
     pub(super) fn flushed(&mut self, count: usize) {
         self.durable.extend(self.waiting.drain(..count));
     }
@@ -59,7 +60,7 @@ impl DeadRecords {
         std::mem::take(&mut self.durable)
     }
 
-    /// Returns the segments that contain records that a crash could restore to the index.
+    /// Returns the segments that contain a dead record whose index entry a crash could still restore.
     pub(super) fn may_return(&self) -> HashSet<SegmentId> {
         self.waiting.iter().map(|record| record.segment).collect()
     }

@@ -2,9 +2,9 @@
 //! [`super::file_disk`] is the real implementation. Tests substitute a disk that loses unsynced data.
 //!
 //! Durability: written data is durable only after [`SegmentFile::sync_data`] has returned, and a new segment also needs
-//! [`Disk::sync_directory`]. A failed sync must never simply be retried. The kernel marks the pages as clean, so the next
-//! sync succeeds without writing them, and reads keep returning the lost data until the pages are evicted.
-//! [`SegmentFile::settle`] exists for this reason.
+//! [`Disk::sync_directory`]. A failed sync must never simply be retried. After the failure, the kernel marks the
+//! unwritten pages as clean, so the next sync succeeds without writing them. Reads keep returning the lost data until
+//! the pages are evicted. [`SegmentFile::settle`] exists for this reason.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -29,16 +29,17 @@ impl fmt::Display for SegmentId {
 /// The size and free space of the file system that contains a disk directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
-    /// Its size in bytes.
+    /// The size of the file system, in bytes.
     pub total_bytes: u64,
-    /// Bytes that may still be written.
+    /// The number of bytes that can still be written.
     pub free_bytes: u64,
-    /// An identifier that is equal for two directories exactly if they are on the same file system, or 0 if unknown.
+    /// The identifier of the file system, or 0 if it is unknown. Two directories have the same identifier exactly if
+    /// they are on the same file system.
     pub file_system: u64,
 }
 
-/// Returns whether an error comes from this process or machine, such as a lack of file descriptors, memory or
-/// permission. Such an error says nothing about the data on the disk, so no data may be discarded because of it.
+/// Returns whether an error is caused by this process or machine, for example by a lack of file descriptors, memory or
+/// permission. Such an error says nothing about the data on the disk, so it never justifies discarding data.
 pub fn is_shortage(error: &io::Error) -> bool {
     use io::ErrorKind::{Interrupted, OutOfMemory, PermissionDenied};
     matches!(error.kind(), Interrupted | OutOfMemory | PermissionDenied)
@@ -59,15 +60,15 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Deletes a segment. The deletion is durable after [`Disk::sync_directory`].
     fn remove(&self, segment: SegmentId) -> io::Result<()>;
-    /// Makes creations and removals durable.
+    /// Makes the creation and removal of segments durable.
     fn sync_directory(&self) -> io::Result<()>;
-    /// Makes [`Disk::space`] reflect all earlier writes and removals, on a file system that accounts for them with a
-    /// delay. This may be slow.
+    /// Makes [`Disk::space`] reflect all completed writes and removals, even on a file system that updates its free
+    /// space with a delay. The call may be slow.
     fn update_space(&self) {}
     /// Returns the size and free space of the file system.
     fn space(&self) -> io::Result<Space>;
-    /// Returns whether punching a hole is known to free the pages that it covers. If not, the full length of a segment
-    /// counts as used until the segment is removed.
+    /// Returns whether punching a hole is known to free the pages that the hole covers. If the result is false, the
+    /// full length of a segment counts as used until the segment is removed.
     fn holes_free_space(&self) -> bool {
         true
     }
@@ -86,14 +87,14 @@ pub trait SegmentFile: Send + Sync + 'static {
     fn allocated(&self) -> io::Result<u64> {
         self.length()
     }
-    /// Writes all the bytes at `offset`. After an error any part of them may have been written.
+    /// Writes all of `pieces` at `offset`. After an error, any part of the data may have been written.
     fn write_at(&self, offset: u64, pieces: &[IoSlice<'_>]) -> io::Result<()>;
     /// Reads `length` bytes at `offset`. Returns fewer bytes only at the end of the file.
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
     /// Makes everything written so far durable (fdatasync).
     fn sync_data(&self) -> io::Result<()>;
-    /// Writes back the dirty pages that an earlier process left, and drops the file from the page cache. Until the next
-    /// write, reads then return only data that is really on the disk.
+    /// Writes back the dirty pages that a previous server process left, and drops the file from the page cache. From
+    /// then until the next write, reads return only data that is really on the disk.
     fn settle(&self) -> io::Result<()>;
     /// Hints that a range will be read soon.
     fn will_read(&self, offset: u64, length: u64);

@@ -27,9 +27,10 @@ const WRITES_FIELD: usize = 4;
 /// The file that contains a unique ID for the current boot of the kernel.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The file system types (`linux/magic.h`) of ext4, XFS and tmpfs, which free exactly the blocks of a hole. Other file
-/// systems may not, and no system call reveals whether they do. For example, btrfs keeps an extent while any part of it
-/// is in use, even though `st_blocks` decreases.
+/// The type numbers (`linux/magic.h`) of ext4, XFS and tmpfs. When a hole is punched, these file systems free exactly
+/// the blocks that the hole covers. Other file systems may free less, and no system call reveals how a file system
+/// behaves. For example, btrfs keeps an extent while any part of the extent is in use, even though `st_blocks`
+/// decreases.
 const EXACT_HOLES: [FsWord; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
 
 /// A directory of segment files. Each file is named after its segment number, in 16 hexadecimal digits.
@@ -141,7 +142,7 @@ impl Disk for FileDisk {
 }
 
 /// Derives a file system identifier from the boot ID and a device number. A device number is meaningful only within one
-/// running kernel, which servers in different containers may share.
+/// running kernel, and the boot ID identifies that kernel. Servers in different containers may share a kernel.
 fn file_system(device: u64) -> u64 {
     let Ok(boot) = std::fs::read(BOOT_ID) else { return 0 };
     let hash = blake3::Hasher::new().update(&boot).update(&device.to_le_bytes()).finalize();

@@ -3,8 +3,8 @@
 use super::disk::Space;
 use super::options::StoreOptions;
 
-/// The maximum number of bytes of the write reserve that are kept for the index and the file system, even from puts
-/// that may use the reserve.
+/// The maximum size of the part of the write reserve that is kept for the index and the file system, in bytes. No put
+/// may use this part, not even a put that may use the rest of the reserve.
 const FLOOR_BYTES: u64 = 64 << 20;
 
 /// The space on a disk, in bytes.
@@ -31,7 +31,7 @@ impl FreeSpace {
         Self { total_bytes, free_bytes, reserve_bytes: options.reserve(total_bytes), file_system: space.file_system }
     }
 
-    /// Returns the number of bytes available to a put, depending on whether it may use the write reserve.
+    /// Returns the number of bytes that are available to a put, depending on whether the put may use the write reserve.
     pub(super) fn for_puts(&self, may_use_reserve: bool) -> u64 {
         let kept = if may_use_reserve { (self.reserve_bytes / 4).min(FLOOR_BYTES) } else { self.reserve_bytes };
         self.free_bytes.saturating_sub(kept)

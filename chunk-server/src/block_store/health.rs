@@ -1,5 +1,5 @@
-//! Tracks whether a disk has failed. A failed disk stays failed until it is reopened and recovery has read it, because
-//! its contents are unknown after a failed fdatasync.
+//! Tracks whether a disk has failed. The contents of a disk are unknown after a failed fdatasync, so the disk stays
+//! marked as failed until it has been reopened and recovered.
 
 use std::sync::OnceLock;
 

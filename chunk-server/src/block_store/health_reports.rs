@@ -1,5 +1,5 @@
-//! Reports about damaged and repaired blocks on a disk that the metadata leader has not yet acknowledged. They are kept
-//! only in memory. After a restart, the damage reports are recreated from the index.
+//! Keeps the reports about a disk's damaged and repaired blocks until the metadata leader acknowledges them. The
+//! reports are kept only in memory. After a restart, the damage reports are recreated from the index.
 
 use std::collections::BTreeMap;
 

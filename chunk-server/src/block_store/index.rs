@@ -1,11 +1,11 @@
 //! The index, which maps each block to its record. It is a RocksDB database without a write-ahead log. The segments are
 //! authoritative: recovery finds any records that the index lacks by scanning them from the index's durable position.
 //!
-//! Durability: an entry is written only after its record is durable, in the same batch as the position after that
-//! record. A crash therefore leaves a prefix of the index's updates, which is never ahead of the segments. The durable
-//! prefix grows when RocksDB flushes or [`Index::flush`] is called. A crash also loses unflushed damage marks, but the
-//! next read or scrub detects the damage again. A deletion or a raised generation is durable only after
-//! [`Index::flush`], so the server does not acknowledge either before that.
+//! Durability: an index entry is written only after its record is durable. The same write batch advances the index's
+//! position past that record. A crash therefore leaves a prefix of the index's updates, and this prefix is never ahead
+//! of the segments. The durable prefix grows when RocksDB flushes or [`Index::flush`] is called. A crash also loses
+//! unflushed damage marks, but the next read or scrub detects the damage again. A deletion or a raised generation is
+//! durable only after [`Index::flush`], so the server flushes the index before it acknowledges such a change.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -27,10 +27,10 @@ use super::segment_usage::{SegmentUsage, UsageBySegment, segment_of_key, usage_k
 const KEY_FORMAT: [u8; 2] = [Table::Single as u8, 0];
 const KEY_STATE: [u8; 2] = [Table::Single as u8, 1];
 pub(super) const KEY_SCRUB: [u8; 2] = [Table::Single as u8, 2];
-/// The lowest generation of any replica on this disk.
+/// The key of the base generation, which is the lowest generation of any replica on this disk.
 const KEY_BASE: [u8; 2] = [Table::Single as u8, 3];
-/// The key of a copy of the state for which the segment usage is valid. Release 0.1.0 does not write this key, so the
-/// usage is recounted if the copy differs from the current state.
+/// The key under which the index stores a copy of its state whenever it updates the segment usage. Version 0.1.0 does
+/// not write this key, so the usage is recounted if the copy differs from the current state.
 const KEY_COUNTED: [u8; 2] = [Table::Single as u8, 4];
 const FORMAT_VERSION: u8 = 1;
 
@@ -107,8 +107,9 @@ impl Index {
     }
 
     /// Raises each replica to at least the wanted generation, and returns the resulting generations, with `None` for a
-    /// block without an intact replica. Also returns whether a flush is needed to make them durable, which can be the
-    /// case because another caller has just raised them.
+    /// block without an intact replica. Also returns whether a flush is needed to make these generations durable. A
+    /// flush can be needed even if this call changed nothing, because another caller may have just raised the same
+    /// replicas.
     pub fn raise(&self, wanted: &[(BlockId, Generation)]) -> Result<(Vec<Option<Generation>>, bool), IndexError> {
         self.edit(None, |edit| {
             let generations: Result<_, _> =
@@ -165,8 +166,8 @@ impl Index {
         Ok(())
     }
 
-    /// Returns the base generation, which is the lowest generation of any replica on this disk. It is 0 until it is
-    /// [set](Self::set_base).
+    /// Returns the base generation, which is the lowest generation of any replica on this disk. Returns 0 until
+    /// [`Self::set_base`] has set the base generation.
     pub fn base(&self) -> Generation {
         Generation(self.state.lock().base)
     }
@@ -231,8 +232,8 @@ impl Index {
         if is_readable { Ok(all) } else { Err(IndexError::Foreign("has an unreadable segment usage record")) }
     }
 
-    /// Recomputes the segment usage from all entries. This is needed if the last release that wrote to the index did
-    /// not track the usage.
+    /// Recomputes the segment usage from all entries. This is needed if the index was last written by a version of
+    /// Cairn that did not track the usage.
     fn count_usage(&self) -> Result<UsageBySegment, IndexError> {
         let mut all = UsageBySegment::new();
         self.for_each(|_, entry| {

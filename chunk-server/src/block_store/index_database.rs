@@ -74,7 +74,8 @@ impl RocksIndex {
         Ok(Self { db, writes, directory: directory.to_owned(), marked: Once::new() })
     }
 
-    /// Classifies an error of the open database. For corruption, it also writes the marker file for the next start.
+    /// Classifies an error of the open database. If the error indicates corruption, this method also writes the marker
+    /// file that causes a rebuild at the next start.
     fn failed(&self, error: rocksdb::Error) -> IndexError {
         let error = of_kind(&error);
         if let IndexError::Damaged(what) = &error {
@@ -122,7 +123,8 @@ impl IndexDatabase for RocksIndex {
     }
 }
 
-/// Classifies a RocksDB error. Its text begins with the kind of error, followed by the operating system's message.
+/// Classifies a RocksDB error by its text, which begins with the kind of error and continues with the operating
+/// system's message.
 fn of_kind(error: &rocksdb::Error) -> IndexError {
     let text = error.to_string();
     let says = |what: &str| error.kind() == ErrorKind::IOError && text.contains(what);

@@ -2,8 +2,8 @@
 //!
 //! An index that cannot be opened may still be intact, because the cause may be a full disk, a lack of file descriptors
 //! or wrong file ownership. A rebuild takes as long as reading the whole disk, so an index is replaced only if it is
-//! proven to be damaged. The damaged index is kept until the new one is complete, unless the disk lacks the space for
-//! both.
+//! proven to be damaged. The damaged index is kept until the new index is complete, unless the disk lacks the space for
+//! two indexes.
 
 use std::path::{Path, PathBuf};
 
@@ -69,7 +69,8 @@ impl IndexDirectory {
     fn set_aside(&self, error: &IndexError) -> Result<(), IndexError> {
         tracing::error!(%error, folder = %self.path.display(), "rebuilding the index from the segments");
         if self.damaged.exists() {
-            // The failed index was itself an unfinished replacement, so delete it and keep the original.
+            // The index that failed was an unfinished replacement. Delete the replacement, and keep the damaged index
+            // that was moved aside before.
             return self.remove(&self.path);
         }
         durable_file::rename(&self.path, &self.damaged).map_err(|error| IndexError::Database(error.to_string()))

@@ -1,6 +1,6 @@
-//! Collects one update of the index so that it can be written atomically. An update covers entries, damage marks, block
-//! counts, segment usage, and the records that it makes dead. The rules in [`crate::block_gc`] decide what happens to
-//! each replica.
+//! Collects one update of the index so that the update can be written atomically. An update covers entries, damage
+//! marks, block counts, segment usage, and the records that the index stops referencing (dead records). The rules in
+//! [`crate::block_gc`] decide what happens to each replica.
 
 use std::collections::HashMap;
 
@@ -78,7 +78,8 @@ impl<'a> Edit<'a> {
                     Some(moved) => {
                         self.set(block, known, Some(IndexEntry { generation: moved.generation, ..to }));
                     }
-                    // The block was deleted or put again in the meantime, so the copy is dead.
+                    // The block was deleted or stored again while its record was being copied, so the copy is a dead
+                    // record.
                     None => self.dead.push(DeadRecord::of(block, &to)),
                 }
             }
@@ -96,8 +97,8 @@ impl<'a> Edit<'a> {
         Ok(is_deleted)
     }
 
-    /// Raises an intact replica to at least `at_least`, and returns its generation. Returns `None` if there is no
-    /// intact replica.
+    /// Raises the generation of an intact replica to at least `at_least`, and returns the resulting generation. Returns
+    /// `None` if there is no intact replica.
     pub(super) fn raise(&mut self, block: BlockId, at_least: Generation) -> Result<Option<Generation>, IndexError> {
         let known = self.entry(&block)?;
         let replica = self.replica(known);

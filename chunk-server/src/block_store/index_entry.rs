@@ -40,7 +40,7 @@ pub struct IndexEntry {
     pub segment: SegmentId,
     /// The offset of the record in the segment, in bytes.
     pub offset: u64,
-    /// Generation of the record.
+    /// The garbage collection generation of the record.
     pub generation: u64,
     /// How the payload is encoded.
     pub encoding: Encoding,
@@ -50,7 +50,7 @@ pub struct IndexEntry {
     pub logical_bytes: u32,
     /// The length of the stored payload, in bytes.
     pub stored_bytes: u32,
-    /// Whether the record was found to be damaged. The block then counts as missing until it is put again.
+    /// Whether the record was found to be damaged. If so, the block counts as missing until it is stored again.
     pub damaged: bool,
 }
 

@@ -5,8 +5,8 @@ use cairn_proto::block::BlockId;
 /// The index failed.
 #[derive(Debug, thiserror::Error)]
 pub enum IndexError {
-    /// The database failed for a reason that says nothing about its contents, such as a lack of file descriptors or
-    /// permission, or an unresponsive disk.
+    /// The database failed for a reason that does not indicate corruption, such as a lack of file descriptors, a lack
+    /// of permission, or an unresponsive disk.
     #[error("the index cannot be used: {0}")]
     Database(String),
     /// The disk has no free space for the index.
@@ -21,7 +21,7 @@ pub enum IndexError {
     /// The index belongs to another disk or has an unknown version.
     #[error("the index {0}")]
     Foreign(&'static str),
-    /// A block's entry has a value that no release could have written.
+    /// A block's entry has a value that no version of Cairn could have written.
     #[error("the index entry of {0} is unreadable")]
     Value(BlockId),
 }

@@ -25,8 +25,8 @@ pub struct HeldRecord {
 }
 
 impl Index {
-    /// Returns up to `limit` replicas that follow `after` in block ID order, from all partitions and including damaged
-    /// ones. Also returns whether the end was reached.
+    /// Returns up to `limit` replicas that follow `after` in block ID order. The result covers all partitions and
+    /// includes damaged replicas. Also returns whether the end of the index was reached.
     pub fn inventory(&self, after: Option<&BlockId>, limit: usize) -> Result<(Vec<HeldRecord>, bool), IndexError> {
         let base = self.base().0;
         let start = after.map_or_else(|| vec![Table::Blocks as u8], |after| key(Table::Blocks, after).to_vec());

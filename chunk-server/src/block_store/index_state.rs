@@ -9,7 +9,7 @@ use super::disk::SegmentId;
 use super::index_entry::IndexEntry;
 use super::segment_usage::UsageBySegment;
 
-/// A position in the segments. All records before it are durable and indexed.
+/// A position in the segments. All records before this position are durable and indexed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     /// The segment that contains the position.
@@ -32,8 +32,8 @@ pub struct Counters {
 /// One change of the index.
 #[derive(Clone, Copy, Debug)]
 pub enum Change {
-    /// A record has become durable. It replaces the block's existing entry, unless that entry is intact and the new
-    /// record is damaged.
+    /// A new record has become durable. The record replaces the block's existing entry, unless that entry is intact and
+    /// the new record is damaged.
     Stored(BlockId, IndexEntry),
     /// The record of this entry was found to be damaged. The change has no effect if the block now has a different
     /// record.
@@ -55,7 +55,8 @@ pub enum Change {
 pub(super) struct State {
     pub(super) position: Position,
     pub(super) counters: Counters,
-    /// The base generation, or 0 if it is not set yet. No replica counts as older than this.
+    /// The base generation, or 0 if it is not set yet. A replica with a lower generation is treated as having the base
+    /// generation.
     pub(super) base: u64,
     pub(super) usage: UsageBySegment,
     pub(super) dead: DeadRecords,
@@ -63,6 +64,7 @@ pub(super) struct State {
     pub(super) durable: Position,
     /// The number of flushes that have started.
     pub(super) flushes: u64,
-    /// The replicas whose raised generation is not yet durable, each with the value of `flushes` when it was raised.
+    /// The replicas whose raised generation is not yet durable. Each is mapped to the value that `flushes` had when the
+    /// generation was raised.
     pub(super) raised: HashMap<BlockId, u64>,
 }

@@ -1,6 +1,6 @@
-//! Finds dead records that an earlier process did not reclaim, because it exited first or because its release never
-//! reclaimed space. After a start, each segment that occupies much more space than its live records is scanned once,
-//! header by header.
+//! Finds dead records that a previous server process did not reclaim. That process may have exited too early, or may
+//! have run a version that never reclaimed space. After a start, the record headers of a segment are scanned once if
+//! the segment occupies much more space than its live records.
 
 use super::dead_records::DeadRecord;
 use super::disk::SegmentId;
@@ -8,8 +8,8 @@ use super::index_entry::IndexEntry;
 use super::scan::{Scan, ScanError};
 use super::shared::Shared;
 
-/// The overhead in bytes that does not justify scanning a segment. It covers partial pages between holes, and the zeros
-/// after small batches.
+/// A segment may occupy this many bytes of overhead without being scanned. The allowance covers partial pages between
+/// holes, and the zeros after small batches.
 const USUAL_BYTES: u64 = 1 << 20;
 
 /// The segments that still have to be scanned.
@@ -45,8 +45,8 @@ fn suspects(shared: &Shared) -> Vec<SegmentId> {
     let is_suspect = |(segment, taken): &(SegmentId, u64)| {
         let live = usage.get(segment).map_or(0, |usage| usage.bytes);
         let usual = live + live / 8 + USUAL_BYTES;
-        // On file systems where holes do not count as free space, `taken` includes records that have already been
-        // punched.
+        // On file systems where holes do not count as free space, `taken` includes dead records that have already been
+        // replaced by holes.
         let allocated = || shared.segments.file(*segment).and_then(|file| file.allocated()).unwrap_or(*taken);
         *segment < active && live > 0 && *taken > usual && allocated() > usual
     };

@@ -100,8 +100,8 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
         let elapsed = ticked.elapsed().min(Duration::from_secs(1));
         ticked = Instant::now();
         pace.served(shared.served_bytes.swap(0, Ordering::Relaxed), elapsed, ticked);
-        // Until the cluster starts collecting garbage, release 0.1.0 may still open this disk, and that release expects
-        // every segment to exist.
+        // Until the cluster starts collecting garbage, a server of version 0.1.0 may still open this disk, and such a
+        // server expects every segment to exist.
         if shared.index.base() != Generation(0) {
             reclaim(shared, &mut reclaimer.lock(), writer, &mut pace, elapsed);
         }
@@ -112,7 +112,8 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
     }
 }
 
-/// Reclaims the space of dead records. `elapsed` is the time since the last tick, and limits how much is rewritten.
+/// Reclaims the space of dead records. `elapsed` is the time since the last tick, and limits how much data is copied
+/// out of mostly dead segments.
 fn reclaim(
     shared: &Shared,
     reclaimer: &mut Reclaimer,

@@ -1,5 +1,5 @@
-//! Tracks how much disk space each segment occupies. Holes are subtracted on file systems where they are known to free
-//! space.
+//! Tracks how much disk space each segment occupies. The size of holes is subtracted only on file systems where a hole
+//! is known to free space.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -5,7 +5,8 @@ use std::time::Duration;
 /// The number of segments that should fit into the write reserve, on file systems where only removing a segment frees
 /// space.
 const SEGMENTS_IN_RESERVE: u64 = 8;
-/// The minimum size of those segments, in bytes. There is a minimum because each new segment costs a directory sync.
+/// The minimum size, in bytes, to which segments are reduced so that they fit into the write reserve. There is a
+/// minimum because each new segment costs a directory sync.
 const LEAST_SEGMENT_BYTES: u64 = 8 << 20;
 
 /// The threads on which a store does its work.
@@ -21,7 +22,7 @@ pub enum Threads {
 /// Settings of one disk's store.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
-    /// A segment is closed when the next record would make it longer than this, in bytes.
+    /// The maximum size of a segment, in bytes. A segment is closed when the next record would exceed this size.
     pub segment_bytes: u64,
     /// The capacity in bytes, or 0 for the size of the file system.
     pub capacity_bytes: u64,
@@ -31,7 +32,8 @@ pub struct StoreOptions {
     pub reserve_bytes: Option<u64>,
     /// The number of bytes that the scrub reads per second, or 0 to disable the scrub.
     pub scrub_bytes_per_second: u64,
-    /// The interval at which a changed index is flushed. It limits how much a restart has to scan.
+    /// The interval at which a changed index is flushed. The interval limits how much of the segments the server has to
+    /// scan after a restart.
     pub index_flush_interval: Duration,
     /// The threads on which the store does its work.
     pub threads: Threads,
@@ -62,8 +64,9 @@ impl StoreOptions {
         self.reserve_bytes.unwrap_or_else(|| usual.min(capacity_bytes / 4))
     }
 
-    /// Returns the options for a file system of this size on which only removing a segment reliably frees space.
-    /// Segments must then be small enough for a full disk to rewrite one of them within its write reserve.
+    /// Returns the options for a file system of `total_bytes` on which holes do not reliably free space, so that
+    /// segments must be removed instead. Segments must then be small enough that a full disk can rewrite a segment
+    /// within its write reserve.
     pub(super) fn with_small_segments(self, total_bytes: u64) -> Self {
         let fitting = self.reserve(self.capacity(total_bytes)) / SEGMENTS_IN_RESERVE;
         Self { segment_bytes: self.segment_bytes.min(fitting.max(LEAST_SEGMENT_BYTES)), ..self }

@@ -9,7 +9,7 @@ use cairn_proto::protocol::chunk::Encoding;
 
 use super::index_entry::IndexEntry;
 
-/// The generation of a replica if the caller specifies none.
+/// The generation that a replica gets if the caller does not specify a generation.
 const FIRST_GENERATION: Generation = Generation(1);
 
 /// A block that is ready to be stored.
@@ -53,14 +53,15 @@ impl PreparedBlock {
         self
     }
 
-    /// Sets the generations. A new replica gets `generation`, and any replica is raised to at least `at_least`.
+    /// Sets the garbage collection generations. A new replica gets `generation`. Whether the replica is new or already
+    /// exists, its generation is then raised to at least `at_least`.
     pub fn stamped(mut self, generation: Generation, at_least: Generation) -> Self {
         (self.generation, self.at_least) = (generation, at_least);
         self
     }
 
-    /// Marks the block as a copy of an existing record on the same disk. The copy replaces that record, unless the
-    /// block has a different record by then.
+    /// Marks the block as a copy of an existing record on the same disk. The copy replaces `record`, unless the block
+    /// has a different record by the time the copy is stored.
     pub(super) fn moved_from(mut self, record: IndexEntry) -> Self {
         self.moved_from = Some(record);
         self

@@ -3,10 +3,11 @@
 //!
 //! A crash at any point is safe, because a record is reclaimed only after its removal from the index is durable. A hole
 //! reads as zeros, and on a file system without holes the dead record's header is overwritten with zeros. A rebuild of
-//! the index therefore does not find the record again. Bytes outside a dead record are punched only if they already
+//! the index therefore does not find the record again. A hole extends beyond a dead record only over bytes that already
 //! read as zeros.
 //!
-//! Holes are punched on every file system that supports them, but count as free space only on those known to free it.
+//! Holes are punched on every file system that supports them. A hole counts as free space only if the file system is
+//! known to free the pages that the hole covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -20,10 +21,10 @@ use super::record::HEADER_BYTES;
 use super::rewrite::Rewriter;
 use super::shared::Shared;
 
-/// The approximate number of bytes that one step punches.
+/// The approximate length, in bytes, of the part of a segment in which one call of `Reclaimer::step` punches holes.
 const STEP_BYTES: u64 = 8 << 20;
-/// The maximum number of steps in a portion. Each step costs a sync, so the limit matters when small records are far
-/// apart.
+/// The maximum number of steps in one call of `Reclaimer::portion`. Each step costs a sync, so the limit matters when
+/// small records are far apart.
 const STEPS_OF_PORTION: usize = 64;
 /// The maximum number of dead records whose reclamation may be deferred. They are tracked in memory.
 const DEFERRED_MAX: usize = 100_000;
@@ -40,13 +41,13 @@ pub(super) struct Reclaimer {
 }
 
 impl Reclaimer {
-    /// Removes unreferenced segments, and punches the dead records in at most `most` segments. An error fails the disk,
-    /// unless the cause is a full disk or a temporary lack of resources.
+    /// Removes unreferenced segments, and punches holes over the dead records of at most `most` segments. After an
+    /// error, the disk is marked as failed, unless the cause is a full disk or a temporary lack of resources.
     pub(super) fn run(&mut self, shared: &Shared, most: usize) {
         self.attempt(shared, |own| own.try_run(shared, most));
     }
 
-    /// Reclaims a small amount of space. Returns the total size of the records that it punched.
+    /// Reclaims a small amount of space. Returns the total size of the records that were replaced by holes.
     pub(super) fn step(&mut self, shared: &Shared) -> u64 {
         let mut bytes = 0;
         self.attempt(shared, |own| {
@@ -77,7 +78,7 @@ impl Reclaimer {
         }
     }
 
-    /// Returns the number of bytes that punching the known dead records will reclaim, or `None` if reclamation should
+    /// Returns the number of bytes that reclaiming the known dead records would free, or `None` if reclamation should
     /// not be deferred.
     pub(super) fn deferrable(&mut self, shared: &Shared) -> Option<u64> {
         self.note(shared.index.take_dead());
@@ -123,7 +124,8 @@ impl Reclaimer {
         }
         if is_folder_changed {
             shared.segments.disk().sync_directory()?;
-            // The next rewrite needs to see the freed space, or it would use more of the write reserve instead.
+            // The free space figure must include the removed segments. Otherwise the next segment rewrite would use
+            // more of the write reserve.
             if shared.is_nearly_full() {
                 shared.segments.disk().update_space();
             }

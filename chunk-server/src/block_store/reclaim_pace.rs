@@ -5,14 +5,15 @@ use std::time::{Duration, Instant};
 
 /// The disk counts as busy while applications read and write more than this many bytes per second.
 const BUSY_BYTES_PER_SECOND: f64 = (32 << 20) as f64;
-/// The disk also counts as busy while its device completes more than this many writes per second for any process. A
-/// sync has to wait for earlier discards, and that includes the syncs of a metadata server on the same device.
+/// The disk also counts as busy while its device completes more than this many writes per second, counting the writes
+/// of all processes. Every sync on the device has to wait for pending discards, including the syncs of a metadata
+/// server that shares the device.
 const BUSY_WRITES_PER_SECOND: f64 = 64.0;
 /// How long the disk still counts as busy after the load has dropped.
 const LINGER: Duration = Duration::from_secs(1);
-/// Reclamation may be deferred while the free space is more than this multiple of the dead bytes.
+/// Reclamation may be deferred while the free space exceeds the size of the dead records by more than this factor.
 const FREE_FOR_DEAD: u64 = 8;
-/// On a busy disk, the interval between two steps is this multiple of a step's duration.
+/// On a busy disk, the interval between two reclamation steps is the duration of a step multiplied by this factor.
 const BUSY_INTERVAL_FACTOR: u32 = 60;
 /// The minimum interval between two steps. The file system discards freed space later, so a step's duration understates
 /// its cost.
@@ -23,7 +24,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct ReclaimPace {
     busy_until: Option<Instant>,
     rests_until: Option<Instant>,
-    /// The number of bytes that the disk occupied the last time that less than a third of them were dead.
+    /// The number of bytes that all records occupied when dead records last made up less than a third of that total.
     taken_bytes: u64,
 }
 
@@ -32,7 +33,8 @@ pub(super) struct ReclaimPace {
 pub(super) enum Amount {
     Nothing,
     OneStep,
-    /// The disk is idle. The amount is still limited, so that a new request does not have to wait for seconds.
+    /// Reclaim a limited amount, because the disk is idle. The limit ensures that a new request does not have to wait
+    /// for seconds.
     OnePortion,
     All,
 }
@@ -56,8 +58,8 @@ impl ReclaimPace {
         if dead_bytes < live_bytes / 2 {
             self.taken_bytes = dead_bytes + live_bytes;
         }
-        // Overwrites must not fill a disk with garbage. A deletion, however large, does not increase the occupied
-        // space, so it is not urgent.
+        // Reclamation is urgent if the occupied space keeps growing, because overwrites must not fill the disk with
+        // dead records. Deleting files does not increase the occupied space, so even a large deletion is not urgent.
         let grows_by_garbage = dead_bytes + live_bytes > self.taken_bytes;
         if dead_bytes >= free_bytes / FREE_FOR_DEAD || grows_by_garbage {
             Amount::All

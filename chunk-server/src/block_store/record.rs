@@ -62,7 +62,8 @@ pub enum HeaderError {
     /// The magic number is missing, or the checksum does not match.
     #[error("not a record header")]
     NotAHeader,
-    /// The header is intact but has another version, so a newer release wrote it. This does not count as damage.
+    /// The header is intact but has another format version, so a newer version of Cairn wrote it. Such a header does
+    /// not count as damaged.
     #[error("record version {0} is newer than this release supports")]
     Version(u8),
     /// The checksum matches, but a field has an invalid value.
@@ -85,7 +86,8 @@ pub struct RecordHeader {
     pub block: BlockId,
     /// The erasure coding shard, which is currently always 0.
     pub shard: u8,
-    /// The garbage collection generation, which is raised when a condemned block is put again.
+    /// The garbage collection generation, which is raised when a block is stored again after it was marked for
+    /// deletion.
     pub generation: u64,
     /// How the payload is encoded.
     pub encoding: Encoding,
@@ -124,7 +126,7 @@ impl RecordHeader {
         bytes
     }
 
-    /// Decodes a header. The caller must check with [`RecordHeader::belongs_at`] that the header belongs at the
+    /// Decodes a header. The caller must check with [`RecordHeader::belongs_at`] that the header was written to the
     /// location from which it was read.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, HeaderError> {
         if bytes[..8] != MAGIC || bytes[CHECKSUM_AT..] != checksum(bytes) {

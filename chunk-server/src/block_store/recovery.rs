@@ -75,8 +75,8 @@ pub struct Recovered {
     pub added: u64,
     /// The number of damaged records that were once durable.
     pub damaged: u64,
-    /// The number of torn writes, which were never acknowledged. It counts damaged records in the last batch, and stray
-    /// bytes after the last record.
+    /// The number of torn writes, which were never acknowledged. The count includes damaged records in the last batch,
+    /// and stray bytes after the last record.
     pub torn: u64,
     /// Whether new records must go to a new segment, because the last segment is shorter than the index expects.
     pub needs_new_segment: bool,
@@ -116,7 +116,8 @@ pub fn recover(
 struct Recovery<'a> {
     index: &'a Index,
     changes: Vec<Change>,
-    /// The damaged records of the newest batch so far. If another batch follows, they were once durable.
+    /// The damaged records of the newest batch that has been read. If another batch follows, these records must once
+    /// have been durable.
     suspects: Vec<RecordHeader>,
     /// The result so far. Its position is the end of the durable records that have been read.
     result: Recovered,
@@ -144,8 +145,8 @@ impl Recovery<'_> {
             self.result.needs_new_segment = true;
             return Ok(());
         }
-        // Settle the file before anything in it counts as durable. This also covers a truncation by an earlier recovery
-        // that was killed.
+        // Sync the file and drop its cached pages before any of its records count as durable. The sync also completes a
+        // truncation that an interrupted recovery may have left.
         file.settle().map_err(io("cannot sync a segment and drop its cached pages"))?;
         self.result.position.segment = segment;
         self.result.position.offset = from;
@@ -176,15 +177,15 @@ impl Recovery<'_> {
                     "truncating data that was never acknowledged"
                 );
             }
-            // The file is shorter than `end` if only padding is missing. It is then extended, because the next record
-            // must be aligned.
+            // If only the padding of the last record is missing, the file is shorter than `end`. The call then extends
+            // the file, because the next record must be aligned.
             file.truncate(end).map_err(io("cannot truncate a segment"))?;
             file.sync_data().map_err(io("cannot sync a segment"))?;
         }
         Ok(())
     }
 
-    /// Processes a record and, if it is known to be durable, advances the position past it.
+    /// Processes a record. If the record is known to be durable, advances the position past the record.
     fn record(&mut self, header: RecordHeader, condition: Condition) -> Result<(), RecoveryError> {
         if header.batch > self.result.position.batch {
             self.result.position.batch = header.batch;
@@ -220,8 +221,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Writes the collected changes to the index. The position is included only if all earlier records have been
-    /// classified.
+    /// Writes the collected changes to the index. The new position is written too, but only if all records before that
+    /// position have been classified as intact, damaged or torn.
     fn keep(&mut self) -> Result<(), RecoveryError> {
         let position = self.suspects.is_empty().then_some(self.result.position);
         self.index.apply(&std::mem::take(&mut self.changes), position)?;
@@ -299,7 +300,8 @@ fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Resul
     if all.binary_search(&last).is_err() {
         return Err(RecoveryError::Gone(last));
     }
-    // A segment without live records may have been removed on purpose, so only segments with live records count.
+    // A segment without live records may have been removed on purpose, so a segment counts as missing only if it has
+    // live records.
     let missing: HashSet<SegmentId> =
         index.usage().into_keys().filter(|segment| *segment < last && all.binary_search(segment).is_err()).collect();
     let length = segments.file(last).and_then(|file| file.length());

@@ -1,6 +1,7 @@
-//! Rewrites segments that are mostly dead. Their live records are copied to the active segment, after which the old
-//! segment is unreferenced and can be removed. This is needed when live records are so small and scattered that no
-//! whole page between them is free, and on file systems where holes are not known to free space.
+//! Rewrites segments that consist mostly of dead records. The live records are copied to the active segment, after
+//! which the old segment is unreferenced and can be removed. Rewriting is needed when small live records are so
+//! scattered that no whole page between them is free. It is also needed on file systems where holes are not known to
+//! free space.
 //!
 //! A crash at any point is safe. A copy is durable before the index references it, and `reclaim` removes the old
 //! segment only after that index change is durable too.
@@ -21,8 +22,8 @@ use super::writer::WriteHandle;
 
 /// The approximate number of bytes of live records that are copied at a time.
 const PORTION_BYTES: u64 = 8 << 20;
-/// A segment is worth rewriting if it occupies at least 1/`LEAST_PART` of a full segment, and less than half of that is
-/// live.
+/// A segment is worth rewriting if it occupies at least 1/`LEAST_PART` of the maximum segment size, and live records
+/// fill less than half of the occupied space.
 const LEAST_PART: u64 = 8;
 /// If the disk has more dead bytes than free bytes and cannot rely on holes, a segment is rewritten as soon as
 /// 1/`LEAST_DEAD_PART` of it is dead.
@@ -32,8 +33,8 @@ const LEAST_DEAD_PART: u64 = 8;
 #[derive(Debug, Default)]
 pub(super) struct Rewriter {
     at: Option<(SegmentId, u64)>,
-    /// The segments that could not be emptied, for example because a damaged record awaits repair. Each has its number
-    /// of live records at that time.
+    /// The segments that could not be emptied, for example because a damaged record awaits repair. Each segment is
+    /// mapped to the number of live records that it had after the failed attempt.
     stuck: BTreeMap<SegmentId, u64>,
 }
 
@@ -74,8 +75,8 @@ impl Rewriter {
         let (segments, free_space) = (shared.occupancy.segments(), shared.free_space());
         let all_dead = shared.occupancy.total().saturating_sub(shared.index.live_bytes());
         let is_urgent = !shared.segments.disk().holes_free_space() && all_dead > free_space.for_puts(false);
-        // The copies need space before the old segment is removed. Only one segment at a time may borrow that space
-        // from the write reserve.
+        // The copied records need space before the old segment is removed. Only one rewrite at a time may borrow that
+        // space from the write reserve.
         let awaits_removal = segments.iter().any(|(segment, _)| *segment < active && !usage.contains_key(segment));
         let free_space = free_space.for_puts(!awaits_removal) / 4;
         let dead_bytes = |(segment, taken): (SegmentId, u64)| {

@@ -61,7 +61,8 @@ pub enum ScanError {
         /// The I/O error.
         error: io::Error,
     },
-    /// A newer release, or a build with different limits, wrote the record. Nothing may be truncated or rewritten.
+    /// The record was written by a newer version of Cairn, or by a build with different limits. The segment must not be
+    /// truncated or rewritten.
     #[error("segment {segment} at offset {offset}: {error}; start the version of cairn-chunk that wrote it")]
     Format {
         /// The segment.

@@ -1,6 +1,6 @@
-//! The scrub, which reads and verifies the records of all segments in turn, a limited number of bytes at a time. It
-//! marks damaged records in the index, and the metadata leader then schedules their repair. The scrub's position is
-//! stored in the index, so it survives a restart once the index has been flushed.
+//! The scrub reads and verifies the records of all segments in turn, a limited number of bytes at a time. It marks
+//! damaged records in the index, and the metadata leader then schedules their repair. The scrub's position is stored in
+//! the index, so the position survives a restart once the index has been flushed.
 
 use cairn_proto::block::BlockId;
 
@@ -60,7 +60,7 @@ impl Scrub {
     /// Verifies one record, or advances to the next segment. Returns the number of bytes read, or `None` at the end of
     /// a pass over the disk.
     fn step(&mut self, shared: &Shared) -> Result<Option<u64>, ScanError> {
-        // Scrub only durable and indexed records, because the writer may be writing beyond them.
+        // Scrub only the records that are durable and indexed, because the writer may still be appending later records.
         let known = shared.index.position();
         if self.segment > known.segment || (self.segment == known.segment && self.offset >= known.offset) {
             if self.segment == known.segment {
@@ -114,9 +114,9 @@ impl Scrub {
         (self.segment, self.offset, self.records) = (segment, 0, Some(0));
     }
 
-    /// Marks indexed records of the current segment as damaged if their headers are invalid. It is called at the end of
-    /// a segment, and acts only if the scrub found fewer records than the index lists. That is rare, and requires a
-    /// scan of the whole index.
+    /// Marks indexed records of the current segment as damaged if their headers are invalid. This method is called at
+    /// the end of a segment. It has to scan the whole index, but does so only in the rare case that the scrub found
+    /// fewer records than the index lists.
     fn find_lost_records(&self, shared: &Shared) -> Result<(), ScanError> {
         let known = shared.index.usage_of(self.segment).records;
         if self.records.is_none_or(|found| found >= known) {

@@ -14,12 +14,12 @@ use super::record::record_bytes;
 const VERSION: u8 = 1;
 const VALUE_BYTES: usize = 17;
 
-/// The live records of one segment. A record is live if an index entry references it, even if it is damaged.
+/// The live records of one segment. A record is live if an index entry references it, even if the record is damaged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SegmentUsage {
     /// The number of live records.
     pub(super) records: u64,
-    /// Their total size in bytes, including padding.
+    /// The total size of the live records in bytes, including padding.
     pub(super) bytes: u64,
 }
 

@@ -35,8 +35,8 @@ pub(super) struct Shared {
     pub(super) sync_times: SyncTimes,
     /// The number of bytes read and written for requests since the maintenance thread last checked.
     pub(super) served_bytes: AtomicU64,
-    /// The dead bytes whose reclamation is deferred. They are reported as free, because they are reclaimed as soon as
-    /// space runs low or the disk is idle.
+    /// The size in bytes of the dead records whose reclamation is deferred. These bytes are reported as free, because
+    /// they are reclaimed as soon as space runs low or the disk is idle.
     pub(super) deferred_bytes: AtomicU64,
     index_flushes: IndexFlushes,
     dirty: AtomicBool,

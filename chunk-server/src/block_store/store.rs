@@ -46,8 +46,8 @@ const PERMIT_BYTES: usize = 4096;
 const DELETES_AT_ONCE: usize = 64;
 /// The minimum interval between index flushes for deletes, so that concurrent deletes share a flush.
 const DELETE_FLUSH_INTERVAL: Duration = Duration::from_millis(200);
-/// The maximum number of times that opening a disk restarts an index rebuild. The causes are a damaged index, and a
-/// lack of space for both the old and the new index.
+/// The maximum number of times that an index rebuild is restarted while a disk is being opened. A rebuild restarts if
+/// the index is damaged, or if the disk lacks the space for both the old and the new index.
 const MAX_REBUILDS: u32 = 3;
 
 /// A disk cannot be opened.
@@ -95,8 +95,8 @@ pub struct StoreReport {
 pub struct StoreUsage {
     /// The size of the live records, in bytes.
     pub live_bytes: u64,
-    /// All other occupied space, which consists of dead records and partial pages between holes. It includes the holes
-    /// themselves on file systems where they are not known to free space.
+    /// The occupied bytes that are not live records, namely dead records and partial pages between holes. On file
+    /// systems where holes are not known to free space, the holes are included as well.
     pub dead_bytes: u64,
     /// The number of bytes reclaimed since the disk was opened.
     pub returned_bytes: u64,
@@ -114,8 +114,9 @@ pub struct DiskStore {
 }
 
 impl DiskStore {
-    /// Opens a disk, and brings the index in `index_directory` up to date with the segments. The index is created if it is
-    /// missing, and rebuilt if it is proven to be damaged. Blocks on I/O, and a full rebuild reads the whole disk.
+    /// Opens a disk, and brings the index in `index_directory` up to date with the segments. A missing index is
+    /// created, and an index that is proven to be damaged is rebuilt. The call blocks on I/O, and a full rebuild reads
+    /// the whole disk.
     pub fn open(
         disk: Arc<dyn Disk>,
         index_directory: &Path,
@@ -245,7 +246,7 @@ impl DiskStore {
     }
 
     /// Durably raises each intact replica to at least the wanted generation. Returns the resulting generations, with
-    /// `None` for a block without an intact replica. Blocks on I/O.
+    /// `None` for a block without an intact replica. The call blocks on I/O.
     pub fn held(&self, wanted: &[(BlockId, Generation)]) -> Vec<Option<Generation>> {
         let nothing = vec![None; wanted.len()];
         if self.failure().is_some() {
@@ -263,8 +264,8 @@ impl DiskStore {
         })
     }
 
-    /// Deletes the replicas that are older than `condemned`. Once this returns, a crash cannot restore them, and their
-    /// space will be reclaimed. Blocks on I/O.
+    /// Deletes the replicas whose generation is older than `condemned`. Once this method returns, a crash cannot
+    /// restore the replicas, and their space will be reclaimed. The call blocks on I/O.
     pub fn delete(&self, blocks: &[BlockId], condemned: Generation) -> Result<(), IndexError> {
         self.delete_all(&[(blocks, condemned)])
     }
@@ -275,8 +276,9 @@ impl DiskStore {
         self.make_deletes_durable()
     }
 
-    /// Removes the replicas that are older than `condemned` from the index, and returns their number. A crash can
-    /// restore them until [`DiskStore::make_deletes_durable`] has returned. Blocks on index I/O.
+    /// Removes the replicas whose generation is older than `condemned` from the index, and returns their number. A
+    /// crash can restore the replicas until [`DiskStore::make_deletes_durable`] has returned. The call blocks on index
+    /// I/O.
     pub fn forget(&self, blocks: &[BlockId], condemned: Generation) -> Result<u64, IndexError> {
         if let Some(reason) = self.failure() {
             return Err(IndexError::Database(reason.to_owned()));
@@ -291,7 +293,8 @@ impl DiskStore {
         Ok(deleted)
     }
 
-    /// Makes earlier deletes durable, so that a crash cannot undo them and their space can be reclaimed. Blocks on I/O.
+    /// Makes all previous deletes durable, so that a crash cannot undo them and the space of the deleted replicas can
+    /// be reclaimed. The call blocks on I/O.
     pub fn make_deletes_durable(&self) -> Result<(), IndexError> {
         let has_threads = self.shared.options.threads == Threads::Own;
         self.shared.flush_index(if has_threads { DELETE_FLUSH_INTERVAL } else { Duration::ZERO })?;
@@ -301,8 +304,8 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Durably sets the base generation, which is the lowest generation of any replica, unless it is already set.
-    /// Blocks on I/O.
+    /// Durably sets the base generation if the disk does not have one yet. The base generation is the lowest generation
+    /// of any replica on the disk. The call blocks on I/O.
     pub fn set_base(&self, base: Generation) -> Result<(), IndexError> {
         if self.shared.index.set_base(base)? { self.shared.flush_index(Duration::ZERO) } else { Ok(()) }
     }
@@ -385,7 +388,7 @@ impl DiskStore {
         self.shared.index.damaged().map_or(0, |blocks| blocks.iter().filter(|block| counts(block)).count() as u64)
     }
 
-    /// Returns the average duration of recent syncs, or `None` if there were too few.
+    /// Returns the average duration of recent syncs, or `None` if there were too few syncs.
     pub fn sync_time(&self) -> Option<Duration> {
         self.shared.sync_times.average(Instant::now())
     }
@@ -432,7 +435,7 @@ impl DiskStore {
 impl Drop for DiskStore {
     fn drop(&mut self) {
         self.maintenance = None;
-        // Dropping the writer commits the queued blocks, and the index is complete only after that.
+        // Drop the writer before flushing the index, because dropping the writer commits the queued blocks.
         self.writer = None;
         if self.failure().is_none()
             && let Err(error) = self.shared.index.flush()

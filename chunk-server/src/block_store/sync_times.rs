@@ -1,4 +1,4 @@
-//! Tracks the average duration of a disk's recent syncs, so that it can be compared with other disks.
+//! Tracks the average duration of a disk's recent syncs, so that the disk can be compared with other disks.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ impl SyncTimes {
         (*count, *sum) = (*count + 1, *sum + took);
     }
 
-    /// Returns the average duration of recent syncs, or `None` if there were too few.
+    /// Returns the average duration of recent syncs, or `None` if there were too few syncs.
     pub(super) fn average(&self, now: Instant) -> Option<Duration> {
         let mut periods = self.0.lock();
         periods.advance(now);

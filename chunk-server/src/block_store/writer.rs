@@ -99,8 +99,8 @@ impl WriteHandle {
     /// asynchronous code.
     pub(super) fn put_and_wait(&self, blocks: Vec<PreparedBlock>) -> Vec<Stored> {
         let mut receiver = self.put(blocks);
-        // Without a thread, the result is already available. Try that first, because the caller may be inside an async
-        // runtime, where blocking is not allowed.
+        // If the store has no writer thread, the result is already available. Check for the result before blocking,
+        // because the caller may be inside an async runtime, where blocking is not allowed.
         receiver.try_recv().or_else(|_| receiver.blocking_recv()).unwrap_or_default()
     }
 }
@@ -136,7 +136,7 @@ impl Queue {
     }
 }
 
-/// Fails the disk and closes the queue if the writer's thread panics, so that no caller waits forever.
+/// Marks the disk as failed and closes the queue if the writer's thread panics, so that no caller waits forever.
 struct FailOnPanic {
     shared: Arc<Shared>,
     queue: Arc<Queue>,

@@ -1,13 +1,15 @@
-//! This server's knowledge of the cluster's garbage collection generations. It comes only from the leader, with each
-//! `Collect` and with requests that need a newer replica. The values are kept only in memory, so a server that has just
-//! started assigns the lowest generation. That can force a client to repeat a put, but cannot lose a block.
+//! Tracks the cluster's garbage collection generations, as far as this server knows them. The server learns them only
+//! from the leader, with each `Collect` request and with requests that need a newer replica. The values are kept only
+//! in memory, so a server that has just started assigns the lowest generation to new replicas. Too low a generation can
+//! force a client to repeat a put, but cannot cause the loss of a block.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairn_proto::ids::Generation;
 use tokio::sync::watch;
 
-/// The newest generation and the floor generation that this server knows.
+/// The two generations that this server knows: the newest generation, and the floor, which is the generation for
+/// replicas that repair creates.
 #[derive(Debug)]
 pub struct Generations {
     run: u64,
@@ -29,8 +31,8 @@ impl Default for Generations {
 }
 
 impl Generations {
-    /// Returns the run ID, which changes each time the server starts. A leader's request that contains it must have
-    /// been sent after the start.
+    /// Returns the run ID, which changes each time the server starts. If a request from the leader contains this ID,
+    /// the request must have been sent after the server started.
     pub fn run(&self) -> u64 {
         self.run
     }
@@ -42,8 +44,8 @@ impl Generations {
         self.is_known.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the leader has announced the generations since the server started. Nothing is deleted before
-    /// that.
+    /// Returns whether the leader has announced the generations since the server started. The server deletes nothing
+    /// before that announcement.
     pub fn is_known(&self) -> bool {
         self.is_known.load(Ordering::Relaxed)
     }
@@ -59,13 +61,13 @@ impl Generations {
         let _ = self.newest.subscribe().wait_for(|newest| *newest >= generation).await;
     }
 
-    /// Returns the generation for newly written blocks. It is never a future generation, which would needlessly protect
-    /// the blocks from deletes.
+    /// Returns the generation for newly written blocks. The result is never ahead of the cluster's generation, because
+    /// a future generation would needlessly protect the blocks from deletion.
     pub fn newest(&self) -> Generation {
         *self.newest.borrow()
     }
 
-    /// Returns the generation for replicas that repair creates. With an older generation, they would appear to have
+    /// Returns the generation for replicas that repair creates. A replica with an older generation would appear to have
     /// been deleted.
     pub fn floor(&self) -> Generation {
         Generation(self.floor.load(Ordering::Relaxed))

@@ -1,10 +1,11 @@
-//! Deletes the local replicas of partitions that have moved to other disks. Nothing else deletes them, because the
-//! leader condemns only unreferenced blocks, and these blocks are still in use.
+//! Deletes the local replicas of partitions that have moved to other disks. Garbage collection does not delete these
+//! replicas, because the leader orders the deletion of unreferenced blocks only, and the moved blocks are still in use.
 //!
-//! A replica is deleted only if its partition is no longer moving and the disk is not one of its owners. In addition, a
-//! majority of the owners must confirm that they have an intact, durable replica, and no owner may deny it. The final
-//! ownership check and the index change happen while the partition table cannot change ([`TableKeeper::while_newest`]).
-//! This is necessary because a partition can move back at any time, after which the local replicas count again.
+//! A replica is deleted only if its partition is no longer moving and the local disk is not an owner of the partition.
+//! In addition, a majority of the owners must confirm that they have an intact, durable replica, and no owner may
+//! report that it lacks the block. The partition table is locked during the final ownership check and the index change
+//! ([`TableKeeper::while_newest`]). The lock is necessary because a partition can move back at any time, after which
+//! the local replicas count again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -146,7 +147,8 @@ impl MovedCopies {
         blocks.into_iter().filter(is_safe).collect()
     }
 
-    /// Asks one owner which of the blocks it has. Returns an empty list if the owner does not respond.
+    /// Asks one owner of a partition which of the blocks it stores. Returns an empty list if the owner does not
+    /// respond.
     async fn held(&self, table: &PartitionTable, owner: DiskId, blocks: Vec<BlockId>) -> Vec<(BlockId, bool)> {
         let Some(location) = table.disks.get(&owner) else { return Vec::new() };
         let wanted = blocks.iter().map(|block| (*block, Generation(0))).collect();
@@ -175,8 +177,8 @@ fn is_moved(table: &PartitionTable, block: &BlockId, disk: DiskId) -> bool {
     table.row_of(block).is_some_and(|row| row.next.is_empty() && !row.current.is_empty() && !row.owns(disk))
 }
 
-/// Returns the moved blocks in one page of the disk's inventory, and the ID after which the next page starts, if there
-/// is one. Returns `None` if the disk cannot be read.
+/// Returns the moved blocks in one page of the disk's inventory. If another page follows, also returns the block ID
+/// after which that page starts. Returns `None` if the disk cannot be read.
 fn page(
     store: &DiskStore,
     disk: DiskId,

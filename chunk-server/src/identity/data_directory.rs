@@ -26,7 +26,7 @@ pub struct DataDirectory {
 pub struct KnownDisk {
     /// The UUID that the disk was given when it was formatted.
     pub uuid: DiskUuid,
-    /// Its size when it was formatted, in bytes.
+    /// The size of the disk when it was formatted, in bytes.
     pub capacity_bytes: u64,
     /// Whether the disk is present.
     pub state: DiskState,
@@ -56,8 +56,8 @@ impl DataDirectory {
         })
     }
 
-    /// Opens the data directory `data` and the disk directories `disks` for the server `name` of `cluster`. It formats
-    /// the data directory if that is empty, and any disk directory that is new in the configuration.
+    /// Opens the data directory `data` and the disk directories `disks` for the server `name` of `cluster`. Formats the
+    /// data directory if it is empty. Also formats every disk directory that is new in the configuration.
     pub fn open(data: &Path, disks: &[PathBuf], cluster: ClusterId, name: &str) -> Result<Self, DirectoryError> {
         durable_file::create_private_directory(data)?;
         let lock = DirectoryLock::take(data)?;
@@ -87,11 +87,12 @@ impl DataDirectory {
                 (disk, _) => disk?,
             });
         }
-        // A disk that has moved is recorded at its new path, so that the empty mount point there is never formatted.
+        // If a disk has moved, record its new path. Otherwise, if the disk were later unmounted, the empty mount point
+        // at the new path would be formatted.
         for (path, disk) in disks.iter().zip(&known) {
             let has_moved = |line: &DiskLine| line.uuid == disk.uuid && !disks.contains(&line.path);
             if let Some(index) = identity.disks.iter().position(has_moved) {
-                // Put it first, because the entry of a former disk may have the same path.
+                // Put the moved disk's entry first, because the entry of a former disk may have the same path.
                 let moved = DiskLine { path: path.clone(), ..identity.disks.remove(index) };
                 identity.disks.insert(0, moved);
                 changed = true;

@@ -21,7 +21,8 @@ struct Text {
     incarnation: String,
 }
 
-/// The UUID of a disk, and the cluster and server incarnation that it belongs to.
+/// The UUID of a disk, together with the cluster and the server's data directory (incarnation) that the disk belongs
+/// to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DiskIdentity {
     pub(super) uuid: DiskUuid,

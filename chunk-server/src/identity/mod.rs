@@ -1,7 +1,7 @@
-//! Manages the data directory and the disk directories of a chunk server. This module checks which server they belong
-//! to, and ensures that only one process uses each of them. It formats empty directories and rejects corrupt ones. It
-//! never reformats a disk that should already exist, because the cluster would then assume that a wiped or unmounted
-//! disk still has its blocks.
+//! Manages the data directory and the disk directories of a chunk server. This module checks which server each
+//! directory belongs to, and ensures that only one process uses the directory. The module formats empty directories and
+//! rejects corrupt directories. A disk that should already exist is never reformatted, because the cluster would then
+//! assume that a wiped or unmounted disk still has its blocks.
 //!
 //! Durability: all files are written through `durable_file`. `identity.toml` is written last, so that an interrupted
 //! format starts over.
@@ -47,7 +47,7 @@ pub enum DirectoryError {
     Broken {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         reason: String,
     },
     /// The directory belongs to another server or cluster.
@@ -55,7 +55,7 @@ pub enum DirectoryError {
     Foreign {
         /// The identity file that names the owner.
         path: PathBuf,
-        /// The owner according to that file.
+        /// The server that the directory belongs to, according to the identity file.
         owner: String,
         /// The server that is starting.
         expected: String,

@@ -1,6 +1,6 @@
-//! Re-replication: fetches the blocks that a local disk is missing from servers that have them. The leader sends repair
-//! tasks in its heartbeat responses, and repeats each task until it is reported as done, so tasks need not be stored.
-//! Repair yields to client requests.
+//! Re-replication fetches the blocks that a local disk is missing from other chunk servers. The leader sends repair
+//! tasks in its heartbeat responses, and repeats each task until the task is reported as done. The chunk server
+//! therefore does not need to store tasks. Client requests take priority over repair.
 
 mod pull;
 pub mod traffic;
@@ -31,8 +31,8 @@ const MAX_TASKS: usize = 4096;
 /// The minimum delay before a failed task is retried, no matter how soon the leader sends it again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The minimum interval between warnings about failed tasks. A block that no server has is retried forever, so each
-/// warning summarizes the failures since the last one.
+/// The minimum interval between warnings about failed tasks. The repair of a block that no server has is retried
+/// forever, so each warning summarizes the failures since the previous warning.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The first failure of a task is remembered for this long. The leader repeats a task every few seconds.

@@ -42,8 +42,8 @@ pub(super) enum PullError {
 impl Replicator {
     /// Ensures that the disk has an intact, durable replica of the block. Returns true if the block had to be copied.
     pub(super) async fn pull(&self, task: &RepairTask) -> Result<bool, PullError> {
-        // A replica on a disk that does not own the partition may be deleted at any time, so it must not count as
-        // repaired.
+        // A replica on a disk that does not own the partition may be deleted at any time, so such a replica must not
+        // count as repaired.
         let table = self.tables.current();
         if table.row_of(&task.block).is_some_and(|row| !row.owns(task.disk)) {
             return Err(PullError::NotOwner(task.disk));
@@ -61,7 +61,7 @@ impl Replicator {
             match self.fetch(task.block, task.block.pool, *source).await {
                 Ok(prepared) => {
                     let prepared = prepared.stamped(self.generations.floor(), Generation(0));
-                    // The response does not specify an encoding, because only one exists.
+                    // The response does not specify an encoding, because only one encoding exists.
                     return match store.put(vec![prepared]).await.first() {
                         Some(PutOutcome::Durable) => {
                             store.health_reports().add(task.block, BlockHealth::Repaired);

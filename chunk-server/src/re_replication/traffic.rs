@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// The maximum time that background work waits until no client request is in progress.
+/// The maximum time that background work waits for all client requests to finish.
 const MAX_YIELD: Duration = Duration::from_millis(50);
 
 /// The number of client requests in progress, which the service and the background tasks share.

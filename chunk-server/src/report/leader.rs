@@ -14,7 +14,7 @@ use cairn_proto::protocol::{Service, ServiceError};
 
 use crate::compat;
 
-/// The delay before trying another server, if the last one did not name a leader.
+/// The delay before the next server is tried, if the previous server did not name a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The reason why no metadata leader accepted a request.
@@ -54,8 +54,9 @@ impl MetadataLeader {
         self.route.learn(servers);
     }
 
-    /// Sends a request to the leader, trying the servers in turn until the timeout `bound` expires. If the leader is
-    /// too old for the request, an older equivalent is sent with a new timeout.
+    /// Sends a request to the leader, trying the servers in turn until the timeout `bound` expires. If the leader's
+    /// version does not support the request, an equivalent request of an older protocol version is sent with a new
+    /// timeout.
     pub async fn call(&self, message: &ChunkControlRequest, bound: Duration) -> Result<ChunkControlReply, LeaderError> {
         let mut reply = self.send(message, bound).await;
         if let Err(LeaderError::Refused(TransportError::TooOld { .. })) = reply

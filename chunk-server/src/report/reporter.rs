@@ -1,6 +1,6 @@
 //! Registers the server and sends heartbeats. A block health report is repeated until the leader acknowledges a
-//! heartbeat that contains it. If the leader does not know the server, the server registers again and resends all
-//! damage reports.
+//! heartbeat that contains the report. If the leader does not know the server, the server registers again and resends
+//! all damage reports.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,14 +25,15 @@ use crate::re_replication::Replicator;
 /// heartbeat of a server with many disks fits into one message.
 const REPORTS_PER_DISK: usize = 1024;
 const REPORTS_PER_HEARTBEAT: usize = 32_768;
-/// The timeout of a registration or a heartbeat, after which a new one is sent.
+/// The timeout of a registration or a heartbeat. After the timeout, the server sends a new request.
 const REPORT_BOUND: Duration = Duration::from_secs(5);
 
-/// How long a disk that is being opened is omitted from heartbeats. During that time, it keeps its partitions and gets
-/// no new ones. Afterwards it counts as failed, and its replicas are recreated elsewhere, as for an unresponsive
-/// server.
+/// How long a disk that is being opened is omitted from heartbeats. During that time, the disk keeps its partitions and
+/// gets no new partitions. Afterwards the disk counts as failed, and its replicas are recreated elsewhere, as happens
+/// for an unresponsive server.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(600);
-/// The delay before a rejected registration is retried. A conflicting server may have stopped by then.
+/// The delay before a rejected registration is retried. If the cause was a conflict with another server, that server
+/// may have stopped by then.
 const REJECTED_DELAY: Duration = Duration::from_secs(2);
 
 /// The details with which the server registers.
@@ -71,8 +72,8 @@ impl Reporter {
         Self { introduction, leader, disks, tables, replicator, registered }
     }
 
-    /// Returns a flag that becomes true once the cluster has assigned IDs to the disks. It is false while registrations
-    /// or heartbeats fail.
+    /// Returns a flag that becomes true once the cluster has assigned IDs to the disks. The flag is false while
+    /// registrations or heartbeats fail.
     pub fn registered(&self) -> watch::Receiver<bool> {
         self.registered.subscribe()
     }
@@ -178,9 +179,9 @@ impl Reporter {
         disks.collect()
     }
 
-    /// Returns whether the partition table lists this server's disks at another address. That happens if a clone of the
-    /// server registered while the leader could not reach this one. An older leader does not report this situation
-    /// itself.
+    /// Returns whether the partition table lists this server's disks at another address. That happens if a clone of
+    /// this server registered while the leader could not reach the original. The check is needed because leaders of
+    /// older versions do not report this situation.
     fn is_elsewhere(&self) -> bool {
         let table = self.tables.current();
         let is_away = |disk: &DiskId| table.disks.get(disk).is_some_and(|at| at.address != self.introduction.address);

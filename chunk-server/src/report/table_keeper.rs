@@ -46,7 +46,8 @@ impl TableKeeper {
         self.cache.current()
     }
 
-    /// Fetches a table that the leader has announced. Until that table arrives, [`Self::while_newest`] does nothing.
+    /// Fetches a partition table that the leader has announced. Until that table arrives, [`Self::while_newest`] runs
+    /// no actions.
     pub async fn announced(&self, epoch: TableEpoch) {
         if self.named.load(Ordering::SeqCst) < epoch.0 {
             let _waits_for_judgement = self.is_judging.read();
@@ -55,8 +56,8 @@ impl TableKeeper {
         self.at_least(epoch).await;
     }
 
-    /// Returns a table with at least this epoch if one can be fetched quickly, and the newest known table otherwise.
-    /// The epoch is not remembered, because a client could have made it up.
+    /// Returns a partition table with at least this epoch if such a table can be fetched quickly. Otherwise returns the
+    /// newest known table. The epoch is not remembered, because a client could have sent an epoch that does not exist.
     pub async fn at_least(&self, epoch: TableEpoch) -> Arc<PartitionTable> {
         if self.current().epoch < epoch {
             // The caller sees from the epoch whether the table has arrived.
@@ -65,9 +66,9 @@ impl TableKeeper {
         self.current()
     }
 
-    /// Runs an action that is correct only with the newest table. No newer table is installed or announced until the
-    /// action has finished. Returns `None` without running it if the leader has announced a newer table than this
-    /// server has.
+    /// Runs an action that is correct only with the newest partition table. No newer table is installed or announced
+    /// until the action has finished. Returns `None` without running the action if the leader has announced a table
+    /// that this server does not have yet.
     pub fn while_newest<T>(&self, act: impl FnOnce(&PartitionTable) -> T) -> Option<T> {
         let _judging = self.is_judging.write();
         let table = self.current();

@@ -1,5 +1,5 @@
 //! Authorizes every request to a chunk server, based on the peer's role and the access list. A request is rejected
-//! unless a rule permits it, and a new kind of request does not compile until it has a rule.
+//! unless a rule permits it. If a new kind of request is added, this module does not compile until a rule is added too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,7 +78,8 @@ pub(super) async fn check(
         let reason = format!("{name} has the role {:?}, which is not allowed to make this request", peer.role);
         return Err(ServiceError::Forbidden { reason });
     };
-    // The gate waits for a newer list before it refuses. The refusal must still reach the peer in time.
+    // The access check (`Gate`) waits for a newer access list before it rejects a request. Limit that wait, so that the
+    // rejection reaches the peer before the peer's timeout expires.
     if tokio::time::timeout(timeout / 2, gate.permits(|list| need.is_met(list, name))).await == Ok(true) {
         return Ok(());
     }
@@ -99,8 +100,8 @@ pub(super) fn local_attachment(
     certificate: Arc<ShownCertificate>,
     connection: &LocalConnection,
 ) -> Option<Attachment> {
-    // Access to segment files requires a full grant. A segment contains the blocks of all users, and root can reopen
-    // its descriptor for writing through /proc.
+    // Access to segment files requires a grant without restrictions. A segment contains the blocks of all users, and
+    // root can reopen the segment's file descriptor for writing through /proc.
     let need = if connection.for_files { Need::FullGrant } else { Need::SpaceReservation };
     let is_permitted =
         move |list: &AccessList| list.admit(&certificate).is_ok() && need.is_met(list, &certificate.key.name);

@@ -24,8 +24,8 @@ pub(super) struct Collection {
 }
 
 impl ChunkService {
-    /// Raises and returns the generations of replicas. Only blocks that the disk owns are reported, because a replica
-    /// whose partition has moved away may be deleted at any time.
+    /// Raises the generations of the given replicas, and returns the resulting generations. A block is reported only if
+    /// the disk owns its partition, because a replica whose partition has moved away may be deleted at any time.
     pub(super) async fn held(
         &self,
         epoch: TableEpoch,

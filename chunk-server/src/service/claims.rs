@@ -1,5 +1,5 @@
-//! Validates the generations and partition table epochs in requests. Garbage collection depends on both, so only the
-//! metadata leader may introduce a new one.
+//! Validates the generations and partition table epochs in requests. Garbage collection depends on these values, so
+//! only the metadata leader may introduce a new generation or epoch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +35,9 @@ impl ChunkService {
         })
     }
 
-    /// Returns a partition table that is at least as new as the sender's. With an older table, the server could not
-    /// check ownership, and might later delete the stored block as a moved replica.
+    /// Returns a partition table that is at least as new as the sender's table. With an older table, the server could
+    /// not check which disks own the block. It might then store the block and later delete it as a replica that has
+    /// moved away.
     pub(super) async fn confirm_table(&self, epoch: TableEpoch) -> Result<Arc<PartitionTable>, ServiceError> {
         let table = self.tables.at_least(epoch).await;
         if table.epoch < epoch { Err(ServiceError::StaleTable { have: table.epoch }) } else { Ok(table) }

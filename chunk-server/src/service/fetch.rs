@@ -1,6 +1,7 @@
-//! Handles fetch requests, which store a block by copying it from another owner. A client with low bandwidth sends the
-//! data to only one owner, and asks the other owners to fetch it from there. The metadata leader uses the same
-//! mechanism to copy blocks from another pool. A successful fetch gives the same guarantees as a put.
+//! Handles fetch requests, which store a block by copying it from another disk that owns the block's partition. A
+//! client with low bandwidth sends the data to only one owner, and asks the other owners to fetch the data from that
+//! owner. The metadata leader uses the same mechanism to copy blocks from another pool. A successful fetch gives the
+//! same guarantees as a put.
 
 use std::sync::Arc;
 
@@ -16,10 +17,10 @@ use crate::re_replication::Replicator;
 /// The source of a block's data.
 #[derive(Clone, Copy)]
 pub(super) enum Source {
-    /// The data is on this disk. `reserve` means that the write has been acknowledged to an application, so it may use
-    /// the write reserve.
+    /// The data is on `disk`. If `reserve` is true, the write has been acknowledged to an application, so the block may
+    /// use the write reserve.
     Owner { disk: DiskId, reserve: bool },
-    /// The data is on the disks that own the same hash in this pool.
+    /// The data is stored under the same block hash in the given pool, on the disks that own the block there.
     Pool(PoolId),
 }
 

@@ -61,9 +61,9 @@ fn read(
                 (outcome, found)
             }
             ReadOutcome::Missing => {
-                // Peers request only blocks that a file references, so an owner should have the block and reports it as
-                // damaged. If the block has arrived by the time the leader orders a repair, the server reports it as
-                // repaired.
+                // Peers request only blocks that a file references, so a disk that owns the partition should have the
+                // block. The server therefore reports the missing block as damaged. If the block has arrived by the
+                // time the leader orders a repair, the server reports the block as repaired.
                 if matches!(role, Role::Mount | Role::Chunk) && owns(table, range) {
                     store.health_reports().add(range.block, BlockHealth::Damaged);
                 }
@@ -79,7 +79,8 @@ fn read(
     Answer::with_payload(&ChunkReply::Got(got), payload)
 }
 
-/// Returns whether the disk is a current owner of the block, as opposed to a future one.
+/// Returns whether the disk is a current owner of the block, as opposed to a disk to which the block's partition is
+/// still moving.
 fn owns(table: &PartitionTable, range: &GetRange) -> bool {
     let has = |owners: &[DiskId]| owners.contains(&range.disk);
     table.row_of(&range.block).is_some_and(|row| has(&row.current))

@@ -1,4 +1,4 @@
-//! Handles has and list requests, which report the blocks on a disk that are durable and not known to be damaged.
+//! Handles `Has` and `List` requests, which report the blocks on a disk that are durable and not known to be damaged.
 
 use cairn_net::transport::Answer;
 use cairn_proto::block::BlockId;
@@ -10,7 +10,7 @@ use cairn_proto::protocol::chunk::ChunkReply;
 use super::{ChunkService, ending};
 
 impl ChunkService {
-    /// Reports which of the blocks a disk has. An unknown or unavailable disk is treated as having none.
+    /// Reports which of the blocks a disk has. An unknown or unavailable disk is treated as having no blocks.
     pub(super) async fn has(&self, disk: DiskId, blocks: Vec<BlockId>) -> Result<Answer, ServiceError> {
         let held = match self.disks.store(disk) {
             None => vec![false; blocks.len()],

@@ -1,5 +1,6 @@
-//! Handles put requests. It checks that the disk owns each block and that the data matches the block hash, and then
-//! passes the blocks to the disks. The block store is responsible for durability, and only it reports `Durable`.
+//! Handles put requests. The handler checks that the disk owns each block and that the data matches the block hash, and
+//! then passes the blocks to the disks. The block store is responsible for durability, and only the block store reports
+//! `Durable`.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! A macro that expands to the Git commit that is being built.
 //!
-//! This is not a build script, because Cargo recompiles every target of a package after its build script has run. A
-//! macro makes only the file that calls it depend on the commit, so a new commit recompiles no library.
+//! This crate provides a macro instead of a build script, because Cargo recompiles every target of a package after the
+//! package's build script has run. With a macro, only the calling file depends on the commit, so a new commit
+//! recompiles no library.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -30,7 +31,8 @@ fn expression_for(workspace: &Path) -> Option<String> {
     Some(format!("{{ {dependencies} Some({commit:?}) }}"))
 }
 
-/// Returns existing files of which at least one changes whenever `HEAD` resolves to another commit.
+/// Returns the files to watch for a new commit. All of the files exist, and at least one of them changes whenever
+/// `HEAD` resolves to another commit.
 fn files_that_follow_head(workspace: &Path) -> Vec<PathBuf> {
     let existing = |name: &str| {
         let path = workspace.join(git(workspace, &["rev-parse", "--git-path", name])?);
@@ -40,13 +42,15 @@ fn files_that_follow_head(workspace: &Path) -> Vec<PathBuf> {
     if let Some(branch) = git(workspace, &["symbolic-ref", "--quiet", "HEAD"]) {
         files.extend(existing(&branch));
     }
-    // A packed branch has no file until its next commit, and a repository in the reftable format has none at all.
+    // A packed branch has no ref file until its next commit, and a repository in the reftable format has no ref files
+    // at all.
     files.extend(["logs/HEAD", "reftable/tables.list"].into_iter().filter_map(existing));
     files
 }
 
-/// Runs Git and returns its output if it succeeds. Naming the repository keeps Git from searching parent directories,
-/// where it could find an unrelated repository around an unpacked source archive.
+/// Runs Git and returns its output if the command succeeds. The repository is named explicitly, which keeps Git from
+/// searching parent directories. Such a search could find an unrelated repository that contains an unpacked source
+/// archive.
 fn git(workspace: &Path, arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").current_dir(workspace).arg("--git-dir=.git").args(arguments).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;

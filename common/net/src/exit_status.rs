@@ -17,7 +17,7 @@ pub const CONFIGURATION: u8 = 78;
 #[error("{0}")]
 pub struct Misconfigured(pub String);
 
-/// Returns whether this cause is an error in the configuration or in the certificate files that it names.
+/// Returns whether `cause` is an error in the configuration, or in the certificate files that the configuration names.
 pub fn is_configuration_error(cause: &(dyn Error + 'static)) -> bool {
     match (cause.downcast_ref::<ConfigError>(), cause.downcast_ref::<IdentityError>()) {
         (Some(ConfigError::Read { file, source }), _) => stays_unreadable(file, source),

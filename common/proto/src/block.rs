@@ -17,8 +17,8 @@ impl BlockHash {
         Self(*blake3::hash(bytes).as_bytes())
     }
 
-    /// Divides the hash space into `parts` equal ranges and returns the index of the range that contains this hash,
-    /// which is given by its leading bits. `parts` must be a power of two.
+    /// Divides the hash space into `parts` equal ranges and returns the index of the range that contains this hash. The
+    /// leading bits of the hash determine the index. `parts` must be a power of two.
     pub fn part(&self, parts: u32) -> u32 {
         debug_assert!(parts.is_power_of_two());
         let lead = u32::from_be_bytes([self.0[0], self.0[1], self.0[2], self.0[3]]);

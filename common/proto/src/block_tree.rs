@@ -1,5 +1,6 @@
-//! Verifies partial reads with the BLAKE3 hash tree. A chunk server sends the requested groups of a block together with
-//! a proof of logarithmic size, and the reader checks both against the block hash.
+//! Verifies partial reads with the BLAKE3 hash tree. A block is divided into verification groups of a fixed size. A
+//! chunk server sends the requested groups together with a proof of logarithmic size, and the reader checks the groups
+//! and the proof against the block hash.
 //!
 //! The algorithm is that of section 2.1 of the BLAKE3 paper (O'Connor, Aumasson, Neves, Wilcox-O'Hearn, 2020), with
 //! groups of [`VERIFY_GROUP_BYTES`] as leaves, as in the Bao construction. A *chaining value* is the hash of a subtree
@@ -81,7 +82,7 @@ pub fn group_count(block_bytes: u32) -> u32 {
     block_bytes.div_ceil(GROUP).max(1)
 }
 
-/// Returns the number of chaining values that are stored for a block. None are stored for a block of one group.
+/// Returns the number of chaining values that are stored for a block. The result is zero for a block of one group.
 pub fn stored_group_count(block_bytes: u32) -> u32 {
     match group_count(block_bytes) {
         1 => 0,
@@ -163,8 +164,8 @@ pub fn verify(
     if found == *hash { Ok(()) } else { Err(VerifyError::Hash) }
 }
 
-/// Checks one group against its stored chaining value, or against the block's hash if it is the only
-/// one (`groups` empty). `offset` is a multiple of [`VERIFY_GROUP_BYTES`].
+/// Checks one verification group against its stored chaining value. If the block has only one group, `groups` is empty
+/// and the group is checked against the block hash. `offset` is a multiple of [`VERIFY_GROUP_BYTES`].
 pub fn group_is_whole(hash: &BlockHash, groups: &[ChainingValue], offset: u32, group: &[u8]) -> bool {
     match groups.get((offset / GROUP) as usize) {
         Some(value) => !group.is_empty() && subtree(group, u64::from(offset)) == *value,
@@ -182,7 +183,8 @@ struct Source<'a> {
 impl Source<'_> {
     fn chaining_value(&mut self, offset: u64, length: u64) -> ChainingValue {
         match position(offset, length, &self.range) {
-            // The length of the proof was already checked. If a value were missing, the zeros would fail verification.
+            // The length of the proof was already checked. If a chaining value were missing anyway, the default value
+            // of all zeros would fail verification.
             Position::Outside => self.proof.next().copied().unwrap_or_default(),
             Position::Inside => {
                 let start = (offset - u64::from(self.range.start)) as usize;

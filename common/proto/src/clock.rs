@@ -103,17 +103,18 @@ impl Clock for SystemClock {
 
 /// Clocks that differ by at most this much are considered to agree.
 const TOLERANCE_NANOS: i128 = 1_000_000_000;
-/// If the hybrid clock is ahead of the agreed time by at most this much, it waits for the agreed time to catch up
-/// instead of stepping back. The clocks of successive leaders may legitimately differ by this amount.
+/// If the hybrid clock is ahead of the members' agreed time by at most this much, the clock waits for the agreed time
+/// to catch up instead of stepping back. The clocks of successive leaders may legitimately differ by this amount.
 const LED_AHEAD_NANOS: i128 = 10 * TOLERANCE_NANOS;
 
-/// The time of the metadata group. It never repeats and, with the exception below, never moves backward. It follows the
-/// machine's wall clock, unless that differs too much from the clocks of most members ([`Self::agree`]). Between two
-/// comparisons it advances with the monotonic clock, so a jump of the wall clock does not affect it.
+/// The clock of the metadata servers. Its time never repeats and, with the exception below, never moves backward. The
+/// time follows the machine's wall clock, unless the wall clock differs too much from the clocks of most members
+/// ([`Self::agree`]). Between two comparisons of the members' clocks, the time advances with the monotonic clock, so a
+/// jump of the wall clock has no effect.
 ///
 /// A majority of wrong clocks can still push this time far into the future. After the clocks have been corrected, the
-/// time stands still until the agreed time catches up. If mutations stay ordered without relying on timestamps, the
-/// time may instead step back immediately ([`Self::let_return`]).
+/// hybrid clock stands still until the time that the members agree on catches up. If the order of mutations does not
+/// depend on timestamps, the hybrid clock may instead step back immediately ([`Self::let_return`]).
 pub struct HybridClock {
     clock: Arc<dyn Clock>,
     state: Mutex<HybridState>,
@@ -122,7 +123,8 @@ pub struct HybridClock {
 #[derive(Default)]
 struct HybridState {
     last: Timestamp,
-    /// The latest timestamp that was not far ahead of the agreed time. A clock that steps back resumes after it.
+    /// The latest timestamp that was not far ahead of the agreed time. If the clock steps back, it resumes after this
+    /// timestamp.
     near: Timestamp,
     agreed: Option<Agreed>,
     /// Whether the clocks of other members contributed to `agreed`.
@@ -185,18 +187,19 @@ impl HybridClock {
         self.state.lock().confirmed
     }
 
-    /// Sets whether [`Self::now`] may step back to the agreed time when it is far ahead.
+    /// Sets whether [`Self::now`] may step back to the agreed time when the hybrid clock is far ahead of that time.
     pub fn let_return(&self, may: bool) {
         self.state.lock().may_return = may;
     }
 
-    /// Returns the time that most clocks agree on, even while [`Self::now`] is ahead of it. The result can move
+    /// Returns the time that most clocks agree on, even while [`Self::now`] returns a later time. The result can move
     /// backward.
     pub fn truth(&self) -> Timestamp {
         self.right_time(&self.state.lock())
     }
 
-    /// Records a timestamp from elsewhere, such as a replicated log entry, so that [`Self::now`] returns later ones.
+    /// Records a timestamp from another source, such as a replicated log entry, so that [`Self::now`] returns only
+    /// timestamps after `seen`.
     pub fn observe(&self, seen: Timestamp) {
         let mut state = self.state.lock();
         let right = self.right_time(&state);
@@ -209,9 +212,9 @@ impl HybridClock {
     /// the wall clock is ahead of the agreed time.
     ///
     /// If the number of clocks is even, the time that was previously agreed with other members breaks the tie. If there
-    /// is no such time, the earlier of the two middle clocks wins, because ctimes still increase when the clock is
-    /// behind. The later clock wins if only the earlier one is behind a timestamp that was already seen, because a
-    /// machine may boot with its clock set to 1970.
+    /// is no such time, the earlier of the two middle clocks is chosen, because ctimes still increase when the clock is
+    /// behind. As an exception, the later clock is chosen if only the earlier clock is behind a timestamp that was
+    /// already seen. The exception exists because a machine may boot with its clock set to 1970.
     pub fn agree(&self, others: &[i128]) -> i128 {
         let mut state = self.state.lock();
         let (wall, at) = (self.clock.wall().as_nanos(), self.clock.monotonic());
@@ -358,7 +361,7 @@ mod tests {
         let returned = clock.now();
         assert_eq!(returned.seconds, 7_500);
         assert!(clock.now() > returned, "from there on it grows again");
-        // A mutation that received its timestamp before the step back is applied only now.
+        // A mutation received its timestamp before the clock stepped back, but is applied only now.
         let last = clock.now();
         clock.observe(Timestamp { seconds: 9_000, nanos: 1 });
         assert!(clock.now() > last, "no time comes twice");

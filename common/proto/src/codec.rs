@@ -1,5 +1,5 @@
-//! Encodes and decodes values with bincode, which no other module uses directly. The decoder checks every length from
-//! the wire against a limit before it allocates memory, and rejects trailing bytes.
+//! Encodes and decodes values with bincode, which no other module uses directly. The decoder checks every received
+//! length against a limit before allocating memory, and rejects trailing bytes.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -34,8 +34,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_within::<MAX_HEADER_BYTES, T>(bytes)
 }
 
-/// Returns the size that counts against the decoder's limit. Every integer counts with its full width, so the result
-/// can be many times the encoded length.
+/// Returns the size of a value as the decoder counts it against the size limit. Every integer counts with its full
+/// width, so the result can be many times the encoded length.
 pub fn decoded_size<T: Serialize + ?Sized>(value: &T) -> Result<usize, CodecError> {
     let mut size = bincode::enc::write::SizeWriter::default();
     bincode::serde::encode_into_writer(value, &mut size, bincode::config::standard().with_fixed_int_encoding())

@@ -13,7 +13,7 @@ pub struct Extent {
     pub offset: u64,
     /// Length, in bytes; at least 1.
     pub length: u64,
-    /// Where the bytes are.
+    /// The location of the extent's data.
     pub content: ExtentContent,
 }
 
@@ -44,10 +44,10 @@ impl Extent {
     }
 }
 
-/// Where an extent's bytes are.
+/// The location of an extent's data.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ExtentContent {
-    /// The bytes are stored in the metadata. There are at most [`crate::limits::INLINE_MAX_BYTES`] of them.
+    /// The data is stored in the metadata, and has at most [`crate::limits::INLINE_MAX_BYTES`] bytes.
     Inline(Bytes),
     /// A range of a block: `[block_offset, block_offset + extent length)`.
     Block(BlockReference),
@@ -66,14 +66,17 @@ pub struct BlockReference {
     pub block_length: u32,
 }
 
-/// An extent that a client commits, together with the owners that do not have its block yet and need repair.
+/// An extent that a client commits, together with the disks that should store the extent's block but still lack it and
+/// therefore need repair.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewExtent {
     /// The extent. For an append, its offset is relative to the end of the file.
     pub extent: Extent,
-    /// The owners that did not confirm that the block is durable. The other owners form a write quorum.
+    /// The disks that own the block's partition but did not confirm that the block is durable. The other owners form a
+    /// write quorum.
     pub missed: Vec<DiskId>,
-    /// For a block, the epoch of the partition table under which the quorum was reached. The commit is rejected with
-    /// `FsError::PutAgain` if the block's partition has gained owners since then.
+    /// If the extent references a block, the epoch of the partition table under which the block reached its write
+    /// quorum. The commit is rejected with `FsError::PutAgain` if the block's partition has gained owners since that
+    /// epoch.
     pub table: TableEpoch,
 }

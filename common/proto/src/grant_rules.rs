@@ -1,8 +1,9 @@
-//! The rules for what a grant allows on one inode. The metadata servers enforce them. A client also applies them before
-//! it serves a call from its cache, so that it never acknowledges an operation that the servers would later reject or
-//! alter.
+//! The rules for what a grant, the access rule of a client's certificate, allows on one inode. The metadata servers
+//! enforce these rules. A client also applies the rules before it serves a call from its cache, so that the client
+//! never acknowledges an operation that the servers would later reject or alter.
 //!
-//! A client may act as any user or group that its grant covers, so it has the combined permissions of all of them.
+//! A client may act as any user or group that its grant covers, so the client has the combined permissions of all these
+//! users and groups.
 
 use crate::mode::{CAPABILITY_XATTR, SETGID, after_write};
 use crate::posix_acl::{AclTag, PosixAcl};
@@ -19,34 +20,34 @@ const STICKY: u32 = 0o1000;
 pub enum Need {
     /// The request refers to the inode, or reads the attributes that `stat` shows.
     Reach,
-    /// It reads data, entries or `user.` attributes.
+    /// The request reads data, directory entries or `user.` attributes.
     Read,
-    /// It changes data or `user.` attributes.
+    /// The request changes data or `user.` attributes.
     Write,
-    /// It does what any descriptor of the file allows, such as `flock`.
+    /// The request does something that any open file descriptor allows, such as `flock`.
     ReadOrWrite,
-    /// It looks up a name in the directory.
+    /// The request looks up a name in the directory.
     Search,
-    /// It adds or removes an entry in the directory.
+    /// The request adds or removes an entry in the directory.
     ChangeEntries,
-    /// It changes the mode, owner, times or access control lists.
+    /// The request changes the mode, owner, times or access control lists.
     Own,
-    /// It creates a hard link to the inode.
+    /// The request creates a hard link to the inode.
     Link,
-    /// It does what only root may do.
+    /// The request needs root privileges.
     Administer,
 }
 
 /// What is known about an inode, as one session sees it.
 #[derive(Clone, Debug)]
 pub struct InodeFacts {
-    /// Its attributes.
+    /// The inode's attributes.
     pub attributes: Attributes,
     /// The inode's ACL. If the inode has an ACL that is not provided here, that ACL is treated as allowing nothing.
     pub acl: Option<PosixAcl>,
-    /// The session has registered it as open for reading.
+    /// Whether the session has registered the inode as open for reading.
     pub is_open_to_read: bool,
-    /// The session has registered it as open for writing.
+    /// Whether the session has registered the inode as open for writing.
     pub is_open_to_write: bool,
     /// All hard links to the inode are outside the granted directory.
     pub is_outside: bool,
@@ -87,7 +88,8 @@ impl InodeFacts {
     }
 
     /// Returns whether this access is still allowed after the file was moved out of the granted directory. The session
-    /// must have the file open, and open for writing in order to change it. It can never link the file back in.
+    /// must have the file open. To change the file, the session must have it open for writing. The session can never
+    /// link the file back into the granted directory.
     fn outlasts_move(&self, need: Need) -> bool {
         match need {
             Need::Reach | Need::Read | Need::ReadOrWrite => self.is_open(),
@@ -96,8 +98,8 @@ impl InodeFacts {
         }
     }
 
-    /// Returns whether the mode and the ACL allow the `wanted` permission bits. The owner always passes, because it
-    /// could change the mode.
+    /// Returns whether the mode and the ACL allow the `wanted` permission bits. The file's owner is always allowed,
+    /// because the owner could change the mode.
     fn permit(&self, grant: &Grant, wanted: u32) -> bool {
         let Attributes { mode, gid, xattrs, .. } = self.attributes;
         let group = match &self.acl {
@@ -121,7 +123,8 @@ fn owns(grant: &Grant, inode: &Attributes) -> bool {
     grant.has_root() || grant.speaks_for(inode.uid)
 }
 
-/// Returns whether the sticky bit of this directory limits the grant to removing entries that it owns.
+/// Returns whether the directory's sticky bit restricts a client with this grant to removing the files that the grant's
+/// users own.
 pub fn protects_entries(grant: &Grant, directory: &Attributes) -> bool {
     directory.mode & STICKY != 0 && !owns(grant, directory)
 }
@@ -148,15 +151,15 @@ pub fn need_to_set_xattr(name: &[u8]) -> Need {
     if name.starts_with(b"user.") { Need::Write } else { Need::Administer }
 }
 
-/// Returns the access that is needed to remove an extended attribute. Write access is enough for file capabilities,
-/// because every write removes them anyway.
+/// Returns the access that is needed to remove an extended attribute. Write access is enough to remove file
+/// capabilities, because every write removes them anyway.
 pub fn need_to_remove_xattr(name: &[u8]) -> Need {
     if name == CAPABILITY_XATTR { Need::Write } else { need_to_set_xattr(name) }
 }
 
 /// Returns the access that is needed to change attributes. Write access is enough to change the size or to set the
-/// times to the current time. A client that has buffered such a change sends explicit timestamps, which are accepted
-/// too.
+/// times to the current time. A client that has buffered such a change sends explicit timestamps instead of the current
+/// time, so write access is enough for those timestamps too.
 pub fn need_to_change(changes: &AttributeChanges) -> Need {
     let AttributeChanges { mode, uid, gid, size: _, atime, mtime, clear_suid_sgid: _, ctime: _ } = *changes;
     let chooses_time = [atime, mtime].into_iter().flatten().any(|time| time != TimeChange::Now);
@@ -164,8 +167,8 @@ pub fn need_to_change(changes: &AttributeChanges) -> Need {
     if changes_rights || (chooses_time && !changes.was_kept_in_memory()) { Need::Own } else { Need::Write }
 }
 
-/// Returns the changes as they are applied under a grant. If the grant does not cover the new owner or group, returns
-/// that ID as the error.
+/// Returns the attribute changes as they are applied under a grant. If the grant does not cover the new owner or group,
+/// returns that user or group ID as the error.
 pub fn limit_changes(grant: &Grant, inode: &Attributes, changes: AttributeChanges) -> Result<AttributeChanges, u32> {
     if let Some(id) = [changes.uid, changes.gid].into_iter().flatten().find(|id| !grant.speaks_for(*id)) {
         return Err(id);

@@ -49,7 +49,7 @@ macro_rules! uuid_id {
 }
 
 uuid_id!(
-    /// The ID under which the cluster stores a join token. The token's secret cannot be derived from it.
+    /// The ID under which the cluster stores a join token. The token's secret cannot be derived from the ID.
     TokenId
 );
 
@@ -63,8 +63,8 @@ uuid_id!(
     ClusterId
 );
 uuid_id!(
-    /// The ID that a data directory receives when it is formatted. A wiped server restarts with a new incarnation, so
-    /// the cluster knows that it no longer has its earlier data.
+    /// The ID that a data directory receives when it is formatted. A wiped server restarts with a new incarnation,
+    /// which tells the cluster that the server has lost its data.
     Incarnation
 );
 uuid_id!(
@@ -110,12 +110,13 @@ numeric_id!(
     SessionId(u64)
 );
 numeric_id!(
-    /// Fencing epoch of a session: a command stamped with an older epoch changes nothing.
+    /// The epoch of a session. A command that carries an older epoch than its session changes nothing.
     SessionEpoch(u32)
 );
 numeric_id!(
-    /// The generation of a session's shared leases. The upper 40 bits are the term of the leader that granted them, and
-    /// the lower 24 bits count how often that leader has revoked all of them. Zero means no generation.
+    /// The generation of a session's shared leases. The upper 40 bits are the Raft term of the leader that granted the
+    /// leases. The lower 24 bits count how often that leader has revoked all of the session's shared leases. Zero means
+    /// that there is no generation.
     LeaseGeneration(u64)
 );
 numeric_id!(
@@ -123,13 +124,14 @@ numeric_id!(
     BackupId(u64)
 );
 numeric_id!(
-    /// A slot of a session, as in NFSv4.1. It stores the sequence number and the outcome of its last mutation.
+    /// A slot of a session, as in NFSv4.1. A slot stores the sequence number and the outcome of the last mutation that
+    /// used the slot.
     SlotId(u16)
 );
 numeric_id!(
-    /// A garbage collection generation. The cluster increments it each time it condemns blocks. The generation of a put
-    /// is the cluster's generation as the sender knew it when the put began. The generation of a replica is the highest
-    /// generation of its puts.
+    /// A garbage collection generation. The cluster increments its generation each time it marks blocks for deletion.
+    /// The generation of a put request is the cluster's generation as the sender knew it when the request began. The
+    /// generation of a replica is the highest generation of the put requests that stored the replica.
     Generation(u64)
 );
 numeric_id!(

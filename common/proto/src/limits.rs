@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The maximum size of a block, in bytes. Large files are split into blocks at multiples of this offset.
+/// The maximum size of a block, in bytes. Large files are split into blocks at offsets that are multiples of this size.
 pub const MAX_BLOCK_BYTES: usize = 4 << 20;
 /// The size of the groups in which a partial read is verified, in bytes. It is a multiple of BLAKE3's 1 KiB chunk.
 pub const VERIFY_GROUP_BYTES: usize = 16 << 10;
@@ -49,14 +49,15 @@ pub const DEFAULT_REPLICAS: u8 = 3;
 /// The maximum replication factor of any pool.
 pub const MAX_REPLICAS: u8 = 8;
 
-/// A session expires when its client has been unresponsive for this long. Its locks, open files and space reservation
-/// are then released. The timeout must exceed [`EXCLUSIVE_LEASE`], because otherwise a client could still write after
-/// its session has expired.
+/// A session expires when its client has been unresponsive for this long. The session's locks, open files and space
+/// reservation are then released. The timeout must exceed [`EXCLUSIVE_LEASE`], because otherwise a client could still
+/// write after its session has expired.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which a client renews its session and its leases.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
-/// How long shared leases remain valid after the keep-alive that renewed them was sent. Kernel caches expire together
-/// with the leases. A new leader waits this long before its first mutation, unless every client has checked in.
+/// How long shared leases remain valid, counted from the time at which the client sent the keep-alive that renewed
+/// them. Kernel caches expire together with the leases. A new leader waits this long before its first mutation, unless
+/// every client has already confirmed that it has dropped its old leases.
 pub const SHARED_LEASE: Duration = Duration::from_millis(1000);
 /// How long a client may use its exclusive leases after it sent its last renewal. A client may be evicted only after it
 /// has been unresponsive for at least this long.
@@ -66,8 +67,8 @@ const _: () = assert!(SESSION_TIMEOUT.as_millis() > EXCLUSIVE_LEASE.as_millis(),
 pub const MAX_LEASES_PER_MESSAGE: usize = 4096;
 /// The maximum number of shared leases of one session. The leader grants no leases beyond this limit.
 pub const MAX_LEASES_PER_SESSION: usize = 1 << 20;
-/// The maximum number of locks of one session. Further requests fail with ENOLCK, but an unlock that splits a lock in
-/// two may exceed the limit.
+/// The maximum number of locks of one session. Further lock requests fail with ENOLCK. An unlock that splits a lock in
+/// two is allowed to exceed the limit.
 pub const MAX_LOCKS_PER_SESSION: u64 = 65_536;
 /// The maximum number of locks on one file, across all sessions. Further requests fail with ENOLCK. The limit exists
 /// because each new lock is compared with all existing ones.
@@ -80,7 +81,7 @@ pub const MAX_LOCKS_PER_REPORT: usize = 4096;
 pub const SESSION_SLOTS: u16 = 128;
 /// A call that finds no quorum fails with ETIMEDOUT after this long.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout of one attempt at one server, after which another server is tried.
+/// The timeout of one attempt to send a request to one server. After the timeout, the caller tries another server.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A chunk server that has sent no heartbeat for this long is shown as down.
 pub const CHUNK_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -93,5 +94,5 @@ pub const DATABASE_LOG_FILE_BYTES: usize = 4 << 20;
 /// The number of diagnostic log files that each database keeps.
 pub const DATABASE_LOG_FILES: usize = 3;
 /// The size at which each database rewrites its manifest (the list of its files), in bytes. The size is limited because
-/// every flush appends to the manifest and every start reads it.
+/// every flush appends to the manifest, and the database reads the manifest at every start.
 pub const DATABASE_MANIFEST_BYTES: usize = 16 << 20;

@@ -1,18 +1,18 @@
-//! The file attributes that give an executable more privileges than its user has: the setuid and setgid bits, and file
-//! capabilities. This module also defines when a write clears the bits. The values are those of stat(2).
+//! The file attributes that give an executable more privileges than the user who runs it: the setuid and setgid bits,
+//! and file capabilities. This module also defines when a write clears the bits. The values are those of stat(2).
 
 /// The setuid bit. An executable with this bit runs as the file's owner.
 pub const SETUID: u32 = 0o4000;
-/// The setgid bit. An executable with this bit runs with the file's group, and new entries of a directory with this bit
-/// inherit its group.
+/// The setgid bit. An executable with this bit runs with the file's group. If a directory has this bit, new entries
+/// inherit the directory's group.
 pub const SETGID: u32 = 0o2000;
 /// The extended attribute that stores an executable's capabilities (capabilities(7)). Any change to the file's content
-/// or owner removes it, even a change made by root.
+/// or owner removes this attribute, even a change made by root.
 pub const CAPABILITY_XATTR: &[u8] = b"security.capability";
 const GROUP_EXECUTE: u32 = 0o0010;
 
 /// Returns the mode of a regular file after a write by a process without CAP_FSETID. The setuid bit is cleared. The
-/// setgid bit is cleared only if the file is group-executable, because otherwise it marks the file for mandatory
+/// setgid bit is cleared only if the file is group-executable, because on other files that bit indicates mandatory
 /// locking.
 pub fn after_write(mode: u32) -> u32 {
     let sgid = if mode & GROUP_EXECUTE != 0 { SETGID } else { 0 };

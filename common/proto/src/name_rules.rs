@@ -1,6 +1,6 @@
-//! The rules for how a namespace operation changes the affected inodes. The state machine uses them, and so does a
-//! client that performs operations locally under a directory delegation and sends them later. Both must compute the
-//! same attributes.
+//! The rules for how a namespace operation changes the affected inodes. The state machine of the metadata servers uses
+//! these rules. A client uses them too when it performs operations locally under a directory delegation and sends the
+//! operations later. The client and the state machine must compute the same attributes.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::mode::SETGID;
 use crate::protocol::FsError;
 use crate::protocol::metadata::{Attributes, NewNode, NodeKind};
 
-/// The step by which a ctime is advanced past the previous one. Clients use the ctime to order responses that have the
-/// same data version.
+/// The minimum amount by which a new ctime exceeds the inode's previous ctime. Clients use the ctime to order responses
+/// that have the same data version.
 pub const TICK: Duration = Duration::from_nanos(1);
 
 /// Permission bits, without suid, sgid and sticky.
 const PERMISSION_BITS: u32 = 0o777;
 
-/// Returns the new ctime of an inode that changes at `time` and whose ctime was `before`. The ctime never moves
+/// Returns the new ctime of an inode that changes at `time`. `before` is the previous ctime. The ctime never moves
 /// backward, because clients use it to order the attributes that they receive.
 pub fn changed_at(time: Timestamp, before: Timestamp) -> Timestamp {
     if time >= before { time } else { before.plus(TICK) }
@@ -73,9 +73,9 @@ pub struct DirectoryFields<'d> {
     pub links: &'d mut u32,
     /// The time when an entry was last added or removed.
     pub mtime: &'d mut Timestamp,
-    /// The ctime, which such a change sets to the new mtime or a later time.
+    /// The ctime. Adding or removing an entry sets the ctime to the new mtime or a later time.
     pub ctime: &'d mut Timestamp,
-    /// A counter of the additions and removals.
+    /// A counter that increases whenever an entry is added or removed.
     pub data_version: &'d mut DataVersion,
 }
 

@@ -1,5 +1,5 @@
-//! The partition table, which maps blocks to the disks that store them. The metadata leader computes it
-//! (`metadata-server/src/placement`), Raft replicates it, and clients and servers use it to locate blocks.
+//! The partition table, which maps blocks to the disks that store them. The metadata leader computes the table
+//! (`metadata-server/src/placement`), and Raft replicates it. Clients and servers use the table to locate blocks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,22 +10,22 @@ use crate::block::BlockId;
 use crate::ids::{ChunkNodeId, DiskId, PartitionId, PoolId, TableEpoch};
 use crate::limits::MAX_HEADER_BYTES;
 
-/// The sizes that count against the decoder's limit for a row without its owners, for one owner, and for the location
-/// of one disk. The decoder counts the full width of each integer, not its encoded length.
+/// The sizes of three parts of the table, as the decoder counts them against its limit: a row without its owners, one
+/// owner, and the location of one disk. The decoder counts the full width of each integer, not the encoded length.
 const ROW_BYTES: usize = 16;
 const OWNER_BYTES: usize = 4;
 const LOCATION_BYTES: usize = 128;
 
-/// Returns the maximum number of partitions for a replication factor. The table must fit into one message, of which an
-/// eighth is reserved for moving partitions and disk locations.
+/// Returns the maximum number of partitions for a replication factor. The table must fit into one message, and an
+/// eighth of that message is reserved for moving partitions and disk locations.
 pub fn most_partitions(replicas: u8) -> u32 {
     let rows = MAX_HEADER_BYTES / 8 * 7 / (ROW_BYTES + OWNER_BYTES * usize::from(replicas));
     // The result fits into a `u32`, because there are fewer rows than bytes in a message.
     1 << rows.ilog2()
 }
 
-/// The owners of one partition, in order of preference. While the partition moves, a put needs a quorum of both
-/// `current` and `next`. At other times, `next` is empty.
+/// The disks that own one partition, in order of preference. While the partition moves, a put needs a quorum of
+/// `current` and a quorum of `next`. At other times, `next` is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionRow {
     /// Disks that hold the partition's blocks.
@@ -42,7 +42,7 @@ impl PartitionRow {
         set
     }
 
-    /// Returns whether the disk is in the write set.
+    /// Returns whether the disk is a current or future owner of the partition.
     pub fn owns(&self, disk: DiskId) -> bool {
         self.current.contains(&disk) || self.next.contains(&disk)
     }
@@ -55,7 +55,7 @@ impl PartitionRow {
     }
 }
 
-/// Where a disk is.
+/// The location of a disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskLocation {
     /// The chunk server that has the disk.
@@ -79,8 +79,8 @@ pub struct PartitionTable {
     pub rows: Vec<PartitionRow>,
     /// The location of every disk that appears in a row.
     pub disks: BTreeMap<DiskId, DiskLocation>,
-    /// The rows of the directory pools. The `cairn/1` protocol does not support them, so they are sent only as part of
-    /// a [`WholeTable`].
+    /// The rows of the directory pools, which hold the blocks of directories with their own replication factor. The
+    /// `cairn/1` protocol does not support these pools, so the rows are sent only as part of a [`WholeTable`].
     #[serde(skip)]
     pub folder_pools: BTreeMap<PoolId, Vec<PartitionRow>>,
 }
@@ -147,14 +147,14 @@ impl PartitionTable {
         self.rows_of(partition.pool()).get(partition.index() as usize).unwrap_or(&NOBODY)
     }
 
-    /// Returns how much of the [remaining capacity](Self::room_for_owners) the rows of a new pool would use.
+    /// Returns how much of the [remaining capacity](Self::capacity_for_owners) the rows of a new pool would use.
     pub fn capacity_needed_by_pool(&self, pool: PoolId) -> usize {
         let rows = pool.partitions(self.rows.len() as u32).len();
         rows * (ROW_BYTES / OWNER_BYTES + usize::from(self.replicas_of(pool)))
     }
 
-    /// Returns how many more owners can be added to the rows before the table is too large for one message, assuming
-    /// that it lists the locations of `disks` disks.
+    /// Returns how many more owners can be added to the rows before the table is too large for one message. The
+    /// calculation assumes that the table lists the locations of `disks` disks.
     pub fn capacity_for_owners(&self, disks: usize) -> usize {
         let owners: usize = self.all_rows().map(|row| row.current.len() + row.next.len()).sum();
         let used = (self.all_rows().count() + self.folder_pools.len()) * ROW_BYTES

@@ -11,7 +11,8 @@ use crate::limits::MAX_REPLICAS;
 const FOLDER_POOLS: u16 = 0x100;
 /// The maximum number of partitions of a directory pool. The rows of all pools must fit into one message.
 const FOLDER_POOL_PARTITIONS: u32 = 4096;
-/// The number of low bits of a partition ID that hold its index. The bits above them identify the pool.
+/// The number of low bits of a partition ID that hold the partition's index within its pool. The remaining high bits
+/// identify the pool.
 const INDEX_BITS: u32 = 24;
 
 impl PoolId {

@@ -17,8 +17,8 @@ impl Display for Printable<'_> {
     }
 }
 
-/// Like [`Printable`], but keeps line breaks. All output for a terminal passes through it. Text from another machine
-/// must also pass through [`Printable`], or it could add lines.
+/// Works like [`Printable`], but keeps line breaks. All output for a terminal passes through this type. Text from
+/// another machine must also pass through [`Printable`], because such text could otherwise add lines.
 #[derive(Clone, Copy, Debug)]
 pub struct PrintableLines<T>(pub T);
 
@@ -31,15 +31,16 @@ impl<T: Display> Display for PrintableLines<T> {
     }
 }
 
-/// Displays encoded JSON without changing its value, and escapes the characters that JSON allows in a string but that a
-/// terminal would interpret.
+/// Displays encoded JSON without changing its value. Characters that a terminal would interpret are escaped, even if
+/// JSON allows them in a string.
 #[derive(Clone, Copy, Debug)]
 pub struct PrintableJson<'a>(pub &'a str);
 
 impl Display for PrintableJson<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         self.0.chars().try_for_each(|c| match c {
-            // The encoder has escaped everything below a space, except for the white space between values.
+            // The JSON encoder has already escaped all characters below U+0020, except for the white space between
+            // values.
             _ if c > ' ' && needs_escape(c) => write!(f, "\\u{:04x}", u32::from(c)),
             _ => f.write_char(c),
         })
@@ -54,7 +55,7 @@ impl Display for ShellPath<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let bytes = self.0.as_os_str().as_encoded_bytes();
         if bytes.starts_with(b"-") {
-            // Otherwise the command would read it as an option.
+            // Without this prefix, the command would mistake the path for an option.
             f.write_str("./")?;
         }
         let printable = self.0.to_str().filter(|text| !text.contains(needs_escape));

@@ -1,7 +1,7 @@
 //! Translates inode numbers for a client that sees a subdirectory of the cluster as its root, inode 1. The translation
 //! happens when messages are encoded and decoded, so no other code needs to know about it. If the client's grant
-//! confines it to the directory, the servers translate, and the client cannot refer to the real root. If the client
-//! chose the directory itself, the client translates.
+//! confines the client to the subdirectory, the servers do the translation, and the client cannot refer to the real
+//! root. If the client chose the subdirectory itself, the client does the translation.
 
 use std::cell::Cell;
 
@@ -15,8 +15,8 @@ enum Exchange {
     Nothing,
     /// Inode 1 in messages refers to this directory, which the process knows by its real number.
     Granted(u64),
-    /// The process swaps the two numbers: it uses inode 1 for this directory, and the directory's number for the real
-    /// root.
+    /// The process swaps inode 1 with the given number. Inside the process, inode 1 refers to the given directory, and
+    /// the directory's number refers to the real root.
     Chosen(u64),
 }
 
@@ -24,7 +24,7 @@ thread_local! {
     static EXCHANGE: Cell<Exchange> = const { Cell::new(Exchange::Nothing) };
 }
 
-/// Runs `work`, which encodes or decodes messages of a client whose grant confines it to the given directory.
+/// Runs `work`, which encodes or decodes the messages of a client that is confined to the given directory by its grant.
 pub fn with_root<T>(folder: InodeId, work: impl FnOnce() -> T) -> T {
     with(if folder == InodeId::ROOT { Exchange::Nothing } else { Exchange::Granted(folder.0) }, work)
 }

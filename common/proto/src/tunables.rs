@@ -1,18 +1,19 @@
 //! The limits that determine which code path runs: windows, page and batch sizes, slots, cache capacities, inline sizes
-//! and removal bounds. [`Tunables::check`] asserts the relations between them.
+//! and removal bounds. [`Tunables::check`] asserts the relations between these limits.
 //!
 //! The binaries always run with [`Tunables::PRODUCTION`], and no flag or configuration key changes that. An ordinary
 //! test never reaches the production limits. The simulation and the in-process tests therefore derive small values from
-//! each seed ([`Tunables::small`]) and install them on the single thread that runs their clients and servers. Some
-//! values are part of the wire protocol or of the replicated state machine, so all members of a cluster must use the
-//! same ones.
+//! each seed ([`Tunables::small`]). These values are installed on the single thread that runs all clients and servers
+//! of the test. Some values are part of the wire protocol or of the replicated state machine, so all members of a
+//! cluster must use the same values.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
 
 use crate::limits;
 
-/// An upper bound for an encoded extent without its inline data, in bytes, with eight replicas listed as missing.
+/// An upper bound on the size of an encoded extent without its inline data, in bytes. The bound allows for eight
+/// replicas that are listed as missing.
 pub const EXTENT_OVERHEAD_BYTES: usize = 128;
 
 /// Declares the fields of [`Tunables`], each with its production value and the range of its small values.
@@ -63,13 +64,14 @@ tunables! {
     locks_per_file: usize = limits::MAX_LOCKS_PER_FILE, small 4..=16;
     /// The maximum number of locks that one session waits for at once. Further requests fail with ENOLCK.
     lock_waits_per_session: usize = limits::MAX_LOCK_WAITS_PER_SESSION, small 4..=8;
-    /// The maximum number of extents that one command removes when a file is deleted or truncated. The rest becomes
-    /// garbage, which later commands collect. This affects the replicated state, so a change needs a new feature level.
+    /// The maximum number of extents that one command removes when a file is deleted or truncated. The remaining
+    /// extents become garbage, which subsequent commands collect. This limit affects the replicated state, so changing
+    /// it needs a new feature level.
     removals_per_command: usize = 10_000, small 0..=4;
     /// The maximum number of extents that one garbage collection command examines.
     garbage_batch: u32 = 1000, small 1..=4;
-    /// The maximum number of extents or entries that one replica conversion command examines. This affects the
-    /// replicated state.
+    /// The maximum number of extents or directory entries that one command examines while files are converted to a new
+    /// replication factor. This limit affects the replicated state.
     conversion_step: usize = 1024, small 2..=8;
     /// The maximum number of extents in the response to an open. This affects the replicated state.
     opened_extents: usize = 16, small 0..=3;
@@ -79,13 +81,13 @@ tunables! {
     server_page_entries: u32 = 4096, small 1..=4;
     /// The maximum number of recalls in one response to a poll.
     recalls_per_poll: usize = 1024, small 1..=3;
-    /// The maximum number of blocks that one command condemns or releases. These commands are paced, so this also
-    /// limits the rate of deletion.
+    /// The maximum number of blocks that one command marks for deletion or releases. The leader limits the rate of
+    /// these commands, so this value also limits the rate of deletion.
     blocks_per_command: usize = 1000, small 6..=16;
     /// The maximum number of referenced blocks that the inventory reads at once.
     referenced_blocks_page: usize = 4096, small 2..=8;
-    /// The maximum number of consecutive tombstones that a scan skips before it checks for a range that is known to be
-    /// empty.
+    /// The maximum number of consecutive deletion markers (tombstones) that a database scan skips before checking
+    /// whether it has entered a key range that is known to be empty.
     skipped_tombstones: usize = 32, small 1..=3;
     /// The maximum number of empty key ranges that a database or a transaction remembers, at about 200 bytes each.
     empty_ranges: usize = 16_384, small 1..=8;
@@ -94,11 +96,12 @@ tunables! {
 
     // File data on the client.
 
-    /// Files are cut into blocks at multiples of this offset.
+    /// Files are split into blocks at offsets that are multiples of this size.
     block_bytes: u64 = limits::MAX_BLOCK_BYTES as u64, small 1024..=8192;
-    /// Runs of dirty bytes that are shorter than this share a block.
+    /// Contiguous ranges of dirty data that are shorter than this size are packed into a shared block.
     pack_below_bytes: u64 = 256 << 10, small 16..=2048;
-    /// An fsync of at most this many bytes stores them in the metadata.
+    /// If an fsync has at most this many dirty bytes to write, the data is stored in the metadata instead of in a
+    /// block.
     synced_inline_bytes: u64 = 16 << 10, small 16..=4096;
     /// Extents are queried in windows of this length, in bytes.
     extent_window_bytes: u64 = 256 << 20, small 64..=8192;
@@ -108,8 +111,8 @@ tunables! {
     open_file_extents: usize = 65_536, small 1..=16;
     /// The maximum amount of inline file data in the lease cache, in bytes.
     cached_inline_bytes: usize = 64 << 20, small 16..=4096;
-    /// The maximum number of unused blocks that wait to be reported to the leader. The inventory finds the others
-    /// later.
+    /// The maximum number of unused blocks that wait to be reported to the leader. Blocks beyond this limit are not
+    /// reported, and the leader finds them later when it takes an inventory of the disks.
     discards_kept: usize = 65_536, small 1..=4;
 
     // Directory entries, open files and locks on the client.
@@ -126,15 +129,15 @@ tunables! {
     numbered_listing_entries: usize = 8192, small 1..=8;
     /// The number of entries in the first page of a listing.
     first_page_entries: u32 = 512, small 1..=3;
-    /// The number of entries in each later page.
+    /// The number of entries in each page of a listing after the first page.
     page_entries: u32 = 2048, small 1..=4;
-    /// The number of entries in a page that prefetches the attributes of entries near a looked-up one. Such a page is
-    /// about 150 KiB.
+    /// The number of entries in a page that the client fetches after a lookup, to prefetch the attributes of
+    /// neighboring entries. Such a page is about 150 KiB.
     prefetch_page_entries: u32 = 1024, small 1..=4;
     /// The number of inodes in one page of the list of files that are registered as open for this client.
     registrations_page: u32 = 1024, small 1..=3;
-    /// The maximum number of entries in a directory for which the client requests a delegation. It is limited because
-    /// the client must know every entry.
+    /// The maximum number of entries that a directory may have if the client requests a delegation on it. The number is
+    /// limited because the client must know every entry.
     held_directory_entries: u64 = 8192, small 1..=8;
     /// The maximum number of directories and files that the client keeps leased for local namespace operations.
     held_inodes: usize = 4096, small 2..=8;
@@ -142,18 +145,20 @@ tunables! {
     unseen_inodes: usize = 1 << 17, small 2..=8;
     /// The maximum number of recalled inodes whose last attributes are remembered.
     recalled_inodes: usize = 4096, small 1..=4;
-    /// The maximum number of pending operations in the operation log. Further callers wait until some are stored.
+    /// The maximum number of pending operations in the operation log. Further callers wait until some of the pending
+    /// operations have been committed.
     log_operations: usize = 8192, small 2..=16;
     /// The operation log is sent immediately once this many operations are pending.
     log_operations_due: usize = 2048, small 1..=8;
-    /// The maximum size of a batch of operations, in bytes. An operation that would exceed it goes into the next batch.
+    /// The maximum size of a batch of operations, in bytes. An operation that would exceed this size goes into the next
+    /// batch.
     batch_bytes: usize = 512 << 10, small 1024..=8192;
     /// The maximum number of open-file registrations that one mutation releases.
     release_batch: usize = 1024, small 1..=3;
-    /// The maximum number of unused open-file registrations. Beyond this limit, they are released immediately.
+    /// The maximum number of unused open-file registrations. Registrations beyond this limit are released immediately.
     idle_registrations: usize = 1024, small 0..=3;
-    /// The maximum number of locks on one file that the client grants locally. A recall must wait until the client has
-    /// sent all of them to the server.
+    /// The maximum number of locks on one file that the client grants locally. The number is limited because a recall
+    /// must wait until the client has sent all of these locks to the server.
     local_locks_per_file: usize = 64, small 1..=4;
 }
 
@@ -224,7 +229,8 @@ impl Tunables {
 }
 
 /// Returns a small value for one limit, or `None` if the limit keeps its production value. The result depends on the
-/// limit's name and not on its position, so adding a limit does not change the values that a seed gives the others.
+/// limit's name and not on its position. Adding a limit therefore does not change the values that a seed produces for
+/// the other limits.
 fn draw<T: TryFrom<u64>>(seed: u64, name: &str, range: RangeInclusive<u64>) -> Option<T> {
     let hash = blake3::Hasher::new().update(&seed.to_le_bytes()).update(name.as_bytes()).finalize();
     let number = hash.as_bytes()[..8].iter().fold(0, |number: u64, byte| (number << 8) | u64::from(*byte));

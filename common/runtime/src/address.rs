@@ -20,7 +20,7 @@ fn all(text: &str) -> Result<Vec<SocketAddr>, String> {
     if found.is_empty() { Err(format!("the host of {text:?} has no address")) } else { Ok(found) }
 }
 
-/// Resolves `text` to one address. If there are several, the first IPv4 address is preferred.
+/// Resolves `text` to one address. If the name has several addresses, the first IPv4 address is preferred.
 pub fn one(text: &str) -> Result<SocketAddr, String> {
     let found = all(text)?;
     Ok(*found.iter().find(|address| address.is_ipv4()).unwrap_or(&found[0]))
@@ -36,8 +36,8 @@ pub(crate) fn read_one<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Soc
     one(&String::deserialize(input)?).map(Some).map_err(D::Error::custom)
 }
 
-/// Deserializes a list of servers into all of their addresses. An entry that cannot be resolved is ignored as long as
-/// another entry can be.
+/// Deserializes a list of servers into all of their addresses. An entry that cannot be resolved is ignored, provided
+/// that at least one other entry resolves.
 pub(crate) fn read_all<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<SocketAddr>, D::Error> {
     let (mut found, mut unknown) = (Vec::new(), None);
     for text in Vec::<String>::deserialize(input)? {

@@ -1,7 +1,8 @@
 //! Finds the file system and the block devices that a directory is stored on.
 //!
-//! `st_dev` is not enough for either. btrfs reports a different anonymous device number for each subvolume, and none
-//! of them names a block device. The mount table has one number for the whole file system, and the name of its source.
+//! `st_dev` identifies neither the file system nor the devices reliably. btrfs reports a different anonymous device
+//! number for each subvolume, and none of these numbers names a block device. The mount table has one device number for
+//! the whole file system, together with the name of the mounted device.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,7 +16,8 @@ use rustix::fs::{Mode, OFlags, major, makedev, minor};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackingDevice {
     number: u64,
-    /// What was mounted, such as `/dev/sdb1`. It is only looked up if `number` is anonymous.
+    /// The source of the mount, such as `/dev/sdb1`. The source is looked up only if `number` is an anonymous device
+    /// number.
     source: Option<PathBuf>,
 }
 
@@ -28,12 +30,13 @@ impl BackingDevice {
         Ok(mounted.unwrap_or(Self { number, source: None }))
     }
 
-    /// Returns a number that is equal for two paths exactly if they are on one file system of the running kernel.
+    /// Returns the device number of the file system. Within the running kernel, two paths have the same number exactly
+    /// if they are on the same file system.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Returns the directories in `/sys` of the block devices that hold the file system. There are none for a file
+    /// Returns the directories in `/sys` of the block devices that hold the file system. The list is empty for a file
     /// system in memory or on the network.
     pub fn block_devices(&self) -> Vec<PathBuf> {
         self.block_devices_in(Path::new("/sys"))

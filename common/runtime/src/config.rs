@@ -1,6 +1,7 @@
 //! The TOML configuration file. All four binaries share one flat structure, so that a file can be validated as a whole
 //! and unknown keys can be rejected. This module reads and validates configuration files, but does not open the paths
-//! in them. It also writes no files: `cairnctl` does that with [`NodeConfig::to_toml`] and `durable_file`.
+//! that a configuration names. Configuration files are written by `cairnctl`, with [`NodeConfig::to_toml`] and
+//! `durable_file`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -37,12 +38,12 @@ pub struct NodeConfig {
     #[serde(default = "default_replicas")]
     pub replicas: u8,
 
-    /// `cairn-meta`: the audit log, which records removals, renames and permission changes together with the client and
-    /// user that made them. No audit log is written if this is absent.
+    /// `cairn-meta`: the path of the audit log, which records removals, renames and permission changes together with
+    /// the client and user that made them. No audit log is written if this key is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit_log: Option<PathBuf>,
-    /// `cairn-meta`: host names under which the status page is served, in addition to the machine's own. If it is
-    /// absent, the page is served under any name.
+    /// `cairn-meta`: the host names under which the status page is served, in addition to the machine's own names. If
+    /// this key is absent, the page is served under any name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status_page_hosts: Option<Vec<String>>,
 
@@ -59,8 +60,8 @@ pub struct NodeConfig {
 
     /// The certificate files. This field follows the plain values because it is a TOML table.
     pub identity: IdentityFiles,
-    /// `cairn-meta`: the CA that issues certificates to machines that join with a token. Without it, no machine can
-    /// join that way.
+    /// `cairn-meta`: the CA that issues certificates to machines that join with a token. If this key is absent, no
+    /// machine can join with a token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<JoiningFiles>,
 }
@@ -71,7 +72,7 @@ pub struct NodeConfig {
 pub struct JoiningFiles {
     /// The certificate of the joining CA, signed by the cluster's CA.
     pub certificate: PathBuf,
-    /// Its key (mode 0600).
+    /// The private key of the joining CA (mode 0600).
     pub key: PathBuf,
 }
 
@@ -116,7 +117,7 @@ pub enum ConfigError {
         /// A description of the problem and of the valid values.
         reason: String,
     },
-    /// A key is missing that this binary requires but others do not.
+    /// A key that this binary requires is missing. The key is optional for other binaries.
     #[error("the configuration of {name} has no `{key}`; add a line like {example}")]
     Missing {
         /// The `name` in the configuration.
@@ -136,7 +137,8 @@ fn default_replicas() -> u8 {
     DEFAULT_REPLICAS
 }
 
-/// The maximum length of a failure domain's name. It is limited because a chunk server sends it when it registers.
+/// The maximum length of a failure domain's name. The length is limited because a chunk server sends the name in its
+/// registration.
 const MAX_DOMAIN_BYTES: usize = 255;
 
 /// Reads and validates a configuration file. Relative paths in it are resolved against the file's directory.
@@ -209,8 +211,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 impl NodeConfig {
-    /// Rejects invalid values. [`load`] already calls this, but a binary must call it again after its flags have
-    /// changed a field.
+    /// Rejects invalid values. [`load`] already calls this method, but a binary must call it again after command-line
+    /// flags have changed a field.
     pub fn check(&self, file: &Path) -> Result<(), ConfigError> {
         let value = |key, reason: String| Err(ConfigError::Value { file: file.to_path_buf(), key, reason });
         if let Err(reason) = check_name(&self.name) {

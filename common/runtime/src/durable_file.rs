@@ -1,9 +1,9 @@
-//! Makes small files and directories durable. No other module does this on its own. A write creates a temporary file,
-//! fsyncs it, renames it, and fsyncs the directory. Once a function of this module has returned `Ok`, the new content
-//! or directory survives a power failure. Until then, a power failure leaves either the complete old content or the
-//! complete new content. A call may be retried after an error, because it starts from the beginning and relies on
-//! nothing from the failed attempt. Large or append-only files (the Raft log, segments) have their own writers, which
-//! use [`sync_directory`].
+//! Makes small files and directories durable. All other modules use this module for that purpose. A write creates a
+//! temporary file, fsyncs and renames that file, and then fsyncs the directory. Once a function of this module has
+//! returned `Ok`, the new content or directory survives a power failure. Until then, a power failure leaves either the
+//! complete old content or the complete new content. A call may be retried after an error, because each call starts
+//! from the beginning and relies on nothing from the failed attempt. Large or append-only files (the Raft log,
+//! segments) have their own writers, which use [`sync_directory`].
 //!
 //! A process that was killed may leave a file whose new content is in the page cache but not on disk. Code that acts on
 //! what an earlier process wrote, such as an identity or a vote, must read it with [`read_settled`].
@@ -84,15 +84,15 @@ pub fn write_with(path: &Path, content: &[u8], access: Access) -> Result<(), Dur
     rename(&temporary, path)
 }
 
-/// Adds the bits of `mode` that the umask has removed from a new file or directory. Servers run as another user than the
-/// administrator who writes their files, and must be able to read them.
+/// Adds the bits of `mode` that the umask has removed from a new file or directory. An administrator may write files
+/// for a server that runs as a different user, and the server must be able to read those files.
 fn undo_umask(created: &File, mode: u32) -> io::Result<()> {
     let present = created.metadata()?.permissions().mode() & 0o7777;
     if present & mode == mode {
         return Ok(());
     }
     match created.set_permissions(Permissions::from_mode(present | mode)) {
-        // Only a file system without modes, such as FAT, refuses this to the owner.
+        // The owner can always change the mode, except on a file system without modes, such as FAT.
         Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => Ok(()),
         changed => changed,
     }
@@ -131,8 +131,8 @@ pub fn read(path: &Path) -> Result<Vec<u8>, DurableFileError> {
     Ok(content)
 }
 
-/// Like [`read`], but guarantees that the returned content is on disk and will be found under this path after a power
-/// failure. Use it for files that an earlier process wrote and that this process acts on.
+/// Works like [`read`], but guarantees that the returned content is on disk and will be found under this path after a
+/// power failure. Use this function before acting on a file that a previous process wrote.
 pub fn read_settled(path: &Path) -> Result<Vec<u8>, DurableFileError> {
     let file = File::open(path).map_err(failed("open", path))?;
     page_cache::settle(&file).map_err(failed("verify the on-disk contents of", path))?;
@@ -173,7 +173,8 @@ pub fn create_directory(path: &Path) -> Result<(), DurableFileError> {
         }
     }
     match sync_directory(above) {
-        // This user has no access to the parent, so it cannot have created the directory there.
+        // This user has no access to the parent directory. The user therefore cannot have created the directory, and
+        // does not need to sync the parent.
         Err(error) if existed && error.source.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         // The parent is synced even if the directory existed, because its creator may have died before syncing.
         synced => synced,
@@ -181,7 +182,8 @@ pub fn create_directory(path: &Path) -> Result<(), DurableFileError> {
 }
 
 /// Durably creates a directory that only its owner can access, and any missing parents. An existing directory is
-/// changed to mode 0700 if it is accessible to all users. If it is shared only with a group, it is left unchanged.
+/// changed to mode 0700 if it is accessible to all users. An existing directory that is shared only with a group is
+/// left unchanged.
 pub fn create_private_directory(path: &Path) -> Result<(), DurableFileError> {
     let existed = path.is_dir();
     create_directory(path)?;

@@ -3,7 +3,8 @@
 /// Formats a section of examples, each of which is a description and a command line.
 pub fn section(heading: &str, examples: &[(&str, &str)]) -> String {
     let examples: Vec<_> = examples.iter().map(|(description, line)| format!("  # {description}\n  {line}")).collect();
-    // The heading is bold and underlined, like those of clap, which removes the style if the output is not a terminal.
+    // The heading is bold and underlined, like clap's own headings. clap removes the style if the output is not a
+    // terminal.
     format!("\x1b[1m\x1b[4m{heading}:\x1b[0m\n{}", examples.join("\n\n"))
 }
 

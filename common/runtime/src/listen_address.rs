@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 /// How long to wait for the address. After that, the server exits with an error and its service manager restarts it.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two attempts.
+/// The interval between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The machine has no such address.
@@ -25,14 +25,14 @@ pub struct NoSuchAddress {
     pub address: SocketAddr,
 }
 
-/// Waits until this machine has the given IP address, which is nearly always the case immediately. Call this before
-/// starting anything else.
+/// Waits until this machine has the given IP address. Usually the address already exists and the function returns
+/// immediately. Call this function before starting anything else.
 pub async fn wait_for(address: SocketAddr) -> Result<(), NoSuchAddress> {
     wait_until(address, TIMEOUT, exists).await
 }
 
-/// Returns whether this machine has the IP address. The check binds an arbitrary port, and leaves it to the server to
-/// find out whether its own port is free.
+/// Returns whether this machine has the IP address. The check binds an arbitrary port, so it does not tell whether the
+/// server's own port is free.
 fn exists(address: SocketAddr) -> bool {
     match UdpSocket::bind((address.ip(), 0)) {
         Err(error) => error.kind() != io::ErrorKind::AddrNotAvailable,

@@ -23,13 +23,14 @@ use crate::service_notify;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A waiting server repeats its log line this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Each check extends the service manager's start timeout by this much, which also covers the rest of the start.
+/// Each check extends the service manager's start timeout by this much. The extension is also long enough for the
+/// remaining startup after the storage has been unlocked.
 const START_EXTENSION: Duration = Duration::from_secs(300);
 
 /// The reason why a directory cannot be used yet.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Locked {
-    /// The directory, or the nearest existing one above it, is encrypted and the kernel does not have its key.
+    /// The directory, or its nearest existing ancestor, is encrypted, and the kernel does not have the encryption key.
     #[error("{0} is encrypted and locked: unlock it, for example with `fscrypt unlock`")]
     NoKey(PathBuf),
     /// The directory belongs on a file system that is not mounted.
@@ -40,19 +41,21 @@ pub enum Locked {
     NotMounted {
         /// The server's directory.
         directory: PathBuf,
-        /// The mount point at or above it.
+        /// The mount point at or above the server's directory.
         mount_point: PathBuf,
     },
 }
 
-/// Fails if the directory, which need not exist, lacks its fscrypt key or its mounted file system.
+/// Fails if the directory's fscrypt key is missing or its file system is not mounted. The directory need not exist.
 pub fn check(directory: &Path) -> Result<(), Locked> {
-    // Check the mount first. Otherwise a file system that is mounted between the two checks could pass without its key.
+    // Check the mount before the key. In the opposite order, a file system that is mounted between the two checks could
+    // pass even though its key is missing.
     check_mounted(directory, &fs::read("/etc/fstab").unwrap_or_default())?;
     check_key(directory)
 }
 
-/// Fails if the directory, which need not exist, lacks its fscrypt key. Other errors are left to the code that uses it.
+/// Fails if the directory's fscrypt key is missing. The directory need not exist. Other errors are left to the code
+/// that uses the directory.
 pub fn check_key(directory: &Path) -> Result<(), Locked> {
     let (existing, _) = resolve(directory);
     match File::open(&existing).and_then(|opened| lacks_key(&opened)) {
@@ -61,8 +64,9 @@ pub fn check_key(directory: &Path) -> Result<(), Locked> {
     }
 }
 
-/// Waits without a time limit until `check` succeeds, and reports the reason to the log and the service manager. The
-/// service manager's watchdog only starts when the server is ready.
+/// Waits without a time limit until `check` succeeds, and reports the reason for the wait to the log and the service
+/// manager. The service manager's watchdog does not interrupt the wait, because the watchdog starts only when the
+/// server is ready.
 pub async fn wait(check: impl Fn() -> Result<(), Locked>) {
     let mut logged: Option<(Locked, Instant)> = None;
     while let Err(reason) = check() {
@@ -80,12 +84,13 @@ pub async fn wait(check: impl Fn() -> Result<(), Locked>) {
 }
 
 /// Returns the nearest existing ancestor of a path and the whole path, both with symbolic links resolved. The entries
-/// of a locked directory cannot be found until it is unlocked, so a link that points into such a directory dangles.
+/// of a locked directory cannot be found until the directory is unlocked, so the target of a link into such a directory
+/// does not appear to exist.
 fn resolve(path: &Path) -> (PathBuf, PathBuf) {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     match (path.canonicalize(), path.parent(), path.file_name()) {
         (Ok(real), ..) => (real.clone(), real),
-        // A loop of links gives another error, so this recursion ends.
+        // A loop of symbolic links causes an error other than `NotFound`, so this recursion ends.
         (Err(error), Some(parent), Some(name)) if error.kind() == io::ErrorKind::NotFound => {
             if let Ok(target) = fs::read_link(parent.join(name)) {
                 return resolve(&parent.join(target));
@@ -128,13 +133,14 @@ fn lacks_key(directory: &File) -> io::Result<bool> {
     const KEY_PRESENT: u32 = 2;
 
     let mut policy = Policy { size: (size_of::<Policy>() - size_of::<u64>()) as u64, ..Policy::default() };
-    // SAFETY: the kernel writes at most `size` bytes after that field, and the structure has them.
+    // SAFETY: the kernel writes at most `policy.size` bytes after the `size` field. `policy.size` is the number of
+    // bytes that follow that field in `Policy`.
     if unsafe { libc::ioctl(directory.as_raw_fd(), GET_POLICY, &raw mut policy) } != 0 {
         return Err(io::Error::last_os_error());
     }
     if policy.version != POLICY_V2 {
-        // The key of a version 1 policy may be in a keyring of this process, which the status request does not search.
-        // Creating an unnamed file needs the key and leaves nothing behind.
+        // The key of a version 1 policy may be in a keyring of this process, and the key status ioctl does not search
+        // such keyrings. Test for the key by creating an unnamed file, which needs the key and leaves nothing behind.
         let created = rustix::fs::openat(directory, ".", OFlags::TMPFILE | OFlags::WRONLY, Mode::empty());
         return Ok(created.is_err_and(|error| error == Errno::NOKEY));
     }
@@ -148,12 +154,13 @@ fn lacks_key(directory: &File) -> io::Result<bool> {
 }
 
 fn check_mounted(directory: &Path, fstab: &[u8]) -> Result<(), Locked> {
-    // A non-empty directory is evidently in use at this path, regardless of what fstab says.
+    // A directory that has entries is already in use at this path, so it counts as mounted regardless of what fstab
+    // says.
     if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Ok(());
     }
     let (_, real) = resolve(directory);
-    // Unrelated entries are not accessed: a network file system may hang.
+    // Do not access the mount points of unrelated fstab entries, because a network file system may hang.
     let mut above = mount_points(fstab).filter(|point| real.starts_with(point) || directory.starts_with(point));
     match above.find(|point| !is_mounted(point)) {
         Some(mount_point) => Err(Locked::NotMounted { directory: directory.to_owned(), mount_point }),

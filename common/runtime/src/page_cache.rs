@@ -11,8 +11,8 @@
 //! ```no_run
 //! # fn main() -> std::io::Result<()> {
 //! let file = std::fs::File::open("segment")?;
-//! crate::page_cache::settle(&file)?; // one file
-//! crate::page_cache::settle_folder("database".as_ref())?; // all files of a database, before it is opened
+//! cairn_runtime::page_cache::settle(&file)?; // one file
+//! cairn_runtime::page_cache::settle_folder("database".as_ref())?; // all files of a database, before it is opened
 //! # Ok(())
 //! # }
 //! ```
@@ -51,8 +51,8 @@ const IN_MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 /// caller must own it or have write permission. Otherwise Linux does not reveal which pages are cached.
 pub fn settle(file: &File) -> io::Result<()> {
     if let Err(error) = file.sync_data() {
-        // The error may be transient, or left over from a process that died before seeing it. The pages that could not
-        // be written are dropped below. The disk is unusable only if it keeps failing.
+        // The error may be transient, or may be left over from a process that died before seeing it. The pages that
+        // could not be written are dropped below. The disk counts as unusable only if the error recurs.
         tracing::warn!(%error, "cannot write back a file; using the contents that are on disk");
         file.sync_data()?;
     }
@@ -124,7 +124,8 @@ fn unlike_the_disk(file: &File) -> io::Result<u64> {
     Ok(differing)
 }
 
-/// Returns the offsets of the pieces in a window that contain cached pages. Each piece is [`COMPARE_BYTES`] long.
+/// Returns the offsets of the pieces of the given file range that contain cached pages. Each piece is [`COMPARE_BYTES`]
+/// long.
 fn cached_pieces(file: &File, at: u64, length: usize) -> io::Result<Vec<u64>> {
     // SAFETY: `sysconf` only returns a value and has no preconditions.
     let page = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).map_err(io::Error::other)?;
@@ -153,7 +154,7 @@ fn cached_pieces(file: &File, at: u64, length: usize) -> io::Result<Vec<u64>> {
     Ok(cached.map(|(piece, _)| at + (piece * COMPARE_BYTES) as u64).collect())
 }
 
-/// Reopens the file for direct I/O. Returns `None` if the file system does not support that.
+/// Reopens the file for direct I/O. Returns `None` if the file system does not support direct I/O.
 fn reopen_direct(file: &File) -> io::Result<Option<File>> {
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     match File::options().read(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path) {

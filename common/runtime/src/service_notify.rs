@@ -1,7 +1,7 @@
-//! Notifies the service manager (systemd, `Type=notify`) when the process is ready, when it stops, and how a slow start
-//! is progressing. While the process is working normally, this module also sends watchdog notifications. The service
-//! manager restarts a process that sends none for the unit's `WatchdogSec=`. Without a service manager, this module
-//! does nothing.
+//! Sends notifications to the service manager (systemd, `Type=notify`). They report that the process is ready, that it
+//! is stopping, or how a slow start is progressing. While the process is working normally, this module also sends
+//! watchdog notifications. The service manager restarts a process that sends no watchdog notification within the unit's
+//! `WatchdogSec=`. Without a service manager, this module does nothing.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use tokio::task::JoinHandle;
 
 use cairn_proto::printable::Printable;
 
-/// The minimum lifetime of a process that fails. The units allow ten starts per minute, and this value together with
-/// `RestartSec=1` stays below that limit.
+/// The minimum time between the start of a process and its exit after a failure. The systemd units allow ten starts per
+/// minute. Together with `RestartSec=1`, this minimum keeps the restart rate below that limit.
 const SHORTEST_LIFE: Duration = Duration::from_secs(6);
 /// The number of probe rounds per watchdog timeout.
 const ROUNDS: u32 = 4;
@@ -52,11 +52,11 @@ fn notify(states: &[NotifyState<'_>]) {
 }
 
 /// Counts the threads that are currently waiting for their disk. A slow disk is not treated as a hang, because a
-/// restarted process would have to wait for it too.
+/// restarted process would have to wait for the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct DiskWait(Arc<AtomicUsize>);
 
-/// A guard that counts as a waiting thread until it is dropped.
+/// A guard that counts one thread as waiting until the guard is dropped.
 #[derive(Debug)]
 pub struct Waiting<'a>(&'a DiskWait);
 
@@ -123,9 +123,9 @@ impl Probe {
     }
 }
 
-/// Starts a task that sends watchdog notifications for as long as every probe responds. Call this inside the runtime
-/// that serves requests, so that the notifications stop if that runtime stalls. Returns the task, so that the caller
-/// can replace it with one that has other probes, or `None` if no watchdog is enabled.
+/// Starts a task that sends watchdog notifications for as long as every probe responds. Call this function inside the
+/// runtime that serves requests, so that the notifications stop if that runtime stalls. Returns `None` if no watchdog
+/// is enabled. Otherwise returns the task, which the caller can replace when the probes change.
 pub fn watch(probes: Vec<Probe>) -> Option<JoinHandle<()>> {
     let limit = sd_notify::watchdog_enabled()?;
     tracing::info!(?limit, "the service manager's watchdog is enabled");

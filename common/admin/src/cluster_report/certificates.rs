@@ -12,11 +12,12 @@ use cairn_proto::protocol::certificates::CertificateStatus;
 pub struct CertificateView {
     /// One of "metadata", "chunk", "mount", "admin", or "authority" for the CA that signs the other certificates.
     pub role: &'static str,
-    /// The name of the certificate's holder. For a CA, this is the name of a member whose certificate it signed.
+    /// The name of the certificate's holder. For a CA, this is the name of a member whose certificate the CA signed.
     pub name: String,
     /// The last second of validity, as Unix time.
     pub until_s: i64,
-    /// The problem and the action to take, or null if there is none. Warnings start half a year before expiry.
+    /// A description of the problem and the action to take, or null if there is no problem. Warnings start half a year
+    /// before expiry.
     pub warning: Option<String>,
 }
 
@@ -35,7 +36,8 @@ impl CertificateView {
 /// The parts of the access list that need an administrator's attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct AccessView {
-    /// Whether unknown certificates from the joining CA are still admitted on first use.
+    /// Whether the cluster still admits an unknown certificate on first use if it was issued by the joining CA, which
+    /// signs the certificates of machines that join with a token.
     pub admits_first_use: bool,
     /// The names of revoked metadata servers that are still members.
     pub revoked_metadata_servers: Vec<String>,

@@ -11,10 +11,11 @@ use serde::Serialize;
 pub struct CopiesView {
     /// The lowest replica count of any block.
     pub fewest: u8,
-    /// The number of under-replicated blocks, indexed by how many replicas they have, starting at zero.
+    /// The number of under-replicated blocks for each replica count. Element `n` counts the blocks that have `n`
+    /// replicas.
     pub blocks_by_copies: Vec<u64>,
-    /// False while blocks are still being counted or some servers have not reported. More blocks may then be
-    /// under-replicated than are listed.
+    /// Whether the counts are complete. The value is false while blocks are still being counted or some servers have
+    /// not reported. In that case, more blocks may be under-replicated than are listed.
     pub counted: bool,
     /// The inode numbers of files that reference a block with no replica. The list is truncated if there are many.
     pub damaged_files: Vec<u64>,

@@ -1,5 +1,5 @@
-//! The details that the leader provides in addition to the basic status. Each is fetched with a separate request,
-//! because an older leader does not support all of them.
+//! The details that the leader provides in addition to the basic status. Each detail is fetched with a separate
+//! request, because a leader of an older version supports only some of the requests.
 
 use cairn_proto::protocol::access_list::AccessStatus;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
@@ -30,7 +30,7 @@ pub struct Details {
     pub members: Option<Vec<Member>>,
     /// The chunk servers and disks whose weight is reduced.
     pub weights: Option<Vec<WeightStatus>>,
-    /// Revoked servers, and whether keys need a record.
+    /// The revoked servers, and whether the cluster admits only keys that it has recorded.
     pub access: Option<AccessStatus>,
     /// What the repair of missing replicas is waiting for.
     pub repair: Option<RepairOutlook>,

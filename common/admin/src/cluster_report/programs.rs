@@ -10,18 +10,18 @@ use serde::Serialize;
 
 use crate::cluster_report::text::some_of;
 
-/// The text for an unknown version. Servers that are down and clients of release 0.1.0 report no version. Other clients
-/// take about a second to report theirs after an election.
+/// The text for an unknown version. Servers that are down and clients of version 0.1.0 report no version. After a
+/// leader election, other clients take about a second to report their version.
 const UNKNOWN: &str = "not reported";
 
 /// The software version of a server or client.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct ProgramView {
-    /// Its release.
+    /// The version of Cairn that the program belongs to.
     pub release: String,
-    /// The newest wire protocol version that it supports.
+    /// The newest wire protocol version that the program supports.
     pub wire: String,
-    /// The highest feature level that it supports, or null if it is not a metadata server.
+    /// The highest feature level that the program supports, or null if the program is not a metadata server.
     pub feature_level: Option<u32>,
 }
 
@@ -48,8 +48,8 @@ impl Programs {
         Self(programs)
     }
 
-    /// Describes each combination of release and wire version, with the members that run it. Returns an empty list if
-    /// all members run the same one.
+    /// Describes each combination of Cairn version and wire protocol version, with the members that run the
+    /// combination. Returns an empty list if all members run the same combination.
     pub fn different(&self) -> Vec<String> {
         let mut kinds: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
         for (program, names) in self.0.iter().rev() {

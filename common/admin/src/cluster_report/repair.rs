@@ -29,8 +29,8 @@ pub struct RepairView {
     pub state: RepairState,
     /// The number of under-replicated blocks that still have a replica to copy from.
     pub blocks: u64,
-    /// The seconds until the first absent server is replaced. It is null if the leader is not waiting for any server,
-    /// or if too few other servers are up.
+    /// The number of seconds until other servers take over from the first absent server. The value is null if the
+    /// leader is not waiting for any server, or if too few other servers are up.
     pub begins_in_s: Option<u64>,
     /// The chunk servers that are down and still own partitions.
     pub absent: Vec<AbsentView>,
@@ -43,9 +43,9 @@ pub struct RepairView {
 /// A chunk server that is down and still owns partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct AbsentView {
-    /// Its name.
+    /// The name of the server.
     pub name: String,
-    /// The seconds until other servers take over its partitions, or null if too few servers are up.
+    /// The number of seconds until other servers take over this server's partitions, or null if too few servers are up.
     pub replaced_in_s: Option<u64>,
 }
 

@@ -53,9 +53,10 @@ pub struct Report {
     pub availability: Option<AvailabilityView>,
     /// The expiry dates of certificates, or null if the leader is too old to report them.
     pub certificates: Option<Vec<CertificateView>>,
-    /// The revoked servers and whether keys need a record, or null if the leader is too old to report this.
+    /// The revoked servers, and whether the cluster admits only keys that it has recorded. The value is null if the
+    /// leader is too old to report this information.
     pub access: Option<AccessView>,
-    /// The space that is reserved for writes which clients acknowledge before committing them.
+    /// The space that is reserved for writes that clients have acknowledged to applications but not yet committed.
     pub write_reserve: Option<ReserveView>,
     /// The disk space that blocks use, or null if the leader is too old to report it.
     pub space: Option<SpaceView>,
@@ -93,9 +94,10 @@ pub struct AvailabilityView {
 /// The write reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct ReserveView {
-    /// The total that all clients together may reserve, or null until all disks have reported to the leader.
+    /// The number of bytes that all clients together may reserve, or null until all disks have reported to the leader.
     pub budget_bytes: Option<u64>,
-    /// The total that clients have reserved, including space that a client may still believe it has.
+    /// The number of bytes that clients have reserved, including any reservation that a client may still consider
+    /// valid.
     pub granted_bytes: u64,
     /// Whether so much of the storage is full that clients no longer buffer writes, and writes may fail with ENOSPC.
     pub full: bool,
@@ -106,7 +108,7 @@ pub struct ReserveView {
 /// A server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NodeReport {
-    /// Its name.
+    /// The name of the server.
     pub name: String,
     /// "metadata" or "chunk".
     pub role: &'static str,
@@ -120,7 +122,7 @@ pub struct NodeReport {
     pub pid: Option<u32>,
     /// The number of Raft log entries by which a metadata server lags.
     pub lag_entries: Option<u64>,
-    /// How far its clock is ahead of the leader's.
+    /// How far the server's clock is ahead of the leader's clock, in milliseconds.
     pub clock_skew_ms: Option<i64>,
     /// The server's software version, or null if it has not reported one.
     pub program: Option<ProgramView>,
@@ -146,7 +148,7 @@ pub struct NodeReport {
 pub struct DiskView {
     /// The disk's ID in the cluster.
     pub disk: u32,
-    /// Its capacity.
+    /// The capacity of the disk, in bytes.
     pub capacity_bytes: u64,
     /// The free space, in bytes.
     pub free_bytes: u64,
@@ -165,9 +167,9 @@ pub struct DiskView {
 /// A mount of a local cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MountReport {
-    /// Its name.
+    /// The name of the mount.
     pub name: String,
-    /// Its mount point.
+    /// The mount point.
     pub path: PathBuf,
     /// One of "up", "starting", "dead" (the process was killed and left its mount behind) or "down".
     pub state: &'static str,
@@ -180,7 +182,7 @@ pub struct MountReport {
 pub struct SessionReport {
     /// The session ID.
     pub session: u64,
-    /// Host and mount point.
+    /// The host name and mount point of the client.
     pub client: String,
     /// The time since the leader last heard from the client.
     pub silent_ms: Option<u64>,

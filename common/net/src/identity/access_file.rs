@@ -1,5 +1,5 @@
-//! The copy of the access list that each server keeps in its data directory. With it, a restarted server still rejects
-//! the certificates that it rejected before, and `cairn-meta restore` can bring the records in a backup up to date.
+//! The copy of the access list that each server keeps in its data directory. The copy lets a restarted server continue
+//! to reject the same certificates. It also lets `cairn-meta restore` bring the access records in a backup up to date.
 
 use std::path::Path;
 
@@ -21,7 +21,7 @@ struct Stored {
     changes: u64,
     policy: RecordPolicy,
     entries: Vec<AccessEntry>,
-    /// Detects damage that leaves the JSON valid.
+    /// A digest that detects corruption even if the file is still valid JSON.
     digest: u64,
 }
 

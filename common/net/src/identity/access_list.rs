@@ -14,10 +14,11 @@ use cairn_proto::protocol::access_list::{AccessEntry, AccessPage, AccessVersion,
 /// Why a certificate with a valid signature is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotAdmitted {
-    /// It was revoked.
+    /// The certificate was revoked.
     #[error("it was revoked")]
     Revoked,
-    /// The joining CA signed the certificate, but the cluster has no record of it. A newer list may have one.
+    /// The joining CA signed the certificate, but the access list has no record of the certificate. A newer list may
+    /// contain the record.
     #[error(
         "the cluster has no record of it. Join the machine again with a new token, or have an administrator run \
          `cairnctl certificate admit` with the certificate's file"
@@ -40,7 +41,7 @@ pub struct AccessList {
 #[derive(Debug, Default)]
 struct Records {
     revoked_until_s: Option<i64>,
-    /// The value says whether the key is revoked.
+    /// The recorded keys, each with a flag that says whether the key is revoked.
     keys: HashMap<KeyId, bool>,
 }
 
@@ -106,7 +107,8 @@ impl AccessList {
         }
         let is_plausible = match self.policy {
             RecordPolicy::RevocationsOnly => true,
-            // In every release, joining records a grant for a client and never reuses a revoked name.
+            // In every version of Cairn, a client that joins gets a grant, and a revoked name is never used for a new
+            // member.
             RecordPolicy::NotRecorded | RecordPolicy::FirstUse => {
                 records.is_none() && (shown.key.role != Role::Mount || self.grants.contains_key(&shown.key.name))
             }
@@ -120,7 +122,7 @@ impl AccessList {
         self.records(key.role, &key.name).is_some_and(|records| records.keys.contains_key(&key.key))
     }
 
-    /// Returns the grant of the clients with this name. `None` means that they have no access.
+    /// Returns the grant (access rule) of the clients with this name, or `None` if these clients have no access.
     pub fn grant_of(&self, name: &str) -> Option<Grant> {
         self.grants.get(name).copied().unwrap_or(Some(Grant::ALL))
     }
@@ -130,8 +132,8 @@ impl AccessList {
         self.policy == RecordPolicy::RevocationsOnly || self.chunk_servers.contains(name)
     }
 
-    /// Returns the part of the list that a client needs, which is the records of servers. It reveals nothing about
-    /// other clients.
+    /// Returns the part of the list that a client needs, which is the records of servers. The result reveals nothing
+    /// about other clients.
     pub fn of_servers(&self) -> Self {
         let is_server = |role| matches!(role, Role::Metadata | Role::Chunk);
         let entries = self.entries.iter().filter(|entry| match entry {

@@ -1,7 +1,7 @@
-//! The certificate authority (CA) of a cluster. The key of the root CA can issue any identity, so it is written with
-//! mode 0600, stays with the administrator, and is never loaded by a server. Metadata servers may have an intermediate
-//! CA, the *joining CA*, which issues certificates to machines that join with a token. Files are durable when the
-//! function that writes them returns.
+//! The certificate authority (CA) of a cluster. The key of the root CA can issue any identity, so this key is written
+//! with mode 0600, stays with the administrator, and is never loaded by a server. Metadata servers may have an
+//! intermediate CA, the *joining CA*, which issues certificates to machines that join with a token. A function that
+//! writes a file returns only after the file is durable.
 
 use std::path::Path;
 
@@ -82,15 +82,16 @@ impl Authority {
         Self::create(cluster, authority_params(cluster, &cluster_name(cluster), 1, validity)?, None)
     }
 
-    /// Creates the next root CA of the cluster. The current CA signs the new CA's certificate, so that a token which
-    /// pins the current CA also verifies servers with certificates from the new one. Members ignore that signature and
-    /// trust only the CAs in their own CA file.
+    /// Creates the next root CA of the cluster. The current CA signs the new CA's certificate. A join token that pins
+    /// the current CA can therefore also verify servers whose certificates come from the new CA. Members ignore that
+    /// signature and trust only the CAs in their own CA file.
     pub fn successor(&self) -> Result<Self, IdentityError> {
         let params = authority_params(self.cluster, &cluster_name(self.cluster), 1, Validity::AUTHORITY)?;
         Self::create(self.cluster, params, Some(self))
     }
 
-    /// Creates a joining CA, signed by this CA. It issues certificates on machines that must not have this CA's key.
+    /// Creates a joining CA that is signed by this CA. The joining CA issues certificates on machines that must not
+    /// have this CA's key.
     pub fn delegate(&self) -> Result<Self, IdentityError> {
         self.delegate_for(Validity::AUTHORITY)
     }
@@ -131,7 +132,7 @@ impl Authority {
             reason,
         };
         let pair = KeyPair::from_pem(&key_pem).map_err(|e| content(key, "authority key", e.to_string()))?;
-        // The file lists several CAs during a rotation. Find the one that the key belongs to.
+        // The file lists several CAs during a rotation. Find the CA that the key belongs to.
         let public = pair.subject_public_key_info();
         let der = certificates(certificate, "authority certificate")?.into_iter().find(|der| has_key(der, &public));
         let der = der.ok_or_else(|| {
@@ -176,8 +177,8 @@ impl Authority {
         self.certify(role, name, Validity::MEMBER, &SubjectPublicKeyInfo::from_der(public_key)?)
     }
 
-    /// Issues a renewed certificate. It keeps the original start of validity, so that a revocation by date covers both
-    /// the old and the new certificate.
+    /// Issues a renewed certificate. The new certificate keeps the original start of validity, so that a revocation by
+    /// date covers both the old and the new certificate.
     pub fn renew(&self, shown: &ShownCertificate, public_key: &[u8]) -> Result<String, IdentityError> {
         let from_s = shown.valid_from_s.saturating_sub(OffsetDateTime::now_utc().unix_timestamp());
         // Subtract one second, so that the start cannot move forward if the clock ticks before the certificate is
@@ -206,8 +207,8 @@ impl Authority {
             if expires_s < OffsetDateTime::now_utc().unix_timestamp() {
                 return Err(IdentityError::Joining { reason: format!("it expired on {}", Day(expires_s)) });
             }
-            // TLS rejects the certificate once the joining CA has expired. Limiting the certificate to that date makes
-            // the usual expiry warnings appear in time.
+            // TLS rejects the issued certificate once the joining CA has expired. The certificate is therefore limited
+            // to the CA's expiry date, so that the usual expiry warnings appear in time.
             params.not_after -= time::Duration::seconds((params.not_after.unix_timestamp() - expires_s).max(0));
         }
         params.distinguished_name = distinguished_name(name);
@@ -265,8 +266,8 @@ pub(super) fn joining_name(cluster: ClusterId) -> String {
     format!("Cairn cluster {cluster}, joining")
 }
 
-/// Returns the certificate parameters that all CAs share. `below` is the maximum number of intermediate CAs below this
-/// one.
+/// Returns the certificate parameters that all CAs share. `below` is the maximum number of intermediate CAs that may
+/// follow the new CA in a certificate chain.
 fn authority_params(
     cluster: ClusterId,
     name: &str,

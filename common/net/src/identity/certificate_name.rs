@@ -1,7 +1,7 @@
-//! The names that identify the holder of a certificate. Each member certificate has two. TLS checks the DNS name
-//! `<role>.<cluster>.cairn.internal` against the server that a client wants to reach, and servers read the URI
+//! The names that identify the holder of a certificate. Each member certificate has a DNS name and a URI. TLS checks
+//! the DNS name `<role>.<cluster>.cairn.internal` against the server that a client wants to reach. Servers read the URI
 //! `cairn://<cluster>/<role>/<name>` to identify their peers. A CA's certificate carries the URI `cairn://<cluster>`.
-//! This module verifies no signatures, because TLS has already done so.
+//! This module verifies no signatures, because TLS has already verified them.
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
@@ -13,8 +13,8 @@ use cairn_proto::protocol::Role;
 use cairn_runtime::config::check_name;
 
 const SCHEME: &str = "cairn://";
-/// A marker in the name of a CA whose members must not have world-readable keys. Every CA that was created by the
-/// second release or later has it.
+/// A marker in the name of a CA, which means that the CA's members must not have world-readable keys. Every CA that was
+/// created by a version after 0.1.0 has this marker.
 pub(super) const PRIVATE_KEYS: &str = "private keys";
 
 /// Returns the TLS server name that all servers with this role in this cluster share.

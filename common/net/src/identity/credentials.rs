@@ -30,7 +30,7 @@ pub(super) struct Credentials {
     pub(super) handshake: Handshake,
 }
 
-/// The current credentials. Every TLS handshake reads them again, so a replacement takes effect immediately.
+/// The current credentials. Every TLS handshake reads this value, so new credentials take effect immediately.
 #[derive(Debug)]
 pub(super) struct Current(RwLock<Arc<Credentials>>);
 
@@ -49,8 +49,9 @@ impl Current {
 }
 
 impl Credentials {
-    /// Loads and checks the three identity files of a configuration. The CA file may contain several CAs. All that
-    /// belong to this cluster are trusted, so that a new CA can be distributed to all members before it signs anything.
+    /// Loads and checks the three identity files of a configuration. The CA file may contain several CAs. Every listed
+    /// CA that belongs to this cluster is trusted, so that a new CA can be distributed to all members before the new CA
+    /// signs anything.
     fn of_files(files: &IdentityFiles) -> Result<Self, IdentityError> {
         let chain = certificates(&files.certificate, "certificate")?;
         let certificate = &chain[0];
@@ -82,8 +83,8 @@ impl Credentials {
         Ok(Self { peer, trusted, chain, key, ends, handshake })
     }
 
-    /// Loads the identity files, but prefers the renewed certificate (`client::keep_renewed`) if it exists and expires
-    /// later.
+    /// Loads the identity files. If a renewed certificate (`membership::keep_renewed`) exists and expires later than
+    /// the configured certificate, the renewed certificate is used.
     pub(super) fn load(files: &IdentityFiles, renewed: Option<&Path>) -> Result<Self, IdentityError> {
         let given = Self::of_files(files)?;
         let Some(renewed) = renewed.filter(|renewed| renewed.exists()) else { return Ok(given) };
@@ -104,8 +105,8 @@ impl Credentials {
     }
 }
 
-/// Rejects a world-readable key. Clusters that were created by the first release have such keys, so they only get a
-/// warning.
+/// Rejects a world-readable key. Clusters that were created by version 0.1.0 have such keys, so in those clusters the
+/// function only logs a warning.
 fn check_access(key: &Path, authorities: &[CertificateDer<'static>]) -> Result<(), IdentityError> {
     let is_exposed = std::fs::metadata(key).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0);
     if !is_exposed {
@@ -119,8 +120,8 @@ fn check_access(key: &Path, authorities: &[CertificateDer<'static>]) -> Result<(
     Ok(())
 }
 
-/// Returns the CAs in a file that belong to the peer's cluster. The file may also contain other CAs, such as a
-/// company's or another cluster's. Those are not trusted, but they cause only a warning and do not prevent startup.
+/// Returns the CAs in a file that belong to the peer's cluster. The file may also contain other CAs, such as the CA of
+/// a company or of another cluster. These other CAs are not trusted. They cause a warning, but do not prevent startup.
 fn authorities(
     path: &Path,
     peer: &PeerIdentity,
@@ -164,7 +165,8 @@ fn authority_period(authorities: &[CertificateDer<'static>], chain: &[Certificat
     authorities.iter().filter(signed).filter_map(Period::of).max_by_key(|period| period.until_s)
 }
 
-/// Returns the certificates in a file, stopping at the first one that cannot be parsed. Fails if there is none.
+/// Returns the certificates in a file, stopping at the first certificate that cannot be parsed. Fails if the file
+/// contains no certificate.
 pub(super) fn certificates(path: &Path, expected: &'static str) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let pem = durable_file::read(path)?;
     let (mut found, mut reason) = (Vec::new(), "it contains no certificate".to_owned());

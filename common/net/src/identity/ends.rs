@@ -1,7 +1,7 @@
 //! Warns before a certificate expires. The warning is logged once a day with the date and the action to take, and a
-//! metric shows the remaining time. A process keeps running with a certificate that is expired or not yet valid,
-//! because its own clock may be wrong, and leaves the decision to its peers. There is no warning about the root CA,
-//! because its dates are not enforced.
+//! metric shows the remaining time. A process keeps running even if its certificate is expired or not yet valid,
+//! because the local clock may be wrong. The process's peers decide whether to accept the certificate. There is no
+//! warning about the root CA, because the root CA's dates are not enforced.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use cairn_runtime::telemetry::metric_names::CERTIFICATE_LEFT_SECONDS;
 const DAY_S: i64 = 24 * 3600;
 /// Warnings start this long before expiry, but not before the last third of the certificate's lifetime.
 const WARNING_S: i64 = 180 * DAY_S;
-/// The interval at which the metric is updated and the wall clock, which may jump, is checked.
+/// The interval at which the metric is updated and the wall clock is read. The clock is polled because it may jump.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval at which the warning is logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);

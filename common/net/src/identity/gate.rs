@@ -11,10 +11,11 @@ use super::{AccessList, NotAdmitted, ShownCertificate};
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::NamedKey;
 
-/// How long a decision waits for a newer list. A machine that has just joined can arrive before its record does.
+/// How long an access decision waits for a newer access list. A machine that has just joined can connect before this
+/// process has received the record of the machine's key.
 const NEWER_LIST_WAIT: Duration = Duration::from_secs(2);
-/// The maximum number of unrecorded keys that are remembered. A key beyond the limit can be remembered when its holder
-/// connects again.
+/// The maximum number of admitted keys without a record that are remembered. A key that is dropped because of this
+/// limit gets another chance when its holder connects again.
 const MAX_UNRECORDED: usize = 20_000;
 
 /// The reason why a connection is rejected.
@@ -23,12 +24,12 @@ pub enum Closed {
     /// The list refuses the certificate.
     #[error(transparent)]
     Refused(NotAdmitted),
-    /// There is no current list yet. The caller may try again.
+    /// The process has no current access list yet. The caller may try again.
     #[error("the access list has not arrived from the metadata leader yet")]
     NoList,
 }
 
-/// Admits or rejects peers. Until a list is installed, it admits every peer that TLS has verified.
+/// Admits or rejects peers. Until an access list is installed, the gate admits every peer that TLS has verified.
 #[derive(Debug, Default)]
 pub struct Gate {
     state: watch::Sender<State>,
@@ -53,8 +54,8 @@ impl Gate {
         self.state.send_modify(|state| state.list = list);
     }
 
-    /// Sets whether the process is still waiting for the leader's list. While it is, only metadata servers are
-    /// admitted, because the local list may lack revocations.
+    /// Sets whether the process is still waiting for the leader's access list. During the wait, only metadata servers
+    /// are admitted, because the local list may lack revocations.
     pub fn set_awaits_leader(&self, awaits_leader: bool) {
         self.state
             .send_if_modified(|state| std::mem::replace(&mut state.awaits_leader, awaits_leader) != awaits_leader);
@@ -77,15 +78,17 @@ impl Gate {
         Ok(())
     }
 
-    /// Returns whether the list permits something. If it does not, this waits briefly for a newer list that does.
+    /// Returns whether the access list satisfies `is_permitted`. If the current list does not, this method first waits
+    /// briefly for a newer list.
     pub async fn permits(&self, is_permitted: impl Fn(&AccessList) -> bool) -> bool {
         self.wait_for(|state| is_permitted(&state.list)).await
     }
 
     /// Completes when a peer that was admitted must be disconnected.
     ///
-    /// A metadata server is disconnected only if it was revoked, not if its record is missing. Metadata servers are the
-    /// source of newer lists, and a server that is catching up applies old lists that may not contain its leader.
+    /// A metadata server is disconnected only if its certificate was revoked, not if the record of its key is missing.
+    /// Metadata servers are the source of newer access lists, and a server that is catching up applies old lists, which
+    /// may not contain the current leader.
     pub async fn revoked(&self, shown: &ShownCertificate) {
         let is_final = |why| why == NotAdmitted::Revoked || shown.key.role != Role::Metadata;
         self.until(|list| list.admit(shown).is_err_and(is_final)).await;

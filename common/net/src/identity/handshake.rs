@@ -82,7 +82,8 @@ pub(super) struct Handshake {
     pub(super) servers: Arc<WebPkiServerVerifier>,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
     pub(super) own: Arc<CertifiedKey>,
-    /// The process's chain followed by its trusted CAs, which a guest needs to recognize the cluster.
+    /// The process's certificate chain followed by its trusted CAs. A guest, which is a machine that is joining and has
+    /// no certificate yet, needs the CAs to recognize the cluster.
     pub(super) own_for_guests: Arc<CertifiedKey>,
 }
 

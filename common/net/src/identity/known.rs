@@ -1,5 +1,5 @@
-//! Reports to an administrator all certificates that a server knows: its own, that of the CA which signed it, and those
-//! of the peers on its incoming and outgoing connections.
+//! Reports to an administrator all certificates that a server knows. These are the server's own certificate, the
+//! certificate of the signing CA, and the certificates of the peers on incoming and outgoing connections.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use super::{Gate, PeerCertificates, ShownCertificate};
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::certificates::CertificateStatus;
 
-/// A client or administrator is no longer reported once its certificate has been expired for this long, because it may
-/// be gone permanently.
+/// A client or administrator is no longer reported once its certificate has been expired for this long, because the
+/// certificate may no longer be in use.
 const FORGOTTEN_S: i64 = 30 * 24 * 3600;
 /// The maximum number of clients and administrators in a report. Those whose certificates expire first are listed.
 const MAX_USERS: usize = 100;

@@ -13,8 +13,8 @@ use cairn_proto::protocol::Role;
 /// The maximum number of peers that are remembered. The peer that connected least recently is evicted first.
 const PEERS: usize = 20_000;
 
-/// The validity periods of peers' certificates. Each [`super::Identity`] has one instance, which its server and its
-/// transport share.
+/// The validity periods of peers' certificates. Each [`super::Identity`] has one instance, which the process's server
+/// and transport share.
 #[derive(Debug, Default)]
 pub struct PeerCertificates {
     known: Mutex<Known>,

@@ -1,5 +1,5 @@
-//! The validity period of a certificate. TLS rejects a certificate outside this period, unless it belongs to a trusted
-//! root CA.
+//! The validity period of a certificate. TLS rejects a certificate outside this period, except for the certificate of a
+//! trusted root CA.
 
 use std::fmt;
 
@@ -10,9 +10,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// The first and last second of a certificate's validity, in seconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Period {
-    /// First second.
+    /// The first second of the validity period.
     pub from_s: i64,
-    /// Last second.
+    /// The last second of the validity period.
     pub until_s: i64,
 }
 

@@ -43,7 +43,8 @@ impl Identity {
         Self::load_with(files, None)
     }
 
-    /// Like `load`, but prefers the renewed certificate (`client::keep_renewed`) if it exists and expires later.
+    /// Works like `load`, but uses the renewed certificate (`membership::keep_renewed`) if it exists and expires later
+    /// than the configured certificate.
     pub fn load_renewed(files: &IdentityFiles, renewed: &Path) -> Result<Self, IdentityError> {
         Self::load_with(files, Some(renewed))
     }
@@ -78,8 +79,8 @@ impl Identity {
         }
     }
 
-    /// Reloads the files if they have changed. If they are unusable, the current credentials stay in use, because the
-    /// files may be only partly copied.
+    /// Reloads the identity files if they have changed. If the new files are unusable, the current credentials stay in
+    /// use, because the files may be only partly copied.
     pub fn refresh(&self) {
         let mut seen = self.stamps.lock();
         let stamps = stamps(&self.files, self.renewed.as_deref());
@@ -151,8 +152,9 @@ impl Identity {
         self.current.get().trusted.iter().map(pem).collect()
     }
 
-    /// Returns the pin of the first trusted CA with which a joining machine can verify this server. During a CA
-    /// rotation, this remains the old CA for as long as possible, because the old CA also verifies the other servers.
+    /// Returns the fingerprint (pin) of the first trusted CA with which a joining machine can verify this server.
+    /// During a CA rotation, the result refers to the old CA for as long as possible, because the old CA also verifies
+    /// the other servers.
     pub fn pin(&self) -> Option<AuthorityPin> {
         let current = self.current.get();
         let shown = &current.handshake.own_for_guests.cert;

@@ -37,8 +37,8 @@ impl Renewable {
         until_s.saturating_sub(until_s.saturating_sub(from_s).min(Validity::MEMBER.until_s) / 2)
     }
 
-    /// Returns whether the PEM certificate `next` is a renewal of this one: it has the same identity and key, and
-    /// expires later.
+    /// Returns whether the PEM certificate `next` is a renewal of this certificate. A renewal has the same identity and
+    /// key, and expires later.
     pub fn is_followed_by(&self, next: &str) -> bool {
         let next = CertificateDer::from_pem_slice(next.as_bytes()).ok().and_then(|next| Self::of(&next));
         next.is_some_and(|next| {

@@ -16,11 +16,11 @@ use cairn_proto::protocol::access_list::NamedKey;
 /// A certificate that a peer has presented.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShownCertificate {
-    /// Its cluster.
+    /// The cluster that the certificate belongs to.
     pub cluster: ClusterId,
-    /// Its key, role and name.
+    /// The key, role and name in the certificate.
     pub key: NamedKey,
-    /// The start of its validity, in seconds since 1970.
+    /// The start of the certificate's validity, in seconds since 1970.
     pub valid_from_s: i64,
     /// Whether the certificate was signed by the joining CA, whose key is on the metadata servers.
     pub is_delegated: bool,

@@ -32,9 +32,9 @@ impl Newest {
     }
 }
 
-/// Returns the configuration of a server, which presents its certificate and requires a certificate of the cluster from
-/// its peers. If `admits_guests` is true, a peer without a certificate is accepted in the guest role, and the server
-/// also sends its CA certificates so that a guest can authenticate the cluster.
+/// Returns the TLS configuration of a server. The server presents its certificate, and requires each peer to present a
+/// certificate of the same cluster. If `admits_guests` is true, a peer without a certificate is accepted in the guest
+/// role. The server then also sends its CA certificates, so that a guest can authenticate the cluster.
 pub fn server_config(identity: &Identity, admits_guests: bool) -> Result<ServerConfig, IdentityError> {
     let newest = Newest::of(identity, admits_guests);
     let mut config = ServerConfig::builder_with_provider(provider())
@@ -43,7 +43,8 @@ pub fn server_config(identity: &Identity, admits_guests: bool) -> Result<ServerC
         .with_cert_resolver(newest);
     config.alpn_protocols = WireVersion::offered();
     config.max_early_data_size = 0;
-    // A resumed session would skip the check of the client's certificate after it has expired.
+    // Session resumption is disabled, because a resumed session would not detect that the client's certificate has
+    // expired.
     config.send_tls13_tickets = 0;
     Ok(config)
 }
@@ -83,7 +84,7 @@ impl ClientCertVerifier for Newest {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // A member has only one certificate, so it needs no hints to choose one.
+        // A member has only one certificate, so the server sends no hints about which certificate to present.
         &[]
     }
 
@@ -148,8 +149,8 @@ impl ServerCertVerifier for PinnedAuthority {
     signatures_of_tls13!();
 }
 
-/// Returns the configuration of a client without a certificate, for tests. Every server that does not admit guests
-/// rejects it.
+/// Returns the configuration of a client without a certificate, for tests. A server rejects such a client unless the
+/// server admits guests.
 pub fn client_config_without_certificate(authority: &CertificateDer<'static>) -> Result<ClientConfig, IdentityError> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?

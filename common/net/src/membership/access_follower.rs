@@ -1,8 +1,8 @@
 //! Keeps the access list of a process up to date. The leader holds a request open until the list changes, so a
 //! revocation arrives within one round trip.
 //!
-//! Other metadata servers return a list only if theirs is newer. This is how a process that was disconnected learns
-//! about a new leader whose key it does not know yet.
+//! A metadata server that is not the leader returns its list only if that list is newer than the caller's. In this way,
+//! a process that was disconnected can learn the key of a new leader.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -82,7 +82,7 @@ struct Follower {
 enum FetchOutcome {
     /// The list in force is the leader's.
     Current,
-    /// The server cannot provide a list. It may or may not be the leader.
+    /// The server is too old to provide an access list. The server may or may not be the leader.
     TooOld,
     /// Another server must be asked, preferably the one at the given address.
     Elsewhere(Option<SocketAddr>),
@@ -91,7 +91,7 @@ enum FetchOutcome {
 impl Follower {
     /// Asks the servers in turn until the leader responds or all of them have been tried.
     async fn round(&mut self, servers: Vec<SocketAddr>) {
-        // A new leader is asked not to hold the request, so that the gate opens at once.
+        // A new leader is asked to respond without delay, so that this process can start admitting peers at once.
         let known_leader = self.leader.take();
         let mut waiting: VecDeque<SocketAddr> = known_leader.into_iter().chain(servers).collect();
         let (mut asked, mut old_servers) = (Vec::new(), Vec::new());
@@ -148,7 +148,8 @@ impl Follower {
             if page.version.lineage < in_force.lineage {
                 return FetchOutcome::Elsewhere(None);
             }
-            // Only the leader may lower the version, which happens after a backup is restored.
+            // Only the leader may replace the list with a lower version. The version decreases when a backup is
+            // restored.
             if page.is_current || page.version.changes > in_force.changes {
                 let list = AccessList::new(page.version.changes, page.policy, entries);
                 self.gate.install(Arc::new(list.with_lineage(page.version.lineage)));
@@ -157,8 +158,8 @@ impl Follower {
         }
     }
 
-    /// Fetches the revocations from a server of an earlier release. Returns true if the list in force now contains
-    /// everything that such a cluster can provide.
+    /// Fetches the revocations from a server that is too old to provide an access list. Returns true if the list in
+    /// force now contains everything that a cluster of that version can provide.
     async fn fetch_revocations(&self, server: SocketAddr) -> bool {
         let (id, message) = (RequestId::random(), ChunkControlRequest::Revocations);
         let list =
@@ -171,7 +172,7 @@ impl Follower {
                 Err(TransportError::TooOld { .. }) => AccessList::default(),
                 Ok(_) | Err(_) => return false,
             };
-        // Earlier releases do not report their lineage.
+        // Older servers do not report a lineage (`AccessVersion::lineage`), so keep the lineage of the current list.
         let list = list.with_lineage(self.gate.list().version().lineage);
         if list.version() != self.gate.list().version() {
             self.gate.install(Arc::new(list));

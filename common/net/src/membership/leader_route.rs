@@ -75,14 +75,15 @@ impl LeaderRoute {
         state.servers.iter().map(|server| server.address).filter(|address| *address != state.current).collect()
     }
 
-    /// Subscribes to changes of the current server, so that a call can stop waiting for the previous one.
+    /// Subscribes to changes of the current server, so that a call can stop waiting for a server that is no longer
+    /// current.
     pub fn subscribe(&self) -> watch::Receiver<SocketAddr> {
         self.changes.subscribe()
     }
 
-    /// Records that `from` is not the leader. Switches to the server in `hint` unless that server failed recently, and
-    /// otherwise to the next server. Returns true if the caller can retry immediately, because the hint was followed or
-    /// the route has already changed.
+    /// Records that `from` is not the leader. Switches to the server in `hint`, or to the next server if there is no
+    /// hint or the hinted server failed recently. Returns true if the caller can retry immediately, because the hint
+    /// was followed or the route has already changed.
     pub fn not_leader(&self, from: SocketAddr, hint: Option<SocketAddr>) -> bool {
         let now = Instant::now();
         let mut state = self.state.lock();
@@ -146,7 +147,8 @@ impl LeaderRoute {
         }
     }
 
-    /// Replaces the list of servers with the leader's list. The current server stays in use even if it is not listed.
+    /// Replaces the list of servers with the leader's list. The current server stays in use even if the new list omits
+    /// it.
     pub fn learn(&self, servers: &[SocketAddr]) {
         if servers.is_empty() {
             return;

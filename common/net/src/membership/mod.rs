@@ -1,5 +1,6 @@
-//! What every program does to remain a member of the cluster: it tracks the metadata servers and their leader, renews
-//! its certificate, and keeps its copies of the access list and the partition table up to date.
+//! The tasks that every Cairn process performs to remain a member of the cluster. A process tracks the metadata servers
+//! and their leader, renews its certificate, and keeps its copies of the access list and the partition table up to
+//! date.
 
 mod access_follower;
 mod known_servers;

@@ -28,8 +28,8 @@ const MAX_DELAY: Duration = Duration::from_secs(3600);
 /// The timeout of a request to one server.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts a task that renews the certificate of this process and writes it to `file`, where [`Identity::load_renewed`]
-/// finds it. The task runs until the runtime shuts down.
+/// Starts a task that renews the certificate of this process. The task writes the new certificate to `file`, which
+/// [`Identity::load_renewed`] reads. The task runs until the runtime shuts down.
 pub fn keep_renewed(
     identity: &Identity,
     transport: Arc<dyn Transport>,

@@ -1,5 +1,6 @@
-//! A block in a chunk server's segment file. Every read verifies the data against the block hash, because the server
-//! may have punched a hole there since, or the data may have become corrupt.
+//! A block in a chunk server's segment file. Every read verifies the data against the block hash. The server may have
+//! deleted the block and punched a hole in the file since the client located the block, or the data may have become
+//! corrupt.
 
 use std::io::IoSliceMut;
 use std::num::NonZeroU64;
@@ -24,8 +25,8 @@ pub struct LocalBlock {
     replica: Replica,
     file: Arc<OwnedFd>,
     bytes_at: u64,
-    /// The hashes of the block's verification groups. The list is empty if the block has only one group, and None if
-    /// the stored hashes are damaged.
+    /// The hashes of the block's verification groups. The list is empty if the block has only one group. The value is
+    /// `None` if the stored hashes are damaged.
     groups: Option<Vec<ChainingValue>>,
     is_expected: AtomicBool,
 }

@@ -1,6 +1,6 @@
-//! The client side of short-circuit reads. It requests file descriptors from the chunk servers on this machine and
-//! keeps them only briefly, because a file that a server has deleted occupies space until its last descriptor is
-//! closed.
+//! The client side of short-circuit reads. The client requests file descriptors from the chunk servers on this machine.
+//! It keeps the descriptors only briefly, because a file that a server has deleted occupies space until the last
+//! descriptor is closed.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,14 +22,16 @@ use crate::transport::local::{Connector, ServerCheck, Socket};
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::DiskId;
 
-/// How long a block's file descriptor is reused after it was requested. It is closed within one further such period.
+/// How long the client reuses the file descriptor that it received for a block. The descriptor is closed at most twice
+/// this time after it was received.
 pub(super) const KEPT: Duration = Duration::from_secs(1);
 /// The maximum number of cached block locations. The entry for a large block takes 8 KiB.
 const BLOCKS_MAX: usize = 2048;
 /// The maximum number of open files.
 const FILES_MAX: usize = 256;
-/// If a server does not respond within this time, it may be hung, and the client reads over the network instead. The
-/// unit tests have no network to fall back on, so they wait for the server's thread even on a slow machine.
+/// If a server does not respond within this time, the server may be hung, and the client reads over the network
+/// instead. Unit tests have no network to fall back on, so they use a timeout that is long enough even on a slow
+/// machine.
 const TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
 /// The delay before the client tries again to connect to a server that it did not find on this machine.
 const RECONNECT_DELAY: Duration = Duration::from_secs(5);
@@ -80,7 +82,7 @@ impl LocalBlocks {
         blocks
     }
 
-    /// Returns the block if it was found within the last `KEPT`.
+    /// Returns the block if a chunk server provided its location no longer than `KEPT` ago.
     pub fn known(&self, block: &BlockId) -> Option<Arc<LocalBlock>> {
         let known = self.known.lock();
         let (block, since) = known.blocks.get(block)?;
@@ -107,14 +109,15 @@ impl LocalBlocks {
             let (disk, address) = replica;
             let (record, file) = self.server(address).ask(address, BlockRequest { disk, block })?;
             let file = self.known.lock().share(disk, &record, file);
-            // The client uses the block length that it already knows, and never trusts the server's.
+            // The client uses the block length that it already knows, and never trusts the length that the server
+            // reports.
             let found = Arc::new(LocalBlock::open(block, bytes, replica, &record, file));
             self.known.lock().add(block, found.clone());
             Some(found)
         })
     }
 
-    /// Removes a block whose cached location has turned out to be invalid, and returns it.
+    /// Removes and returns a cached block whose location has turned out to be invalid.
     pub fn forget(&self, block: &BlockId) -> Option<Arc<LocalBlock>> {
         self.known.lock().blocks.remove(block).map(|(block, _)| block)
     }
@@ -196,7 +199,7 @@ impl Server {
         }
     }
 
-    /// Requests a block. Returns None if the server does not have it or is not connected.
+    /// Requests the location of a block. Returns `None` if the server does not have the block or is not connected.
     fn ask(&self, address: SocketAddr, wanted: BlockRequest) -> Option<(Record, OwnedFd)> {
         let mut socket = self.socket.lock();
         let (stream, check) = socket.as_ref()?;

@@ -35,7 +35,8 @@ pub(super) struct BlockRequest {
 pub struct Record {
     /// The number of the segment file on its disk.
     pub segment: u64,
-    /// The file offset of the chaining values of the block's groups. A block with only one group has none.
+    /// The file offset of the hashes (chaining values) of the block's verification groups. A block with only one group
+    /// has no such hashes.
     pub groups_at: u64,
     /// The file offset of the block's data.
     pub bytes_at: u64,

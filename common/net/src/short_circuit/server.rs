@@ -1,5 +1,5 @@
-//! The chunk server side of short-circuit reads. It uses one thread per client, because a machine has few clients and a
-//! thread blocks on nothing slower than the disk's index.
+//! The chunk server side of short-circuit reads. The server uses one thread per client, because a machine has few
+//! clients and the slowest operation of such a thread is a lookup in the disk's index.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -23,8 +23,8 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Locates blocks in a chunk server's storage.
 pub trait BlockLocator: Send + Sync + 'static {
-    /// Returns the location of an intact replica of the block on this disk, and its file opened for reading. Blocks on
-    /// I/O of the index.
+    /// Returns the location of an intact replica of the block on `disk`, together with the segment file, opened for
+    /// reading. The call blocks on index I/O.
     fn find(&self, disk: DiskId, block: &BlockId) -> Option<(Record, OwnedFd)>;
 }
 
@@ -43,7 +43,7 @@ pub fn serve(
     })
 }
 
-/// Shuts a connection down when it is dropped, which also ends the connection's thread.
+/// A guard that shuts a connection down when the guard is dropped. The shutdown also ends the connection's thread.
 struct Open(Arc<UnixStream>);
 
 impl Drop for Open {

@@ -43,7 +43,7 @@ pub enum FrameError {
     /// No status has this number.
     #[error("unknown status number {0}")]
     Status(u8),
-    /// Bytes that must be zero are not.
+    /// The reserved bytes of the header are not zero.
     #[error("reserved bytes are not zero")]
     Reserved,
     /// The message or the payload exceeds its size limit.
@@ -51,12 +51,12 @@ pub enum FrameError {
     TooLarge {
         /// The name of the oversized part.
         part: &'static str,
-        /// Its size in bytes.
+        /// The size of the oversized part, in bytes.
         bytes: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// The stream ended too early or too late.
+    /// The stream is shorter or longer than its header announced.
     #[error("the stream has {have} bytes, but the frame declares {want}")]
     Length {
         /// A lower bound on the number of bytes received.

@@ -36,15 +36,16 @@ pub struct Call {
     pub header: Bytes,
     /// The raw payload. The buffers are sent in order.
     pub payload: Vec<Bytes>,
-    /// The wire version that introduced the message. The transport does not send it to older peers, which could not
-    /// decode it.
+    /// The wire version that introduced the message. The transport does not send the message to older peers, which
+    /// could not decode it.
     pub version: WireVersion,
 }
 
 /// A request that a server has received.
 #[derive(Clone, Debug)]
 pub struct Incoming {
-    /// The service that the request is addressed to. The transport has checked that the peer's role may use it.
+    /// The service that the request is addressed to. The transport has checked that the peer's role may use this
+    /// service.
     pub service: Service,
     /// The ID that traces the request back to the FUSE call that caused it.
     pub request: RequestId,
@@ -52,7 +53,7 @@ pub struct Incoming {
     pub timeout: Duration,
     /// The caller's address, or None if it is unknown.
     pub from: Option<SocketAddr>,
-    /// The certificate of the connection. A guest and a simulated peer have none.
+    /// The certificate that the peer presented, or `None` for a guest or a simulated peer.
     pub certificate: Option<Arc<ShownCertificate>>,
     /// The encoded message.
     pub header: Bytes,
@@ -72,11 +73,12 @@ pub struct Answer {
 /// The identity of a connection's peer, taken from its certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PeerIdentity {
-    /// The peer's cluster. It is always this process's cluster, because the handshake would have failed otherwise.
+    /// The peer's cluster. The value always equals this process's cluster, because the handshake would have failed
+    /// otherwise.
     pub cluster: ClusterId,
-    /// Its role.
+    /// The peer's role.
     pub role: Role,
-    /// Its name.
+    /// The peer's name.
     pub name: String,
 }
 
@@ -160,8 +162,8 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
-    /// Returns the shortest round-trip time to a server in the last few seconds. This reflects the network latency,
-    /// whereas load inflates the other samples.
+    /// Returns the shortest round-trip time to a server in the last few seconds. The shortest time reflects the network
+    /// latency, whereas longer times also include delays that are caused by load.
     fn shortest_round_trip(&self, server: SocketAddr) -> Option<Duration> {
         self.round_trip(server)
     }
@@ -172,14 +174,15 @@ pub trait Transport: Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// Returns the server of the newest connection to this address. Returns None if there has been no connection, or if
-    /// the transport does not use certificates.
+    /// Returns the certificate that the server presented on the newest connection to this address. Returns `None` if
+    /// there has been no connection, or if the transport does not use certificates.
     fn admitted(&self, _server: SocketAddr) -> Option<AdmittedServer> {
         None
     }
 }
 
-/// Handles requests. If the future is dropped, it must not leave partial work that a retry would not repair.
+/// Handles requests. A handler's future may be dropped at any point, and must then leave no partial work that a retry
+/// would not repair.
 #[async_trait]
 pub trait RequestHandler: Send + Sync + 'static {
     /// Handles one request.

@@ -15,7 +15,7 @@ use super::Transport;
 /// The total wait never exceeds this multiple of the timeout, even if data is still being transferred.
 const AT_MOST: u32 = 10;
 
-/// A timeout that is extended by the time spent transferring data since it started.
+/// A timeout that is extended by the time that has been spent transferring data since the timeout started.
 pub struct TransferTimeout<'a> {
     transport: &'a dyn Transport,
     server: Option<SocketAddr>,
@@ -25,7 +25,7 @@ pub struct TransferTimeout<'a> {
 }
 
 impl<'a> TransferTimeout<'a> {
-    /// Starts the timeout now. If `server` is None, transfers with any server extend it.
+    /// Starts the timeout now. If `server` is `None`, transfers to or from any server extend the timeout.
     pub fn new(transport: &'a dyn Transport, server: Option<SocketAddr>, limit: Duration) -> Self {
         Self { transport, server, limit, begun: Instant::now(), moved: transport.moving(server) }
     }
@@ -60,7 +60,8 @@ pub struct MovingTime(Mutex<HashMap<Option<SocketAddr>, Clock>>);
 #[derive(Debug)]
 struct Clock {
     total: Duration,
-    /// The time up to which transfers have been counted. This avoids counting concurrent connections twice.
+    /// The time up to which transfers have been counted. This field prevents a period from being counted twice when
+    /// several connections transfer data at once.
     until: Instant,
 }
 
@@ -76,7 +77,7 @@ impl MovingTime {
         }
     }
 
-    /// Returns the accumulated time for `server`, or for all servers if it is None.
+    /// Returns the accumulated transfer time for `server`, or for all servers if `server` is `None`.
     pub fn read(&self, server: Option<SocketAddr>) -> Duration {
         self.0.lock().get(&server).map_or(Duration::ZERO, |clock| clock.total)
     }

@@ -12,9 +12,9 @@ const VERSION: u32 = 2;
 const HEADER_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 8;
 
-/// A valid ACL. It has exactly one entry each for the owner, the owning group and others, and it has a mask if it names
-/// any user or group. No user or group appears twice. The entries are in the order of [`AclTag`], but named users may
-/// be in any order among themselves, and so may named groups.
+/// A valid ACL. It has exactly one entry each for the owner, the owning group and others. An ACL that names any user or
+/// group also has a mask. No user or group appears twice. The entries are in the order of [`AclTag`], but the named
+/// users may be in any order among themselves, and so may the named groups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PosixAcl {
     entries: Vec<AclEntry>,

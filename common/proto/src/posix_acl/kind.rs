@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub enum AclKind {
     /// The ACL that controls access to the inode.
     Access,
-    /// The ACL of a directory that new inodes in it inherit.
+    /// The ACL that new inodes inherit from the directory in which they are created.
     Default,
 }
 

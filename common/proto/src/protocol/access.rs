@@ -1,4 +1,5 @@
-//! Grants, which define what a client's certificate authorizes, and the origins of sessions.
+//! Grants, which define what a client's certificate authorizes. This module also defines the report of the certificate
+//! and the address that each session belongs to.
 
 use std::net::SocketAddr;
 
@@ -7,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::clock::Timestamp;
 use crate::ids::{InodeId, SessionId};
 
-/// The ID of the user and group `nobody`. A new file gets it in place of an owner or group that is outside the client's
-/// grant.
+/// The ID of the user and group `nobody`. A new file gets this ID in place of an owner or group that the client's grant
+/// does not cover.
 pub const NOBODY: u32 = 65_534;
 
 /// The access that a client's certificate authorizes.
@@ -43,12 +44,12 @@ impl Grant {
 pub struct KnownGrant {
     /// The grant. Its directory is always the root inode, because the client sees that directory as the root.
     pub grant: Grant,
-    /// Whether that directory is below the real root, in which case files can be moved out of it.
+    /// Whether the granted directory is below the real root. If so, files can be moved out of the granted directory.
     pub is_subdirectory: bool,
 }
 
 impl KnownGrant {
-    /// The grant that a client assumes until it has fetched its own.
+    /// The grant that a client assumes until it has fetched its actual grant.
     pub const ALL: Self = Self { grant: Grant::ALL, is_subdirectory: false };
 }
 
@@ -68,8 +69,8 @@ pub struct GrantStatus {
 pub struct SessionOrigin {
     /// The session.
     pub session: SessionId,
-    /// The name in the certificate that opened the session. None if the session is older than the feature level that
-    /// records the name.
+    /// The name in the certificate that opened the session. The value is `None` if the session was opened before the
+    /// cluster reached the feature level that records this name.
     pub certificate: Option<String>,
     /// The address from which the current leader last received a message of the client.
     pub address: Option<SocketAddr>,

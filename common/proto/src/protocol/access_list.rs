@@ -1,6 +1,6 @@
-//! The wire format of the access list: the cluster's records of keys, revocations and grants, which metadata servers
-//! distribute to all other programs. It was added in `cairn/3`. [`cairn_net::identity::AccessList`] contains the rules that
-//! apply these records.
+//! The wire format of the access list, which was added in `cairn/3`. The list contains the cluster's records of keys,
+//! revocations and grants, and the metadata servers distribute it to all other programs.
+//! `cairn_net::identity::AccessList` contains the rules that apply these records.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use crate::clock::Timestamp;
 use crate::ids::KeyId;
 use crate::protocol::revocation::Revocation;
 
-/// A key, with the role and the name that its certificate gives it.
+/// A key, together with the role and the name in the key's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NamedKey {
     /// The role.
@@ -26,7 +26,7 @@ pub struct NamedKey {
 pub struct KeyRecord {
     /// The key.
     pub key: NamedKey,
-    /// A revoked key is never admitted again.
+    /// Whether the key is revoked. A revoked key is never admitted again.
     pub is_revoked: bool,
     /// When the key was recorded.
     pub since: Timestamp,
@@ -40,7 +40,8 @@ pub enum RecordPolicy {
     RevocationsOnly,
     /// The cluster is below feature level 6 and cannot record keys.
     NotRecorded,
-    /// Machines may have joined before feature level 6. The first key that appears under a name is recorded.
+    /// The first key that appears under a name is admitted and recorded. This policy allows for machines that joined
+    /// before feature level 6.
     FirstUse,
     /// A key without a record is refused.
     Required,
@@ -53,7 +54,7 @@ pub enum AccessEntry {
     Revocation(Revocation),
     /// A key is admitted or revoked.
     Key(KeyRecord),
-    /// The grant of the clients with this name. None means that they may not access anything.
+    /// The grant of the clients with this name. `None` means that these clients may not access anything.
     Grant(String, Option<Grant>),
     /// A chunk server with this name is registered and has not been removed.
     ChunkServer(String),
@@ -86,9 +87,10 @@ pub struct AccessVersion {
 /// A page of the access list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessPage {
-    /// The version of the whole list. A reader starts again when it differs between two pages.
+    /// The version of the whole list. If the version differs between two pages, the reader starts again from the first
+    /// page.
     pub version: AccessVersion,
-    /// The server has confirmed that it is the leader, so the list is current.
+    /// Whether the responding server has confirmed that it is the leader, which means that the list is current.
     pub is_current: bool,
     /// The policy for keys without a record.
     pub policy: RecordPolicy,
@@ -103,7 +105,7 @@ pub struct AccessPage {
 pub struct Identities {
     /// The entries.
     pub page: AccessPage,
-    /// Names that are in use but may be missing from the list. Only the first page has them.
+    /// Names that are in use but may be missing from the list. Only the first page includes these names.
     pub other_names: Vec<(Role, String)>,
 }
 

@@ -53,8 +53,8 @@ pub enum AdminRequest {
     /// Returns the leases that the leader has recorded (leader only). Response: `Leases`.
     Leases(LeasesOf),
     /// Forcibly ends a session (leader only). The leader stops renewing the session's leases and waits until they
-    /// expire, which takes at most the duration of an exclusive lease. It then releases the session's open files and
-    /// exclusive leases. Response: `Done`, or `Invalid` if there is no such session.
+    /// expire, which takes at most the duration of an exclusive lease. The leader then releases the session's open
+    /// files and exclusive leases. Response: `Done`, or `Invalid` if there is no such session.
     EvictSession {
         /// The session.
         session: SessionId,
@@ -69,8 +69,8 @@ pub enum AdminRequest {
     Abilities,
     /// Returns the cluster's feature level, and optionally raises it (leader only). Response: `FeatureLevel`.
     FeatureLevel {
-        /// Raises the level to the newest one that all metadata servers support. If members do not respond, the request
-        /// fails with `Unavailable`, which lists them.
+        /// Whether to raise the feature level to the newest level that all metadata servers support. If some members do
+        /// not respond, the request fails with `Unavailable`, and the error lists those members.
         raise: bool,
     },
     /// Returns how many replicas blocks have (leader only). Response: `Redundancy`.
@@ -128,11 +128,11 @@ pub enum AdminRequest {
     /// Returns the information of `Describe` for all servers and clients (leader only). Response: `Members`.
     Members,
     /// Sets how much of the capacity of chunk servers or disks is used for placement (leader only). Response: `Done`,
-    /// or `Invalid` with the reason why they cannot be drained.
+    /// or `Invalid` with the reason why the servers or disks cannot be drained.
     SetWeight {
         /// The servers or disks.
         of: Vec<Weighed>,
-        /// The weight in percent. 0 moves their data to other disks.
+        /// The weight in percent. A weight of 0 moves all data from these servers or disks to other disks.
         percent: u32,
     },
     /// Lists the chunk servers and disks whose weight is reduced (leader only). Response: `Weights`.
@@ -140,7 +140,7 @@ pub enum AdminRequest {
     /// Permanently removes a drained chunk server from the cluster (leader only). Response: `Done`, or `Invalid` with
     /// the reason why the server is still needed.
     RemoveChunkServer {
-        /// Its name.
+        /// The name of the chunk server.
         name: String,
     },
     /// Adds a formatted, empty metadata server to the Raft group (leader only). The server becomes a learner, catches
@@ -152,7 +152,7 @@ pub enum AdminRequest {
     },
     /// Permanently removes a metadata server from the Raft group (leader only). If that server is the leader, it first
     /// transfers the leadership and returns `NotLeader`. Response: `Done`, or `Invalid` if the remaining servers could
-    /// not continue without it.
+    /// not continue after the removal.
     RemoveMetadata {
         /// The server's node ID.
         node: MetadataNodeId,
@@ -166,7 +166,7 @@ pub enum AdminRequest {
     CreateToken {
         /// The roles for which a joining machine gets certificates.
         roles: Vec<Role>,
-        /// How many machines may join with it.
+        /// The number of machines that may join with the token.
         uses: u32,
         /// How long the token is valid, in seconds.
         valid_s: u32,
@@ -213,7 +213,7 @@ pub enum AdminRequest {
     SetReplicas {
         /// The path of the directory.
         folder: Vec<u8>,
-        /// The replication factor. None inherits it from the parent directory.
+        /// The replication factor. `None` means that the directory inherits the replication factor of its parent.
         replicas: Option<u8>,
     },
     /// Lists the directories that have their own replication factor (leader only). Response: `Replicas`.
@@ -231,7 +231,8 @@ pub enum AdminRequest {
         /// The key's certificate was signed by the joining CA.
         has_joined: bool,
     },
-    /// Stops admitting certificates signed by the joining CA on first use (leader only). Response: `Done`.
+    /// Requires a recorded key for every certificate that the joining CA signed, instead of admitting an unknown key on
+    /// first use (leader only). Response: `Done`.
     RequireKeyRecords,
     /// Returns the revoked servers and the policy of the access list (leader only). Response: `AccessStatus`.
     AccessStatus,
@@ -314,15 +315,15 @@ pub struct Abilities {
     pub program: String,
 }
 
-/// The feature level of a cluster, and the members that prevent raising it to the newest level.
+/// The feature level of a cluster, and the members that prevent the cluster from moving to the newest level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeatureLevelStatus {
     /// The current level.
     pub level: u32,
     /// The newest level that the leader supports.
     pub newest: u32,
-    /// The members that do not support the leader's newest level, each with its name and the newest level that it
-    /// supports. The level is None if the member does not respond.
+    /// The members that do not support the leader's newest feature level. Each item is the member's name and the newest
+    /// level that the member supports. The level is `None` if the member does not respond.
     pub older: Vec<(String, Option<u32>)>,
 }
 
@@ -356,7 +357,7 @@ pub enum LeasesOf {
 pub struct LeaseReport {
     /// The total number of shared leases of all sessions.
     pub leases: u64,
-    /// The number of inodes that are pinned by mutations in progress.
+    /// The number of inodes on which a mutation in progress prevents new leases.
     pub pinned: u64,
     /// The number of recalls that clients have not acknowledged.
     pub recalls: u64,
@@ -364,8 +365,8 @@ pub struct LeaseReport {
     pub sessions: Vec<SessionLeaseStatus>,
     /// The leases on the inode, if the request selected a path.
     pub inode: Option<InodeLeaseStatus>,
-    /// The leases of the session, if the request selected one. At most `MAX_LEASES_PER_MESSAGE` of each kind are
-    /// listed.
+    /// The leases of the session, if the request selected a session. At most `MAX_LEASES_PER_MESSAGE` shared leases and
+    /// as many exclusive leases are listed.
     pub held: Vec<HeldLease>,
 }
 
@@ -376,14 +377,15 @@ pub struct SessionLeaseStatus {
     pub session: SessionId,
     /// Host and mount point.
     pub client: String,
-    /// The milliseconds since the session's last message, or None if the current leader has received none.
+    /// The milliseconds since the session's last message, or `None` if the current leader has received no message from
+    /// the session.
     pub silent_ms: Option<u64>,
     /// The number of files that the session has open.
     pub open_files: u64,
-    /// The client has adopted the current leader's lease generation.
+    /// Whether the client has confirmed to the current leader that it has dropped the leases of previous generations.
     pub checked_in: bool,
-    /// The remaining validity of the session's shared leases by the leader's clock, in milliseconds. 0 means that they
-    /// have expired.
+    /// The remaining validity of the session's shared leases according to the leader's clock, in milliseconds. A value
+    /// of 0 means that the leases have expired.
     pub valid_ms: u64,
     /// The number of inodes on which the session has a shared lease.
     pub shared: u64,
@@ -424,7 +426,7 @@ pub struct MetadataMember {
     pub node: MetadataNodeId,
     /// The incarnation of the server's data directory.
     pub incarnation: Incarnation,
-    /// Its name.
+    /// The server's name.
     pub name: String,
     /// The address that the server listens on.
     pub address: SocketAddr,
@@ -460,30 +462,31 @@ impl NodeState {
 pub struct MetadataStatus {
     /// The server.
     pub member: MetadataMember,
-    /// Its state.
+    /// The server's state.
     pub state: NodeState,
     /// The number of log entries by which the server lags behind the leader, or None if unknown.
     pub lag_entries: Option<u64>,
-    /// How far its wall clock is ahead of the leader's, in milliseconds; None if unknown.
+    /// How far the server's wall clock is ahead of the leader's clock, in milliseconds, or `None` if this is unknown.
     pub clock_skew_ms: Option<i64>,
 }
 
 /// The status of a chunk server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkStatus {
-    /// Its node ID.
+    /// The server's node ID.
     pub node: ChunkNodeId,
-    /// Its name.
+    /// The server's name.
     pub name: String,
-    /// The address that it listens on.
+    /// The address that the server listens on.
     pub address: SocketAddr,
-    /// Its failure domain.
+    /// The server's failure domain.
     pub failure_domain: String,
-    /// Its state.
+    /// The server's state.
     pub state: NodeState,
-    /// The milliseconds since its last heartbeat, or None if the current leader has received none.
+    /// The milliseconds since the server's last heartbeat, or `None` if the current leader has received no heartbeat
+    /// from the server.
     pub silent_ms: Option<u64>,
-    /// Its disks as last reported.
+    /// The state of the server's disks, as last reported.
     pub disks: Vec<DiskReport>,
 }
 
@@ -494,7 +497,8 @@ pub struct SessionStatus {
     pub session: SessionId,
     /// Host and mount point.
     pub client: String,
-    /// The milliseconds since the session's last message, or None if the current leader has received none.
+    /// The milliseconds since the session's last message, or `None` if the current leader has received no message from
+    /// the session.
     pub silent_ms: Option<u64>,
     /// The number of files that the session has open.
     pub open_files: u64,
@@ -542,7 +546,7 @@ pub struct LocalStatus {
     pub term: u64,
     /// The index of the last applied log entry.
     pub applied_index: u64,
-    /// Its wall clock, in nanoseconds since 1970.
+    /// The server's wall-clock time, in nanoseconds since 1970.
     pub wall_nanos: i64,
 }
 
@@ -576,7 +580,7 @@ pub enum AdminReply {
     Checked(Box<CheckedPage>),
     /// Paths of files.
     Paths {
-        /// The slash-separated paths that were found. A file may have several.
+        /// The slash-separated paths that were found. A file may have several paths.
         paths: Vec<(InodeId, Vec<u8>)>,
         /// The position at which the next request should continue, or None if the search is complete.
         next: Option<NamePosition>,
@@ -593,9 +597,9 @@ pub enum AdminReply {
     Availability(Availability),
     /// The description of the responding server.
     Described {
-        /// Its program.
+        /// The server's program version.
         program: Program,
-        /// The space available to its data directory, or None if the server cannot determine it.
+        /// The disk space for the server's data directory, or `None` if the server cannot determine the space.
         room: Option<DataRoom>,
     },
     /// All servers and clients.
@@ -610,7 +614,7 @@ pub enum AdminReply {
     BackupBegun(Box<BackupHead>),
     /// A page of a backup.
     BackupPage(Box<BackupPage>),
-    /// The backups, oldest first, and the number of blocks that are retained only for them.
+    /// The backups, oldest first, and the number of blocks that are retained only because a backup references them.
     Backups(Vec<BackupStatus>, u64),
     /// The directories that have their own replication factor.
     Replicas(ReplicasReport),

@@ -34,8 +34,8 @@ pub struct Attributes {
     pub kind: NodeKind,
     /// Permission bits (07777).
     pub mode: u32,
-    /// The link count. For a directory it is 2 plus the number of subdirectories. 0 means that the inode exists only
-    /// because it is still open.
+    /// The link count. For a directory, the count is 2 plus the number of subdirectories. A count of 0 means that the
+    /// inode exists only because it is still open.
     pub links: u32,
     /// Owner.
     pub uid: u32,
@@ -43,7 +43,8 @@ pub struct Attributes {
     pub gid: u32,
     /// Device number of a device node.
     pub device: u64,
-    /// The size in bytes. For a directory it is the number of entries, and for a symlink the length of the target.
+    /// The size in bytes. The size of a directory is its number of entries, and the size of a symlink is the length of
+    /// its target.
     pub size: u64,
     /// The number of bytes that extents cover.
     pub allocated: u64,
@@ -62,15 +63,16 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// Returns whether a read at time `at` updates the access time. The rule is `relatime`, the default of Linux: the
-    /// first read after a change updates it, and otherwise one read per day does.
+    /// Returns whether a read at time `at` updates the access time. The rule is `relatime`, the default of Linux. The
+    /// first read after a change updates the access time. Otherwise the access time is updated at most once per day.
     pub fn access_is_due(&self, at: Timestamp) -> bool {
         const DAY_SECONDS: i64 = 24 * 60 * 60;
         let is_news = self.atime <= self.mtime || self.atime <= self.ctime;
         at > self.atime && (is_news || at.seconds.saturating_sub(self.atime.seconds) >= DAY_SECONDS)
     }
 
-    /// Returns these attributes with the access time advanced to `at`, if `at` is given and is later.
+    /// Returns these attributes with the access time advanced to `at`, if `at` is given and is later than the current
+    /// access time.
     pub fn accessed(self, at: Option<Timestamp>) -> Self {
         Self { atime: self.atime.max(at.unwrap_or(self.atime)), ..self }
     }

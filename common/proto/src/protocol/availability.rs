@@ -1,12 +1,12 @@
 //! Reports whether files can be written and read, optionally assuming that some chunk servers are down. An
-//! administrator needs this before stopping a server. This is part of the `Admin` service.
+//! administrator needs this report before stopping a server. The messages are part of the `Admin` service.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::ChunkNodeId;
 
-/// The state of the partitions, assuming that the chunk servers listed in the request are down. If the request lists
-/// any, only the partitions that their disks own are counted.
+/// The state of the partitions, assuming that the chunk servers listed in the request are down. If the request lists at
+/// least one server, only the partitions on the disks of the listed servers are counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Availability {
     /// False if a server has not reported yet. The real availability may then be better than these figures show.
@@ -17,11 +17,12 @@ pub struct Availability {
     pub unwritable_partitions: u64,
     /// The number of partitions that are moving to other owners.
     pub moving_partitions: u64,
-    /// The lowest number of available replicas in any partition. It equals the replication factor if none is missing.
+    /// The lowest number of available replicas in any partition. The value equals the replication factor if no replica
+    /// is missing.
     pub fewest_copies: u8,
     /// The number of blocks in the repair queue that have fewer replicas than a write quorum.
     pub short_blocks: u64,
-    /// All chunk servers with a disk that owns a partition. The other servers hold no blocks that are needed, so they
-    /// may stay down permanently.
+    /// All chunk servers with a disk that owns a partition. The other servers hold no blocks that the cluster needs, so
+    /// those servers may stay down permanently.
     pub owners: Vec<ChunkNodeId>,
 }

@@ -13,7 +13,7 @@ pub struct BackupHead {
     pub cluster: ClusterId,
     /// The ID of the backup within that cluster.
     pub backup: BackupId,
-    /// The backup contains all changes made before this time and none made later.
+    /// The time of the backup. The backup contains exactly the changes that were made before this time.
     pub made: Timestamp,
     /// The leader's Raft position: its term, and a log index that is at least as recent as the backup.
     pub position: (u64, u64),

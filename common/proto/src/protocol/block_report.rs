@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::block::BlockId;
 use crate::ids::{DiskId, InodeId};
 
-/// The maximum number of findings in a page, and of inodes in one `Paths` request.
+/// The maximum number of missing or damaged replicas (`Finding`) in a page, and of inodes in one `Paths` request.
 pub const MAX_FINDINGS: usize = 256;
 /// The maximum number of files listed with a finding.
 pub const MAX_FILES_OF_FINDING: usize = 8;
@@ -31,9 +31,9 @@ pub struct CheckedPage {
     pub next: Option<BlockId>,
     /// The number of blocks compared.
     pub blocks: u64,
-    /// The number of referenced blocks that the disk owns but has no replica of.
+    /// The number of referenced blocks that the disk should store but does not have.
     pub missing: u64,
-    /// The number of referenced blocks that the disk owns and has a damaged replica of.
+    /// The number of referenced blocks that the disk should store and whose replica on the disk is damaged.
     pub damaged: u64,
     /// The number of blocks that no file references.
     pub unreferenced: u64,

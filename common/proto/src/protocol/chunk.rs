@@ -19,7 +19,7 @@ pub enum Encoding {
 /// A request to a chunk server. The response is a [`ChunkReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChunkRequest {
-    /// Stores blocks. The server responds when all of them are on stable storage, and uses one fdatasync for all
+    /// Stores blocks. The server responds when all of the blocks are on stable storage. It uses one fdatasync for all
     /// waiting requests. The payload is the concatenated data of the blocks. Response: `Put`.
     Put {
         /// The epoch of the partition table that the sender used to place the blocks.
@@ -62,31 +62,34 @@ pub enum ChunkRequest {
         table: TableEpoch,
         /// As in `Put`.
         blocks: Vec<PutBlock>,
-        /// The minimum generation of each block. The server durably raises an existing older replica to this
-        /// generation, and 0 leaves the replica unchanged. The server rejects a generation that the leader has not
-        /// confirmed to it.
+        /// The minimum garbage collection generation of each block. If a replica with an older generation exists, the
+        /// server durably raises its generation to this value. A value of 0 leaves the replica unchanged. The server
+        /// rejects a generation that the leader has not confirmed.
         at_least: Vec<Generation>,
     },
-    /// Asks which blocks are intact and durable on a disk, and for their generations. The server reports a block only
-    /// if the disk owns it, according to a partition table at least as new as the sender's. Response: `Held`.
+    /// Asks which blocks are intact and durable on a disk, and which generations their replicas have. The server
+    /// reports a block only if the disk owns the block's partition, according to a partition table that is at least as
+    /// new as the sender's table. Response: `Held`.
     Held {
         /// The epoch of the sender's partition table.
         table: TableEpoch,
         /// The disk to query.
         disk: DiskId,
-        /// The blocks, each with a minimum generation. The server durably raises an older replica to that generation,
-        /// and 0 leaves the replica unchanged.
+        /// The blocks, each with a minimum generation. If a replica has an older generation, the server durably raises
+        /// its generation to the minimum. A minimum of 0 leaves the replica unchanged.
         blocks: Vec<(BlockId, Generation)>,
     },
     /// Reports the progress of garbage collection and lists replicas to delete. Only the metadata leader sends this.
     /// Response: `Collected`.
     Collect {
-        /// The run ID that the chunk server reported earlier. The leader has confirmed since then that it is still the
-        /// leader. If the ID does not match, the server ignores the generations and deletes nothing.
+        /// The run ID that the chunk server reported in a previous response. After receiving that ID, the sender has
+        /// confirmed that it is still the leader. If the ID is not the chunk server's current run ID, the chunk server
+        /// ignores the generations and deletes nothing.
         run: u64,
         /// The newest generation.
         newest: Generation,
-        /// In generations below this one, blocks may have been deleted without any remaining record.
+        /// The floor generation. A replica with a lower generation may belong to a block that was deleted, even though
+        /// the leader no longer has a record of the deletion.
         floor: Generation,
         /// Replicas to delete.
         deletes: Vec<DeleteReplicas>,
@@ -101,8 +104,8 @@ pub enum ChunkRequest {
         /// The maximum number of blocks to return, at most `MAX_INVENTORY_PAGE`.
         limit: u32,
     },
-    /// Stores a block by fetching it from another owner, so the request has no payload. Clients on low-bandwidth links
-    /// use this. Response: `PutNewer`, with one outcome.
+    /// Stores a block by fetching it from another disk that owns the block's partition, so the request has no payload.
+    /// Clients on low-bandwidth links use this request. Response: `PutNewer`, with one outcome.
     Fetch {
         /// As in `Put`.
         table: TableEpoch,
@@ -122,7 +125,7 @@ pub enum ChunkRequest {
         table: TableEpoch,
         /// The new block.
         block: BlockId,
-        /// The disk to store it on.
+        /// The disk on which to store the block.
         disk: DiskId,
         /// The minimum generation of the replica.
         at_least: Generation,
@@ -135,7 +138,8 @@ pub enum ChunkRequest {
     AttachLocal(LocalConnection),
 }
 
-/// Identifies a connection to a local socket. Both ends compute this, and their results must be equal.
+/// Identifies a connection to a local socket. The client and the server each compute this value, and their results must
+/// be equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LocalConnection {
     /// The random number that the server has sent on the connection.
@@ -149,9 +153,9 @@ pub struct LocalConnection {
 /// A block to store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutBlock {
-    /// The block ID. The server rejects data that does not match the hash in it.
+    /// The block ID. The server rejects data that does not match the hash in this ID.
     pub block: BlockId,
-    /// The disk to store it on.
+    /// The disk on which to store the block.
     pub disk: DiskId,
     /// How the bytes are encoded.
     pub encoding: Encoding,
@@ -168,7 +172,7 @@ pub struct PutBlock {
 pub struct GetRange {
     /// The block.
     pub block: BlockId,
-    /// The disk to read it from.
+    /// The disk from which to read the block.
     pub disk: DiskId,
     /// The offset of the first byte.
     pub offset: u32,
@@ -183,7 +187,7 @@ pub enum PutOutcome {
     Durable,
     /// The data does not match the block hash.
     HashMismatch,
-    /// The disk is full. The write reserve counts as free space only if the request may use it.
+    /// The disk is full. The write reserve counts as free space only if the request is allowed to use the reserve.
     NoSpace,
     /// This server does not have the disk, or the disk failed.
     NoDisk,
@@ -194,9 +198,9 @@ pub enum PutOutcome {
 /// The outcome of reading one range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GotRange {
-    /// The payload contains all verification groups (`VERIFY_GROUP_BYTES`) that overlap the range, which are
-    /// `data_bytes` bytes starting at `data_offset` in the block. A proof of `proof_bytes` bytes follows them
-    /// ([`crate::block_tree`]).
+    /// The range was read. The payload contains all verification groups (`VERIFY_GROUP_BYTES`) that overlap the range.
+    /// These groups have a total length of `data_bytes` and start at `data_offset` in the block. A proof of
+    /// `proof_bytes` bytes follows the groups ([`crate::block_tree`]).
     Found {
         /// Length of the whole block.
         block_bytes: u32,
@@ -209,7 +213,7 @@ pub enum GotRange {
     },
     /// The disk does not have the block.
     Missing,
-    /// The replica is damaged. The server has added it to its repair list.
+    /// The replica is damaged. The server has added the replica to its repair list.
     Damaged,
     /// This server does not have the disk, or the disk failed.
     NoDisk,
@@ -240,14 +244,15 @@ pub enum ChunkReply {
     /// The outcome and the generation of each replica, in the order of the request. The generation is 0 if the replica
     /// was not stored durably.
     PutNewer(Vec<(PutOutcome, Generation)>),
-    /// The generation of each replica, in the order of the request. None means that the disk does not own the block or
-    /// does not have it.
+    /// The generation of each replica, in the order of the request. `None` means that the disk does not own the block's
+    /// partition or has no replica of the block.
     Held(Vec<Option<Generation>>),
     /// The result of a `Collect` request.
     Collected {
         /// The run ID, which changes each time the server starts.
         run: u64,
-        /// One flag per `DeleteReplicas`, which is true if the disk has durably removed all of those replicas.
+        /// One flag per `DeleteReplicas` in the request. A flag is true if the disk has durably removed all of the
+        /// listed replicas.
         done: Vec<bool>,
         /// The space that blocks occupy on each disk.
         space: Vec<DiskSpace>,

@@ -24,8 +24,8 @@ pub enum ChunkControlRequest {
         known: TableEpoch,
     },
     // The following variants were added in cairn/2.
-    /// A `Heartbeat` that includes the sender's address. The leader needs the address to tell a server from a clone of
-    /// it, which has the same IDs. Response: `HeardFrom`.
+    /// A `Heartbeat` that includes the sender's address. The leader needs the address to distinguish a server from its
+    /// clone, because a clone has the same IDs. Response: `HeardFrom`.
     HeartbeatFrom {
         /// The address that the server listens on.
         address: SocketAddr,
@@ -58,10 +58,10 @@ pub struct Registration {
     pub name: String,
     /// The address that the server listens on.
     pub address: SocketAddr,
-    /// The server's failure domain. The replicas of a block are placed in different failure domains if there are enough
-    /// of them.
+    /// The server's failure domain. The replicas of a block are placed in different failure domains if the cluster has
+    /// enough domains.
     pub failure_domain: String,
-    /// Its disks.
+    /// The server's disks.
     pub disks: Vec<RegisteredDisk>,
 }
 
@@ -85,10 +85,11 @@ pub struct DiskReport {
     pub free_bytes: u64,
     /// The bytes reserved for writes that clients have acknowledged to applications (`protocol::write_reserve`).
     pub reserve_bytes: u64,
-    /// The free bytes, including the write reserve. The disk is full when this is less than `reserve_bytes`.
+    /// The free bytes, including the write reserve. The disk is full when this value is less than `reserve_bytes`.
     pub room_bytes: u64,
-    /// The ID of the local file system that contains the disk's directory. Disks with the same ID share one reserve. 0
-    /// means unknown, and the disk is then assumed to have a file system of its own.
+    /// The ID of the local file system that contains the disk's directory. Disks with the same ID share one write
+    /// reserve. A value of 0 means that the ID is unknown, and the disk is then assumed to have a file system of its
+    /// own.
     pub file_system: u64,
     /// The number of blocks on the disk.
     pub blocks: u64,
@@ -98,16 +99,17 @@ pub struct DiskReport {
     pub failure: Option<String>,
 }
 
-/// A chunk server's periodic report. The lists of blocks contain what is new since the last acknowledged report.
+/// A chunk server's periodic report. The lists of damaged and repaired replicas contain only the changes since the last
+/// acknowledged report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The server.
     pub node: ChunkNodeId,
-    /// Its incarnation.
+    /// The incarnation of the server's data directory.
     pub incarnation: Incarnation,
-    /// The epoch of its partition table.
+    /// The epoch of the server's partition table.
     pub table: TableEpoch,
-    /// Its disks.
+    /// The state of the server's disks.
     pub disks: Vec<DiskReport>,
     /// The replicas that were found damaged or missing and need repair.
     pub damaged: Vec<(BlockId, DiskId)>,
@@ -122,7 +124,8 @@ pub struct RepairTask {
     pub block: BlockId,
     /// The disk that needs the block.
     pub disk: DiskId,
-    /// The disks that should have a replica to copy from, best first. The partition table has their locations.
+    /// The disks that should have a replica to copy from, best first. The partition table contains the locations of
+    /// these disks.
     pub sources: Vec<DiskId>,
 }
 
@@ -133,7 +136,7 @@ pub enum ChunkControlReply {
     Registered {
         /// The server.
         node: ChunkNodeId,
-        /// Its disks, in the order of the registration.
+        /// The IDs of the server's disks, in the order of the registration.
         disks: Vec<DiskId>,
     },
     /// The leader has received the heartbeat.
@@ -146,7 +149,7 @@ pub enum ChunkControlReply {
         /// was removed.
         register: bool,
     },
-    /// The table, or None if the server has the newest.
+    /// The partition table, or `None` if the chunk server already has the newest table.
     Table(Option<PartitionTable>),
     // The following variants were added in cairn/2.
     /// Like `Heard`, with the revocation counter. The chunk server requests `Revocations` when the counter has changed.

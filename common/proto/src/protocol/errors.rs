@@ -86,11 +86,11 @@ pub enum FsError {
     #[error("no locks available")]
     NoLocks,
     // The following variants were added in cairn/2.
-    /// The replicas of a block may have been deleted or may be about to be. The client stores the block again with at
-    /// least this generation, and never returns this error to an application.
+    /// The replicas of a block may have been deleted, or may be deleted soon. The client stores the block again with at
+    /// least the given garbage collection generation, and never returns this error to an application.
     #[error("replicas of a block are older than {0}")]
     PutNewer(Generation),
-    /// A block is in a directory pool whose replication factor is lower than its file requires. The client stores the
+    /// A block is in a pool whose replication factor is lower than the block's file requires. The client stores the
     /// block in the default pool instead, and never returns this error to an application.
     #[error("a block has fewer replicas than its directory requires")]
     TooFewReplicas,
@@ -112,13 +112,13 @@ pub enum ServiceError {
         /// The operation that was attempted.
         reason: String,
     },
-    /// The session has ended or its epoch is outdated, so none of its requests can change anything.
+    /// The session has ended, or the request carries an outdated session epoch. Such a request cannot change anything.
     #[error("session {session} was ended by the cluster")]
     SessionFenced {
         /// The session.
         session: SessionId,
     },
-    /// The sequence number is neither the slot's last one nor its next one.
+    /// The sequence number is neither the number of the slot's last mutation nor the next number.
     #[error("slot sequence out of order")]
     BadSequence,
     /// The sender's partition table differs from this server's. The sender should fetch the table again.

@@ -1,9 +1,10 @@
-//! Reports the directories that have their own replication factor, and the progress of converting their data to it.
-//! This is part of the `Admin` service.
+//! Reports the directories that have their own replication factor, and the progress of converting their files to that
+//! replication factor. The messages are part of the `Admin` service.
 
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of directories with their own replication factor. All their paths must fit into one message.
+/// The maximum number of directories with their own replication factor. The paths of all these directories must fit
+/// into one message.
 pub const MAX_FOLDERS: usize = 1000;
 /// The maximum number of inodes in a `MetadataRequest::PoolOf`.
 pub const MAX_POOL_OF_INODES: usize = 64;
@@ -11,15 +12,16 @@ pub const MAX_POOL_OF_INODES: usize = 64;
 /// All directories that have their own replication factor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicasReport {
-    /// The replication factor of all other files.
+    /// The replication factor of the files that are not below any of the listed directories.
     pub default: u8,
     /// The path of each directory, and the replication factor of the files in its subtree.
     pub folders: Vec<(Vec<u8>, u8)>,
-    /// The number of files and directories that are queued for conversion. This is a lower bound, because each
-    /// directory adds its entries to the queue. 0 means that all data has been converted.
+    /// The number of files and directories that are waiting to be converted to a new replication factor. The number is
+    /// a lower bound on the remaining work, because each directory adds its entries to the queue. A value of 0 means
+    /// that all data has been converted.
     pub pending: u64,
-    /// The number of bytes converted under the current leader.
+    /// The number of bytes that the current leader has converted to a new replication factor.
     pub converted_bytes: u64,
-    /// The reason why part of the conversion is blocked, if it is.
+    /// The reason why some files cannot be converted to their new replication factor, or `None` if nothing is blocked.
     pub waits_for: Option<String>,
 }

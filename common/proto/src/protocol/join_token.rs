@@ -1,6 +1,6 @@
-//! The token that lets a machine join a cluster. It is one line of text that contains the addresses of the metadata
-//! servers, a hash with which to authenticate them, and a secret. The metadata servers store only the hash of the
-//! secret.
+//! The token that lets a machine join a cluster. A token is one line of text that contains the addresses of the
+//! metadata servers, a hash with which the machine authenticates these servers, and a secret. The metadata servers
+//! store only the hash of the secret.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -16,12 +16,12 @@ use crate::ids::{ClusterId, TokenId};
 
 /// The prefix of every token. A different token format would get a different number.
 const PREFIX: &str = "cairn1-";
-/// The length of the checksum that follows the content and detects typing errors, in bytes.
+/// The length of a token's checksum, in bytes. The checksum follows the content and detects typing errors.
 const CHECK_BYTES: usize = 4;
 /// The maximum length of a text that is searched for a token, in bytes.
 const MAX_TEXT_BYTES: usize = 4096;
 
-/// The first half of the BLAKE3 hash of a CA's certificate. A machine that has no certificate yet uses it to
+/// The first half of the BLAKE3 hash of a CA's certificate. A machine that has no certificate yet uses this hash to
 /// authenticate the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorityPin([u8; 16]);
@@ -105,7 +105,7 @@ pub enum TokenError {
     /// The text is too long to be searched.
     #[error("the text is longer than {MAX_TEXT_BYTES} bytes: give only the line with the token")]
     TooLong,
-    /// The checksum matches, but the content is unknown.
+    /// The checksum matches, but the content has an unknown format.
     #[error("it was created by a newer version: update this program")]
     Newer,
 }
@@ -116,7 +116,7 @@ impl JoinToken {
         character.is_ascii_alphanumeric() || matches!(character, '-' | '_')
     }
 
-    /// Returns whether a text contains the prefix of tokens, in any case.
+    /// Returns whether a text contains the prefix of tokens, ignoring letter case.
     pub fn has_prefix(text: &str) -> bool {
         text.to_ascii_lowercase().contains(PREFIX)
     }
@@ -254,7 +254,7 @@ mod tests {
                 }
             }
             assert!(String::from_iter(&text).parse::<JoinToken>().ok().is_none_or(|read| read == token), "{text:?}");
-            // A matching checksum lets arbitrary content reach the decoder.
+            // Give the token a matching checksum, so that arbitrary content reaches the decoder.
             let mut bytes = codec::encode(&token).unwrap();
             let place = rng.random_range(0..bytes.len());
             bytes[place] ^= rng.random_range(1..=u8::MAX);

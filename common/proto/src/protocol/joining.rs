@@ -1,6 +1,6 @@
 //! The `Joining` service, which provides certificates and the access list to programs of every role. A machine that has
-//! a join token uses it to request its first certificates. The leader responds, and other servers redirect the caller
-//! with `NotLeader`. The service was added in `cairn/2`.
+//! a join token uses this service to request its first certificates. The leader responds, and other servers redirect
+//! the caller with `NotLeader`. The service was added in `cairn/2`.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -32,7 +32,7 @@ pub enum JoiningRequest {
     },
     /// Renews the certificate of this connection. Response: `Renewed`.
     Renew {
-        /// The public key of that certificate.
+        /// The public key of the certificate that is being renewed.
         public_key: Vec<u8>,
     },
     // The following variants were added in cairn/3.

@@ -8,7 +8,7 @@ use crate::protocol::attributes::Attributes;
 /// The shared leases that are granted with a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseGrant {
-    /// The generation of the leases. They are invalid if the client has a different generation.
+    /// The generation of the leases. The leases are invalid if the client's current lease generation is different.
     pub generation: LeaseGeneration,
     /// The inodes for which *no* lease is granted. The client gets a lease on every other inode that the response
     /// describes, which means the queried inode and the inodes in the result.
@@ -28,14 +28,15 @@ pub struct ChangeEffects {
     pub generation: LeaseGeneration,
 }
 
-/// An inode whose cached state the client has suspended for one of its own mutations. Until the response arrives, the
-/// client serves nothing about the inode from its cache, and its kernel does not use anything that it cached earlier.
+/// An inode whose cached state the client has suspended while it waits for the result of a mutation. Until the response
+/// arrives, the client does not serve the inode from its cache, and the client's kernel does not use its cached state
+/// of the inode either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Covered {
     /// The inode.
     pub inode: InodeId,
-    /// An application on this client has the file open for reading, and the cluster has no record of that. If the
-    /// mutation removes the file's last link, the client is registered as a reader, and it releases the file when the
-    /// application closes it.
+    /// Whether an application on this client has the file open for reading without the cluster having a record of the
+    /// open. If so, and if the mutation removes the file's last link, the cluster registers the client as a reader. The
+    /// client releases that registration when the application closes the file.
     pub open: bool,
 }

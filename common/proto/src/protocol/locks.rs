@@ -15,14 +15,15 @@ pub enum LockKind {
     Ofd,
     /// A flock(2) lock. It belongs to an open file description and covers the whole file.
     Flock,
-    /// A whole-file lock whose system call the client could not determine. It could be any of the other three kinds, so
-    /// it conflicts with all of them. It belongs to an open file description.
+    /// A whole-file lock for which the client could not tell which system call requested it. Such a lock could be of
+    /// any of the other three kinds, so it conflicts with locks of all kinds. The lock belongs to an open file
+    /// description.
     Unseen,
 }
 
 impl LockKind {
-    /// Returns whether the lock is released together with its open file description. Linux reports that release only
-    /// after `close` has returned.
+    /// Returns whether the lock is released together with its open file description. Linux notifies the client of such
+    /// a release only after `close` has returned to the application.
     pub fn ends_with_open_file(self) -> bool {
         self != Self::Posix
     }
@@ -83,7 +84,7 @@ pub struct LockRequest {
     pub range: LockRange,
     /// True for a write lock, which excludes all other locks. False for a read lock, which allows other read locks.
     pub write: bool,
-    /// The process ID, which F_GETLK reports on the same client.
+    /// The ID of the requesting process. F_GETLK reports this ID to applications on the same client.
     pub pid: u32,
 }
 
@@ -116,11 +117,11 @@ impl HeldLock {
 /// The outcome of waiting for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LockWait {
-    /// No lock conflicts any more, and the client should request the lock now. For a short time it has priority over
-    /// later requests.
+    /// No lock conflicts any more, and the client should request the lock now. For a short time, the client has
+    /// priority over requests that arrived after its own.
     Free,
-    /// A conflicting lock is still held, and the client should wait again. The leader keeps its place in the queue for
-    /// a few seconds.
+    /// A conflicting lock is still held, and the client should wait again. The leader keeps the client's place in the
+    /// queue for a few seconds.
     Busy,
     /// The holders of the conflicting locks are waiting for this owner, directly or indirectly.
     Deadlock,
@@ -128,8 +129,8 @@ pub enum LockWait {
     TooMany,
 }
 
-/// When this bit is set in the ticket of a `SessionEvent::Recall`, the event is a release check. The client keeps its
-/// leases, and responds once it has released the locks of that inode's closed open file descriptions. The tickets of
-/// other recalls never have this bit set. An older client handles the check as a recall of a shared lease, which is
-/// harmless.
+/// When this bit is set in the ticket of a `SessionEvent::Recall`, the event is not a real recall but a check for
+/// pending lock releases. The client keeps its leases. If applications have closed open file descriptions of the inode,
+/// the client releases their locks before it responds. The tickets of real recalls never have this bit set. An older
+/// client handles the check as a recall of a shared lease, which is harmless.
 pub const RELEASE_CHECK: u64 = 1 << 63;

@@ -39,10 +39,11 @@ pub enum MetadataRequest {
     KeepAlive {
         /// The session.
         session: SessionId,
-        /// Its epoch.
+        /// The session's epoch.
         epoch: SessionEpoch,
-        /// The generation of the client's shared leases. By sending the current leader's generation, the client
-        /// confirms that it has dropped the leases of earlier generations and reclaimed the leases on its open files.
+        /// The generation of the client's shared leases. By sending the generation that the current leader assigned,
+        /// the client confirms two things: it has dropped the leases of previous generations, and it has requested new
+        /// leases on its open files.
         leases: LeaseGeneration,
         /// The client's use of the write reserve.
         reserve: ReserveReport,
@@ -51,7 +52,7 @@ pub enum MetadataRequest {
     CloseSession {
         /// The session.
         session: SessionId,
-        /// Its epoch.
+        /// The session's epoch.
         epoch: SessionEpoch,
     },
     /// Applies a mutation. Response: `Mutated` or `NotCovered`.
@@ -61,11 +62,11 @@ pub enum MetadataRequest {
         /// The mutation to apply.
         mutation: Mutation,
         /// The inodes whose cached state the client has suspended until the response arrives. The leader does not need
-        /// to recall this client's leases on them.
+        /// to recall this client's leases on these inodes.
         covered: Vec<Covered>,
-        /// The directories that the client's kernel expects the names in the mutation to refer to. The mutation fails
-        /// with `Stale` and changes nothing if such a name now refers to another directory, or if it no longer exists
-        /// and is the target of a rename.
+        /// The names in the mutation that the client's kernel believes to be directories, each with the expected
+        /// directory. If such a name now refers to another directory, the mutation fails with `Stale` and changes
+        /// nothing. The same happens if the name is the target of a rename and no longer exists.
         taken_for: Vec<TakenFor>,
     },
     /// Performs a linearizable read. Response: `Answered`.
@@ -85,8 +86,9 @@ pub enum MetadataRequest {
         inodes: Vec<InodeId>,
     },
     /// Releases shared leases that the client no longer needs. The leader ignores the request if the session has
-    /// another generation, or if it has already processed an equal or larger `number` in this generation. A duplicate
-    /// that arrives late therefore cannot release a lease that was granted in the meantime. Response: `Done`.
+    /// another lease generation, or if the leader has already processed an equal or larger `number` in this generation.
+    /// A duplicate that arrives late therefore cannot release a lease that was granted in the meantime. Response:
+    /// `Done`.
     ReturnLeases {
         /// The session.
         session: SessionId,
@@ -98,7 +100,7 @@ pub enum MetadataRequest {
         /// The inodes, at most `MAX_LEASES_PER_MESSAGE`.
         inodes: Vec<InodeId>,
     },
-    /// Waits for events that the client must handle. Response: `Events`, which is empty if there were none within
+    /// Waits for events that the client must handle. Response: `Events`, which is empty if no event occurred within
     /// `wait_ms`.
     PollEvents {
         /// The session.
@@ -113,10 +115,10 @@ pub enum MetadataRequest {
         session: SessionId,
         /// The event's ticket.
         ticket: u64,
-        /// An application on the client has the file open, whether or not the open is registered with the cluster. The
-        /// leader remembers this and asks again when the file's last link is removed
-        /// (`SessionEvent::Recall::last_name`). A client that still has the file open at that point is registered for
-        /// one additional read open, which it releases after the file is closed.
+        /// Whether an application on the client has the file open, even if the open is not registered with the cluster.
+        /// The leader remembers this flag, and asks the client again when the file's last link is removed
+        /// (`SessionEvent::Recall::last_name`). If the file is still open at that point, the leader registers one
+        /// additional read-only open for the client. The client releases that registration after the file is closed.
         open: bool,
     },
     /// Fetches the partition table, unless the client already has the newest one. Response: `Table`.
@@ -124,14 +126,14 @@ pub enum MetadataRequest {
         /// The epoch that the client has.
         known: TableEpoch,
     },
-    /// Reports replicas that are corrupt or missing, so that they are repaired. Response: `Done`.
+    /// Reports replicas that are corrupt or missing, so that the cluster repairs them. Response: `Done`.
     ReportDamage {
         /// The blocks, each with the disk that failed to return it.
         damaged: Vec<(BlockId, DiskId)>,
     },
-    /// Waits until a denied lock no longer conflicts with any other, after which the client requests the lock again.
-    /// Waiters are served in order of arrival. The queue is not persistent, so a new leader learns of a wait only when
-    /// the client repeats this request. Response: `LockWait`, after at most `wait_ms`.
+    /// Waits until a lock that was denied no longer conflicts with any other lock. The client then requests the lock
+    /// again. Waiting clients are served in order of arrival. The queue is not persistent, so a new leader learns of a
+    /// waiting client only when the client repeats this request. Response: `LockWait`, after at most `wait_ms`.
     AwaitLock {
         /// The session.
         session: SessionId,
@@ -159,8 +161,8 @@ pub enum MetadataRequest {
         /// The blocks, at most `MAX_DELETES`.
         blocks: Vec<BlockId>,
     },
-    /// Reports that the client has transferred more of the file data that a recall is waiting for since its last such
-    /// report. Response: `Done`.
+    /// Reports that the client is making progress with a recall. Since its previous report, the client has sent more of
+    /// the file data that the recall is waiting for. Response: `Done`.
     StillSending {
         /// The session.
         session: SessionId,
@@ -199,7 +201,7 @@ pub enum MetadataRequest {
     Describe {
         /// The session.
         session: SessionId,
-        /// Its program.
+        /// The client's program version.
         program: Program,
     },
     /// Like `PartitionTable`, but includes the rows of directory pools. Response: `WholeTable` or `Table(None)`.
@@ -212,8 +214,8 @@ pub enum MetadataRequest {
     PoolOf {
         /// The session.
         session: SessionId,
-        /// The file, followed by its ancestor directories. The first inode whose location the cluster knows determines
-        /// the pool.
+        /// The file, followed by its ancestor directories. The pool is determined by the first of these inodes whose
+        /// position in the namespace is known to the cluster.
         inodes: Vec<InodeId>,
     },
     // The following variants were added in cairn/3.
@@ -229,7 +231,7 @@ pub enum MetadataRequest {
 pub struct Stamp {
     /// The session.
     pub session: SessionId,
-    /// Its fencing epoch.
+    /// The session's epoch. A mutation with an outdated epoch changes nothing.
     pub epoch: SessionEpoch,
     /// The slot. Each slot carries one mutation at a time.
     pub slot: SlotId,
@@ -273,8 +275,8 @@ pub enum Query {
         /// Whether to return the attributes of each entry.
         attributes: bool,
     },
-    /// Returns the extents that overlap `[from, to)`, untrimmed and in ascending order, starting with the first.
-    /// Response: `Extents`.
+    /// Returns the extents that overlap `[from, to)` in ascending order, starting with the first such extent. The
+    /// extents are not trimmed to the range. Response: `Extents`.
     Extents {
         /// The file.
         inode: InodeId,
@@ -287,7 +289,7 @@ pub enum Query {
     Xattr {
         /// The inode.
         inode: InodeId,
-        /// Full name.
+        /// The full name of the attribute, including its namespace.
         name: Bytes,
     },
     /// Returns the names of all extended attributes. Response: `Names`.
@@ -302,17 +304,17 @@ pub enum Query {
         /// The directory.
         inode: InodeId,
     },
-    /// Returns a lock that would conflict with the given lock. If there are several, it returns the lock with the
-    /// lowest start offset. Response: `Lock`.
+    /// Returns a lock that would conflict with the given lock. If several locks conflict, the lock with the lowest
+    /// start offset is returned. Response: `Lock`.
     LockInTheWay {
-        /// The session. Its locks with the same owner do not conflict.
+        /// The session. Locks that the same owner holds in this session do not count as conflicts.
         session: SessionId,
         /// The lock to test.
         lock: LockRequest,
     },
     /// Lists the files for which a session is registered as a reader, ordered by inode number. The client may not know
-    /// all of them: while it is unresponsive, the leader registers it as a reader of every file whose last link is
-    /// removed. Response: `Inodes`.
+    /// about all of these registrations. While a client is unresponsive, the leader registers the client as a reader of
+    /// every file whose last link is removed. Response: `Inodes`.
     KeptForReaders {
         /// The session.
         session: SessionId,
@@ -326,14 +328,14 @@ pub enum Query {
 /// An entry of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DirectoryEntry {
-    /// Its name.
+    /// The file name.
     pub name: Name,
-    /// Its inode.
+    /// The inode that the entry refers to.
     pub inode: InodeId,
     /// The inode's kind.
     pub kind: NodeKind,
-    /// The position of the entry, which is at least 3 and below 2^63. It never changes while the entry exists. The
-    /// cookies 1 and 2 are reserved for `.` and `..`, which the server does not return.
+    /// The position of the entry in the directory, which is at least 3 and below 2^63. The position never changes while
+    /// the entry exists. The cookies 1 and 2 are reserved for `.` and `..`, which the server does not return.
     pub cookie: u64,
     /// The attributes, if they were requested.
     pub attributes: Option<Attributes>,
@@ -388,7 +390,7 @@ pub enum QueryResult {
     Extents {
         /// The extents in ascending order. Gaps between them are holes.
         extents: Vec<Extent>,
-        /// The result includes every requested extent below this offset. `u64::MAX` means that it includes all of them.
+        /// The result includes every requested extent below this offset. `u64::MAX` means that the result is complete.
         complete_to: u64,
         /// The file's length.
         size: u64,
@@ -430,7 +432,7 @@ pub enum MetadataReply {
     Session {
         /// The session ID.
         session: SessionId,
-        /// Its epoch.
+        /// The session's epoch.
         epoch: SessionEpoch,
         /// The number of slots that the session has.
         slots: u16,
@@ -447,8 +449,8 @@ pub enum MetadataReply {
         table: TableEpoch,
         /// Addresses of all metadata servers.
         servers: Vec<SocketAddr>,
-        /// The generation of the shared leases that this leader grants to the session. If the client has another
-        /// generation, the keep-alive has renewed no leases, and the client drops all its shared leases.
+        /// The generation of the shared leases that this leader grants to the session. If the client's lease generation
+        /// is different, the keep-alive has renewed no leases, and the client drops all its shared leases.
         leases: LeaseGeneration,
         /// How long shared leases are valid, in milliseconds from the time at which the keep-alive was *sent*.
         shared_lease_ms: u32,
@@ -465,9 +467,9 @@ pub enum MetadataReply {
         /// The effects of the mutation on the client's caches.
         effects: ChangeEffects,
     },
-    /// This attempt changed nothing. The mutation would affect files that are missing from `covered` and on which the
-    /// session holds an exclusive lease, or may hold one by the time the mutation is applied. The client must add these
-    /// files to `covered` and send the same mutation again with the same stamp.
+    /// The mutation was not applied, because it would affect files that are missing from `covered`. The session holds
+    /// an exclusive lease on these files, or may hold such a lease by the time the mutation is applied. The client must
+    /// add the files to `covered` and send the same mutation again with the same stamp.
     NotCovered {
         /// The files.
         inodes: Vec<InodeId>,

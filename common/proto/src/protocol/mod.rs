@@ -108,18 +108,18 @@ impl Service {
             .find(|s| s.as_byte() == byte)
     }
 
-    /// Returns whether a peer with this role may use the service at all (guarantee P8 in `docs/guarantees.md`). This
-    /// function is the only place that decides it.
+    /// Returns whether a peer with this role may use the service at all (guarantee P8 in `docs/guarantees.md`). No
+    /// other code makes this decision.
     pub fn admits(self, role: Role) -> bool {
         match self {
             Self::Metadata => matches!(role, Role::Mount),
             Self::ChunkControl => matches!(role, Role::Chunk),
-            // Metadata servers query each other's clocks and status, and a server that has joined adds itself to the
-            // group. The handler rejects their other requests.
+            // Metadata servers query each other's clocks and status, and a newly joined server adds itself to the Raft
+            // group. The handler rejects all other `Admin` requests from metadata servers.
             Self::Admin => matches!(role, Role::Admin | Role::Metadata),
             Self::Raft => matches!(role, Role::Metadata),
-            // The metadata leader identifies chunk servers and directs garbage collection and conversion. The handler
-            // rejects its other requests.
+            // The metadata leader identifies chunk servers, directs garbage collection, and has blocks copied between
+            // pools. The handler rejects all other `Chunk` requests from metadata servers.
             Self::Chunk => matches!(role, Role::Mount | Role::Chunk | Role::Metadata),
             // A guest joins with a token. Other peers renew their certificates and fetch the access list.
             Self::Joining => true,

@@ -33,8 +33,9 @@ pub enum NewNode {
     BlockDevice(u64),
 }
 
-/// The directory that the sender's kernel expects a name to refer to. When an operation that removes or replaces a
-/// directory succeeds, Linux marks the expected directory as removed, whichever directory the name really referred to.
+/// The directory that the sender's kernel expects a name to refer to. After a successful operation that removes or
+/// replaces a directory, Linux marks the expected directory as removed, even if the name really referred to a different
+/// directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakenFor {
     /// The directory that contains the name.
@@ -49,9 +50,10 @@ pub struct TakenFor {
 /// are set to the time that the leader recorded in the command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mutation {
-    /// Creates an inode and its directory entry. Result: `Node`. It fails with `Exists` if the name exists, unless a
-    /// regular file is being created without `exclusive` and the existing inode is also a regular file. It fails with
-    /// `NotFound` or `NotDirectory` if the parent is missing or is not a directory.
+    /// Creates an inode and its directory entry. Result: `Node`. If the name exists, the mutation normally fails with
+    /// `Exists`. The exception is the creation of a regular file without `exclusive`, which succeeds if the existing
+    /// inode is also a regular file. The mutation fails with `NotFound` if the parent is missing, and with
+    /// `NotDirectory` if the parent is not a directory.
     Create {
         /// The directory.
         parent: InodeId,
@@ -61,14 +63,15 @@ pub enum Mutation {
         node: NewNode,
         /// The permission, suid, sgid and sticky bits that the caller requested.
         mode: u32,
-        /// The caller's umask. If the directory has a default access control list, that list applies instead
-        /// (`crate::posix_acl::PosixAcl::inherited`).
+        /// The caller's umask. If the directory has a default access control list, that list applies instead of the
+        /// umask (`crate::posix_acl::PosixAcl::inherited`).
         umask: u32,
         /// Owner.
         uid: u32,
-        /// Group; a setgid parent overrides it.
+        /// The group of the new inode. If the parent directory has the setgid bit, the parent's group is used instead.
         gid: u32,
-        /// Fails if the name exists. Otherwise, for regular files only, the existing file is returned.
+        /// Whether the mutation fails if the name exists. If this is false and a regular file is being created, an
+        /// existing regular file is returned.
         exclusive: bool,
         /// Also opens the new file for the session. A file that already existed is not opened.
         open: Option<OpenMode>,
@@ -102,8 +105,8 @@ pub enum Mutation {
         /// The inodes, each with the mode in which it was opened.
         opens: Vec<(InodeId, OpenMode)>,
     },
-    /// Changes attributes. A new mode also updates the access control list. A new size or owner clears the file
-    /// capabilities, as every change to the file's data does. Result: `Attributes`.
+    /// Changes attributes. Changing the mode also updates the access control list. Changing the size or the owner
+    /// clears the file capabilities, as every change to the file's data does. Result: `Attributes`.
     SetAttributes {
         /// The inode.
         inode: InodeId,
@@ -129,9 +132,9 @@ pub enum Mutation {
     },
     /// Removes an empty directory. Result: `Done`.
     RemoveDirectory {
-        /// Its parent.
+        /// The parent directory.
         parent: InodeId,
-        /// Its name.
+        /// The name of the directory to remove.
         name: Name,
     },
     /// Renames a directory entry atomically. Result: `Done`. The errors are those of rename(2).
@@ -154,14 +157,14 @@ pub enum Mutation {
         inode: InodeId,
         /// Up to `MAX_EXTENTS_PER_MESSAGE` extents, which are in ascending order and do not overlap.
         extents: Vec<NewExtent>,
-        /// The offsets are relative to the end of the file at the time the mutation is applied, so the file may have
-        /// grown since the client sent it.
+        /// Whether the offsets are relative to the end of the file. The end is determined when the mutation is applied,
+        /// so the file may have grown since the client sent the mutation.
         append: bool,
         /// The minimum size of the file after the commit. It is ignored for an append.
         minimum_size: u64,
-        /// The time at which the data was written, capped at the leader's clock plus `MAX_STAMP_AHEAD`. It also becomes
-        /// the ctime, capped at the leader's clock, unless the inode has changed since. None means that an application
-        /// set the mtime after the write, so the file keeps its mtime.
+        /// The time at which the data was written, capped at the leader's clock plus `MAX_STAMP_AHEAD`. This time,
+        /// capped at the leader's clock, also becomes the ctime, unless the inode has changed since the write. `None`
+        /// means that an application set the mtime after the write, so the file keeps its mtime.
         mtime: Option<Timestamp>,
         /// Clears suid and sgid, as Linux does when a process without CAP_FSETID writes.
         clear_suid_sgid: bool,
@@ -182,19 +185,20 @@ pub enum Mutation {
     RemoveXattr {
         /// The inode.
         inode: InodeId,
-        /// Full name.
+        /// The full name of the attribute, including its namespace.
         name: Bytes,
     },
-    /// Sets or removes an access control list (ACL). A new access ACL also updates the mode, and is not stored if the
-    /// mode alone expresses it. Result: `Attributes`. It fails with `Invalid` or `TooBig` if the value is not a valid
-    /// ACL, with `AccessDenied` for a default ACL on anything but a directory, and with `NotSupported` for a symlink.
+    /// Sets or removes an access control list (ACL). A new access ACL also updates the mode. The ACL itself is not
+    /// stored if the mode alone can express the same permissions. Result: `Attributes`. The mutation fails with
+    /// `Invalid` or `TooBig` if the value is not a valid ACL, with `AccessDenied` for a default ACL on anything but a
+    /// directory, and with `NotSupported` for a symlink.
     SetAcl {
         /// The inode.
         inode: InodeId,
         /// Selects the access ACL or the default ACL.
         kind: AclKind,
-        /// The ACL, encoded as the value of its extended attribute, at most `POSIX_ACL_MAX_BYTES`. None or an ACL
-        /// without entries removes the existing ACL, and changes nothing if there is none.
+        /// The ACL, encoded as the value of its extended attribute, with a size of at most `POSIX_ACL_MAX_BYTES`.
+        /// `None`, or an ACL without entries, removes the inode's ACL if the inode has one.
         acl: Option<Bytes>,
         /// Clears sgid when an access ACL is set, because the caller is not in the inode's group and lacks CAP_FSETID.
         clear_sgid: bool,
@@ -206,19 +210,19 @@ pub enum Mutation {
         inode: InodeId,
         /// Where the range begins, in bytes.
         offset: u64,
-        /// Its length, in bytes.
+        /// The length of the range, in bytes.
         length: u64,
         /// The operation to perform on the range.
         mode: AllocateMode,
         /// Keeps the file's size. The part of the range beyond the end of the file is then ignored, because nothing can
         /// be allocated there.
         keep_size: bool,
-        /// As for a commit.
+        /// Whether to clear the suid and sgid bits, as in `Commit`.
         clear_suid_sgid: bool,
     },
     /// Copies a range from one file to another or within a file, as copy_file_range(2) does. The two ranges share their
-    /// blocks, and holes remain holes. Result: `Ranged`, with 0 bytes at the end of the source file. It fails with
-    /// `Invalid` if the ranges overlap within one file.
+    /// blocks, and holes remain holes. Result: `Ranged`, which reports 0 bytes if the range starts at the end of the
+    /// source file. The mutation fails with `Invalid` if the ranges overlap within one file.
     CopyRange {
         /// The source file.
         source: InodeId,
@@ -230,22 +234,23 @@ pub enum Mutation {
         offset: u64,
         /// The number of bytes to copy.
         length: u64,
-        /// As for a commit.
+        /// Whether to clear the suid and sgid bits, as in `Commit`.
         clear_suid_sgid: bool,
     },
-    /// Locks a range of a file for an owner. The lock replaces the owner's existing locks in that range, which upgrades
-    /// or downgrades them. Result: `Done`, or `LockRefused` if another owner holds a conflicting lock. As on Linux, an
-    /// owner whose flock(2) lock cannot be converted loses the existing lock. Errors: `NoLocks`, `Invalid`.
+    /// Locks a range of a file for an owner. The new lock replaces the owner's existing locks in that range, so it can
+    /// upgrade or downgrade them. Result: `Done`, or `LockRefused` if another owner holds a conflicting lock. As on
+    /// Linux, an owner loses its existing flock(2) lock if that lock cannot be upgraded or downgraded. Errors:
+    /// `NoLocks`, `Invalid`.
     SetLock {
         /// The requested lock.
         lock: LockRequest,
-        /// The ID of the wait that this request completes, if any. It is 0 for a caller that does not wait.
+        /// The ID of the wait (`AwaitLock`) that this request completes, or 0 if the caller does not wait.
         ticket: u64,
         /// The leader sets this flag if an earlier waiter has priority for the lock. The result is then `LockRefused`.
         behind: bool,
     },
-    /// Unlocks a range of a file for the given owners. Parts of the range that they have not locked are ignored.
-    /// Result: `Done`, even if the file no longer exists.
+    /// Unlocks a range of a file for the given owners. Parts of the range that these owners have not locked are
+    /// ignored. Result: `Done`, even if the file no longer exists.
     Unlock {
         /// The file.
         inode: InodeId,
@@ -256,8 +261,8 @@ pub enum Mutation {
     },
     /// Records that applications have read these inodes. Access times advance according to Linux's `relatime` rule
     /// ([`Attributes::access_is_due`]) and never move backwards. Nothing else changes and no lease is recalled, so
-    /// other clients may show the old access times for as long as they cache them. Result: `Done`, even for inodes that
-    /// no longer exist.
+    /// other clients may show the old access times until their cached attributes expire. Result: `Done`, even for
+    /// inodes that no longer exist.
     Accessed {
         /// Up to `MAX_LEASES_PER_MESSAGE` inodes with their access times. The times are capped as in `Commit`.
         accesses: Vec<(InodeId, Timestamp)>,
@@ -274,7 +279,7 @@ pub enum Mutation {
         umask: u32,
         /// Owner.
         uid: u32,
-        /// Group; a setgid directory overrides it.
+        /// The group of the new file. If the directory has the setgid bit, the directory's group is used instead.
         gid: u32,
         /// The access mode.
         open: OpenMode,
@@ -290,8 +295,8 @@ pub enum Mutation {
         inode: InodeId,
         /// As in `Commit`.
         extents: Vec<NewExtent>,
-        /// For each extent, the oldest generation among the replicas that form its write quorum. The list also has an
-        /// entry for each extent without a block.
+        /// For each extent, the oldest garbage collection generation among the replicas that form the write quorum of
+        /// the extent's block. An extent without a block also has an entry in the list.
         generations: Vec<Generation>,
         /// As in `Commit`.
         append: bool,
@@ -302,10 +307,10 @@ pub enum Mutation {
         /// As in `Commit`.
         clear_suid_sgid: bool,
     },
-    /// Applies, in order, mutations that the client has already performed locally. Each of them is expected to succeed,
-    /// because the client has exclusive use of all affected inodes and holds the exclusive leases on the directories.
-    /// Result: `Batch`. The effects list only the inodes on which the session has no lease. The request is rejected
-    /// below the feature level that introduced batches.
+    /// Applies, in order, mutations that the client has already performed locally. Each mutation is expected to
+    /// succeed, because the client has exclusive use of all affected inodes and holds the exclusive leases on the
+    /// directories. Result: `Batch`. The effects in the response list only the inodes on which the session has no
+    /// lease. The request is rejected if the cluster's feature level is too low for batches.
     Batch {
         /// The mutations, at most `MAX_OPERATIONS_PER_BATCH`.
         operations: Vec<LoggedOperation>,
@@ -318,16 +323,16 @@ pub enum Mutation {
     },
     /// Requests exclusive leases for a session that is about to perform namespace operations. The leases can cover
     /// directories, and other inodes that have exactly one link and are not open. Inodes that other sessions hold or
-    /// use are skipped. Each lease lasts until the session releases it. If the session opens the file, the lease ends
-    /// when the file is closed. Result: `Held`. It requires the same feature level as `Batch`.
+    /// use are skipped. Each lease lasts until the session releases it. If the session opens a leased file, the lease
+    /// ends when the file is closed. Result: `Held`. This mutation requires the same feature level as `Batch`.
     Hold {
         /// The inodes, at most `MAX_OPERATIONS_PER_BATCH`.
         inodes: Vec<InodeId>,
     },
 }
 
-/// A mutation that a client performed locally and sends to the leader later. The client can do this when it holds all
-/// affected inodes exclusively.
+/// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
+/// locally if it has exclusive use of all affected inodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoggedOperation {
     /// The time of the mutation as applications saw it, capped at the leader's clock.
@@ -342,8 +347,8 @@ pub struct LoggedOperation {
 }
 
 impl Mutation {
-    /// Returns whether the audit log records this mutation. It records mutations that remove a directory entry or
-    /// change permissions.
+    /// Returns whether the audit log records this mutation. The audit log records mutations that remove a directory
+    /// entry or change permissions.
     pub fn is_audited(&self) -> bool {
         match self {
             Self::Batch { operations } => operations.iter().any(|operation| operation.mutation.is_audited()),
@@ -351,7 +356,7 @@ impl Mutation {
             Self::SetAttributes { changes: AttributeChanges { mode, uid, gid, .. }, .. } => {
                 mode.is_some() || uid.is_some() || gid.is_some()
             }
-            // These hold file capabilities and security labels.
+            // The extended attributes that are checked here hold file capabilities and security labels.
             Self::SetXattr { name, .. } | Self::RemoveXattr { name, .. } => {
                 name.starts_with(b"security.") || name.starts_with(b"trusted.")
             }
@@ -422,7 +427,7 @@ pub enum XattrMode {
     Create,
     /// XATTR_REPLACE: fails with `NoAttribute` if the attribute does not exist.
     Replace,
-    /// Both flags are set, so the call always fails with one of the two errors.
+    /// Both XATTR_CREATE and XATTR_REPLACE are set, so the call always fails with `Exists` or `NoAttribute`.
     CreateAndReplace,
 }
 
@@ -461,16 +466,17 @@ pub struct AttributeChanges {
     /// Modification time.
     pub mtime: Option<TimeChange>,
     /// Clears suid and sgid as a write does (`crate::mode::after_write`), except on directories. The client sets this
-    /// if the caller lacks CAP_FSETID or changes the file's owner.
+    /// flag if the caller lacks CAP_FSETID or changes the file's owner.
     pub clear_suid_sgid: bool,
-    /// The ctime that applications have already seen, if the client made the change locally and sends it only now. None
-    /// means the current time. The value is capped at the leader's clock, and the resulting ctime is always later than
-    /// the previous one.
+    /// The ctime that applications have already seen, if the client made the change locally and is sending it later.
+    /// `None` means the current time. The value is capped at the leader's clock, and the resulting ctime is always
+    /// later than the inode's previous ctime.
     pub ctime: Option<Timestamp>,
 }
 
 impl AttributeChanges {
-    /// Returns whether the sender made these changes earlier under the exclusive lease and is only now reporting them.
+    /// Returns whether the sender has already applied these changes locally under its exclusive lease, and is now
+    /// reporting them.
     pub fn was_kept_in_memory(&self) -> bool {
         self.ctime.is_some()
     }
@@ -485,7 +491,7 @@ pub enum MutationResult {
     Attributes(Attributes),
     /// The inode that the name now refers to.
     Node {
-        /// Its attributes.
+        /// The inode's attributes.
         attributes: Attributes,
         /// Whether this mutation created the inode.
         created: bool,
@@ -494,7 +500,7 @@ pub enum MutationResult {
     },
     /// An open file.
     Opened {
-        /// Its attributes.
+        /// The file's attributes.
         attributes: Attributes,
         /// Whether the session has the exclusive lease now.
         exclusive: bool,
@@ -512,8 +518,8 @@ pub enum MutationResult {
     Ranged {
         /// New attributes of the file that changed.
         attributes: Attributes,
-        /// The number of bytes processed. It is less than requested if the range has more than
-        /// `MAX_EXTENTS_PER_MESSAGE` extents, and the client must then send another request for the rest.
+        /// The number of bytes processed. If the range has more than `MAX_EXTENTS_PER_MESSAGE` extents, this number is
+        /// less than the requested length, and the client must send another request for the rest.
         done: u64,
     },
     /// Another owner holds a conflicting lock.

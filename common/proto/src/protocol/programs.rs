@@ -16,7 +16,7 @@ pub struct Program {
     pub release: String,
     /// The newest wire version that the program supports.
     pub wire: String,
-    /// The newest feature level that the program supports. Only metadata servers have one.
+    /// The newest feature level that the program supports, or `None` if the program is not a metadata server.
     pub feature_level: Option<u32>,
 }
 
@@ -31,8 +31,8 @@ impl Program {
         Self { release: "0.1.0".to_owned(), ..Self::speaking(WireVersion::V1, feature_level) }
     }
 
-    /// Returns the release that the program belongs to. The programs of release 0.2.0 report the version 0.1.0, but
-    /// unlike those of release 0.1.0 they support `cairn/2`.
+    /// Returns the name of the release that the program belongs to. The programs of release 0.2.0 report their version
+    /// as 0.1.0. They can be told apart from the programs of release 0.1.0 because they support `cairn/2`.
     pub fn release_name(&self) -> &str {
         if self.release == "0.1.0" && self.wire == WireVersion::V2.to_string() { "0.2.0" } else { &self.release }
     }
@@ -60,7 +60,7 @@ pub struct Member {
     pub name: String,
     /// The session, if the member is a client.
     pub session: Option<SessionId>,
-    /// The program, or None if the member does not report it.
+    /// The program version, or `None` if the member does not report its version.
     pub program: Option<Program>,
     /// The disk space, if the member is a metadata server that reports it.
     pub room: Option<DataRoom>,

@@ -9,18 +9,20 @@ use crate::ids::InodeId;
 /// counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redundancy {
-    /// The default replication factor, which applies unless a directory sets another.
+    /// The default replication factor, which applies unless a directory has its own replication factor.
     pub replicas: u8,
-    /// The lowest replica count of any block. It equals `replicas` if no replica is missing or there are no blocks.
+    /// The lowest replica count of any block. The value equals `replicas` if no replica is missing or there are no
+    /// blocks.
     pub fewest_copies: u8,
     /// The number of under-replicated blocks, indexed by replica count: first the blocks with no replica, then those
     /// with one, and so on.
     pub blocks_by_copies: Vec<u64>,
-    /// False while blocks are being counted or servers have not reported yet. The numbers may then be too small.
+    /// Whether the counts are complete. The value is false while blocks are being counted or servers have not reported
+    /// yet. The counts may then be too small.
     pub is_complete: bool,
     /// Up to [`MAX_LOST_BLOCKS`] of the blocks that have no replica.
     pub lost: Vec<LostBlock>,
-    /// The other replication factors that are in use.
+    /// The replication factors that are set on directories and differ from the default.
     pub folder_replicas: Vec<u8>,
     /// Some files have not been converted to their directory's replication factor yet.
     pub is_converting: bool,
@@ -41,7 +43,7 @@ pub const MAX_LOST_BLOCKS: usize = 32;
 pub const MAX_LOST_BLOCK_FILES: usize = 8;
 
 impl Redundancy {
-    /// Returns the number of under-replicated blocks. The result is zero only if the count is complete and found none.
+    /// Returns the number of under-replicated blocks. While the count is incomplete, the result is at least 1.
     pub fn under_replicated(&self) -> u64 {
         let counted = self.blocks_by_copies.iter().sum();
         if self.is_complete { counted } else { counted.max(1) }

@@ -16,8 +16,8 @@ pub struct RepairOutlook {
 /// A chunk server that is down and still owns partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbsentServer {
-    /// Its name.
+    /// The server's name.
     pub name: String,
-    /// How much longer the leader waits for it to return, in seconds.
+    /// How much longer the leader waits for the server to return, in seconds.
     pub wait_s: u64,
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::Role;
 
-/// How long before its issue a certificate becomes valid, in seconds. This allows for clock skew.
+/// A certificate's validity starts this many seconds before the certificate is issued, to allow for clock skew.
 pub const BACKDATING_S: i64 = 24 * 60 * 60;
 
 /// Revokes all certificates of a role and a name that were issued up to a point in time.

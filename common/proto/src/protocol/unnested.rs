@@ -12,7 +12,7 @@ thread_local! {
 /// Deserializes an inner message, and rejects a further message nested inside it before reading that message. A deeply
 /// nested message would otherwise overflow the reader's stack. Only one field of one type may use this function.
 pub(super) fn unnested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
-    /// Resets the flag when it is dropped, including after an error or a panic.
+    /// A guard that resets the nesting flag when the guard is dropped, including after an error or a panic.
     struct Restore;
     impl Drop for Restore {
         fn drop(&mut self) {

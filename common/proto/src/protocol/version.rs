@@ -2,18 +2,18 @@
 //! that they support, and the newest common one is chosen.
 //!
 //! The protocol is only ever extended. A new message is an appended variant that belongs to the newest version, and
-//! existing messages keep their encoding. A connection with a newer version can therefore carry every older message,
-//! and a sender only has to check that the peer is new enough for the message that it sends.
+//! existing messages keep their encoding. A connection with a newer version can therefore carry every older message. A
+//! sender only has to check that the peer's version is new enough for the message.
 
 use std::fmt;
 
 /// A version of the wire protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WireVersion {
-    /// `cairn/1`: frozen.
+    /// `cairn/1`, which must no longer change.
     #[default]
     V1,
-    /// `cairn/2`: frozen since release 0.2.0.
+    /// `cairn/2`, which must not change because it was released with version 0.2.0.
     V2,
     /// `cairn/3`: not released yet. New messages belong here.
     V3,
@@ -51,7 +51,8 @@ impl fmt::Display for WireVersion {
 
 /// A request that can report which wire version it requires.
 pub trait Versioned {
-    /// Returns the version that introduced the message. A peer that supports only older versions cannot decode it.
+    /// Returns the wire version that introduced the message. A peer that supports only older versions cannot decode the
+    /// message.
     fn wire_version(&self) -> WireVersion {
         WireVersion::V1
     }

@@ -1,5 +1,6 @@
 //! Weights, which set how much of the capacity of a chunk server or a disk is used for data placement. A weight of zero
-//! drains the server or disk: its data moves to others. This is part of the `Admin` service.
+//! drains the server or disk, which means that its data moves to other disks. The messages are part of the `Admin`
+//! service.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,10 +27,10 @@ pub struct WeightStatus {
     pub server: Option<String>,
     /// The percentage of the capacity that is used for placement. 0 drains the server or disk.
     pub percent: u32,
-    /// The number of partitions that it owned when the weight was set.
+    /// The number of partitions that the server or disk owned when the weight was set.
     pub partitions_before: u32,
-    /// The number of partitions that it owns now, including those that are still moving away from it.
+    /// The number of partitions that the server or disk owns now, including partitions that are still moving away.
     pub partitions: u32,
-    /// The reason why its data cannot move at present, and the remedy.
+    /// If the data cannot move at present, a description of the reason and the remedy.
     pub waits_for: Option<String>,
 }

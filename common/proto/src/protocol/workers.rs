@@ -9,7 +9,7 @@ pub struct WorkerStatus {
     pub name: String,
     /// What the worker does, as a phrase that starts with a verb.
     pub task: String,
-    /// Its current state.
+    /// The worker's current state.
     pub state: WorkerState,
     /// The number of completed runs, including those that failed or found no work.
     pub runs: u64,

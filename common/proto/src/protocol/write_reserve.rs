@@ -6,24 +6,25 @@ use serde::{Deserialize, Serialize};
 /// A client's use of the write reserve, which it reports with each keep-alive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReserveReport {
-    /// A number that increases with every keep-alive of the session. A retry uses the same number. It lets the leader
-    /// ignore a duplicate that arrives late.
+    /// A number that increases with every keep-alive of the session. A retry uses the same number. The number lets the
+    /// leader ignore a duplicate that arrives late.
     pub number: u64,
-    /// An upper bound on the bytes that the client has acknowledged but not committed, from now until it receives the
-    /// response.
+    /// An upper bound on the number of bytes that the client has acknowledged to applications but not committed. The
+    /// bound holds until the client receives the response to this keep-alive.
     pub held: u64,
     /// The number of bytes that the client would like to reserve.
     pub wanted: u64,
-    /// The client has encountered full disks. It buffers no writes until the leader reports free space.
+    /// Whether the client has encountered full disks. Such a client buffers no writes until the leader reports free
+    /// space.
     pub full: bool,
 }
 
 /// A client's share of the write reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReserveShare {
-    /// The number of bytes that the client may acknowledge before they are committed.
+    /// The number of written bytes that the client may acknowledge to applications before committing the data.
     pub granted: u64,
-    /// Enough disks are full that some blocks may not reach a write quorum without using the reserve.
+    /// Whether so many disks are full that some blocks may need the write reserve to reach a write quorum.
     pub full: bool,
 }
 

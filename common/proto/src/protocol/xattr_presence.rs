@@ -1,4 +1,4 @@
-//! The summary of an inode's extended attributes that is included in its attributes.
+//! A summary of which extended attributes an inode has. The summary is part of the inode's `Attributes`.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
-//! The audit log, which records operations together with the client and user that performed them. It is written to
-//! separate files of bounded size, and never delays the operations that it records. Lines that exceed their author's
-//! quota go to `FILE.overflow`, which is rotated separately.
+//! The audit log, which records operations together with the client and user that performed them. The log is written to
+//! separate files of bounded size, and writing it never delays the recorded operations. If a user or certificate
+//! exceeds its daily quota, further lines go to `FILE.overflow`, which is rotated separately.
 
 use std::fmt::{self, Display, Formatter};
 use std::fs::{File, OpenOptions};
@@ -24,7 +24,8 @@ const FILE_BYTES: u64 = 64 << 20;
 const OLD_FILES: u32 = 8;
 /// The maximum number of bytes that may be queued for writing. Further lines are dropped and counted in a metric.
 const QUEUE_BYTES: usize = 64 << 20;
-/// Lines that exceed a quota are queued only up to this size, which leaves space for the lines of other authors.
+/// Lines that exceed a quota are queued only up to this size, which leaves space for the lines of other users and
+/// certificates.
 const OVERFLOW_QUEUE_BYTES: usize = QUEUE_BYTES / 2;
 
 /// An audited operation.
@@ -216,7 +217,7 @@ mod tests {
         const LINE_BYTES: usize = 1 << 20;
         let (log, lines) = AuditLog::without_writer();
         let note = |certificate: &str, count: usize| {
-            // A long certificate name makes a long line cheaply.
+            // A long certificate name is a cheap way to produce a long line.
             let certificate = certificate.repeat(LINE_BYTES - "1970-01-01T00:00:00Z removed \"\" certificate=\n".len());
             let audited = AuditedOperation {
                 did: "removed",

@@ -1,13 +1,14 @@
-//! Daily quotas for the main audit log. They prevent one user or client from writing so much that the history of the
-//! others is rotated out. Usage is counted in memory and is reset when the server restarts.
+//! Daily quotas for the main audit log. The quotas prevent one user or client from writing so many lines that log
+//! rotation removes the records of other users. Usage is counted in memory and is reset when the server restarts.
 
 use std::collections::BTreeMap;
 
 use time::Date;
 
-/// The bytes that one user of a certificate may write in a day.
+/// The number of bytes that one user of a certificate may add to the audit log per day.
 pub(super) const USER_BYTES: usize = 16 << 20;
-/// The bytes that all users of a certificate may write in a day. The holder of its key can claim any user.
+/// The number of bytes that all users of a certificate together may add to the audit log per day. This limit is needed
+/// because the holder of the certificate's key can claim to be any user.
 const CERTIFICATE_BYTES: usize = 64 << 20;
 
 #[derive(Debug, Default)]
@@ -25,7 +26,8 @@ pub(super) struct Quotas {
 }
 
 impl Quotas {
-    /// Charges a line to its author. Returns false, and charges nothing, if it exceeds a quota.
+    /// Charges a line to the quotas of its certificate and user. Returns false, and charges nothing, if the line would
+    /// exceed a quota.
     pub(super) fn charge(&mut self, today: Date, certificate: &str, user: Option<u32>, bytes: usize) -> bool {
         if self.day.replace(today) != Some(today) {
             self.certificates.clear();

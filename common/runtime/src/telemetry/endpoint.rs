@@ -1,5 +1,5 @@
-//! The HTTP endpoint of a daemon. It serves health checks, status pages if the daemon has any, and Prometheus metrics
-//! at every other path. All requests are read-only.
+//! The HTTP endpoint of a daemon. The endpoint serves health checks, and also status pages if the daemon has such
+//! pages. Every other path returns the Prometheus metrics. All requests are read-only.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -19,7 +19,7 @@ use super::host_names::HostNames;
 use super::{http_server, prometheus};
 use cairn_proto::printable::Printable;
 
-/// The response to a request for a page under a host name that is not this machine's.
+/// The response to a request for a page if the request's host name is not a name of this machine.
 const UNKNOWN_HOST: &str = "The status page is not served under this host name. Use the server's IP address, or add the \
                             name to `status_page_hosts` in its configuration.\n";
 /// The content security policy of the pages. Their scripts may connect only to this endpoint.
@@ -116,7 +116,7 @@ pub async fn serve_metrics(address: SocketAddr) -> Result<MetricsServer, Telemet
     Ok(server)
 }
 
-/// Responds to HEAD as to GET. hyper leaves out the body.
+/// Responds to a request. HEAD is handled like GET, and the HTTP library (hyper) omits the body.
 async fn respond(routes: Arc<Routes>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let (request, _) = request.into_parts();
     let (status, page) = match request.uri.path() {
@@ -152,7 +152,7 @@ fn checked(result: Result<(), String>) -> (StatusCode, Page) {
     }
 }
 
-/// Serves the page at the request's path, or the metrics if there is none. At `/`, only browsers get the page.
+/// Serves the page at the request's path, or the metrics if there is no such page. At `/`, only browsers get the page.
 async fn page_or_metrics(routes: &Routes, request: &Parts) -> (StatusCode, Page) {
     let values = |name: header::HeaderName| {
         let values = request.headers.get_all(name).into_iter();
@@ -164,7 +164,8 @@ async fn page_or_metrics(routes: &Routes, request: &Parts) -> (StatusCode, Page)
         && let Some((pages, names)) = routes.pages.get()
         && let Some(page) = pages.page(path).await
     {
-        // A request without a `Host` header is accepted, because browsers always send one.
+        // A request without a `Host` header is accepted. The check protects against requests from browsers, which
+        // always send that header.
         let mut hosts = values(header::HOST).chain(request.uri.host().map(str::to_owned));
         return match names.as_ref().is_none_or(|names| hosts.all(|host| names.accept(&host))) {
             true => (StatusCode::OK, page),

@@ -20,7 +20,7 @@ const RESULT_LIFETIME: Duration = Duration::from_secs(1);
 type Verdict = Result<(), String>;
 type Check = Arc<dyn Fn() -> BoxFuture<'static, Verdict> + Send + Sync>;
 
-/// The health state of this process, which clones share. Initially the process is alive but not ready.
+/// The health state of this process. Clones share the same state. Initially the process is alive but not ready.
 #[derive(Clone, Default)]
 pub struct Health(Arc<Checks>);
 

@@ -1,6 +1,6 @@
-//! The host names under which the status page is served. With DNS rebinding, a web page makes its own domain resolve to
-//! this machine and then reads from it through the visitor's browser. Such a request has that domain in its `Host`
-//! header, so only names that an outsider cannot control are accepted.
+//! The host names under which the status page is served. In a DNS rebinding attack, a web page makes its own domain
+//! resolve to this machine and then reads the status page through the visitor's browser. Such a request has the
+//! attacker's domain in its `Host` header, so only names that an outsider cannot control are accepted.
 
 use std::net::Ipv4Addr;
 

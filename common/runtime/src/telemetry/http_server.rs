@@ -73,8 +73,8 @@ where
     })
 }
 
-/// Selects the connection to close: the oldest one from the address with the most connections. If new connections were
-/// rejected instead, idle connections could lock out a metrics scraper.
+/// Selects the connection to close, which is the oldest connection from the address with the most connections. If new
+/// connections were rejected instead, idle connections could lock out a metrics scraper.
 fn to_close<T>(open: &[(IpAddr, T)]) -> usize {
     let count = |address: IpAddr| open.iter().filter(|(other, _)| *other == address).count();
     (0..open.len()).min_by_key(|index| Reverse(count(open[*index].0))).unwrap_or_default()
@@ -145,7 +145,8 @@ pub(super) mod tests {
         let held = hold_clock();
         let (server, begun) = (start().await, Instant::now());
         let (slow, too_slow) = (connect(server, 1).await, connect(server, 1).await);
-        // Connections are accepted in order, so the timeouts of the first two have begun after this.
+        // Connections are accepted in order, so once this request has a response, the timeouts of the first two
+        // connections have begun.
         assert!(send(connect(server, 1).await, GET).await.starts_with(OK));
         tokio::time::advance(REQUEST_TIMEOUT - Duration::from_secs(1)).await;
         assert!(send(slow, GET).await.starts_with(OK));

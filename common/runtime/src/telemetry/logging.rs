@@ -23,8 +23,9 @@ use super::harmless_errors::HarmlessErrors;
 use super::{panics, prometheus, stderr};
 use cairn_proto::printable::{Printable, PrintableJson};
 
-/// The default filter suppresses openraft's replication warnings. openraft logs two for every entry that it cannot send
-/// to a dead member, which amounts to 60,000 lines per minute about a failure that the status already shows.
+/// The default filter suppresses openraft's replication warnings. openraft logs two warnings for every entry that it
+/// cannot send to a dead member. That amounts to 60,000 lines per minute about a failure that the cluster status
+/// already shows.
 const DEFAULT_FILTER: &str = "info,openraft::core::heartbeat=error,openraft::replication=error,\
                               openraft::engine::handler::replication_handler=error";
 
@@ -57,14 +58,16 @@ pub fn init(program: &'static str, name: &str) {
     }
 }
 
-/// Crates that filters for earlier releases may name, each with the crates that now contain its code.
+/// The crate names that a log filter written for an older version may contain. Each name is listed with the crates that
+/// now contain the code of that crate.
 const SPLIT_CRATES: [(&str, &[&str]); 2] = [
     ("cairn_common", &["cairn_proto", "cairn_runtime", "cairn_net", "cairn_admin", "cairn_client::cluster"]),
     ("cairn_mount", &["cairn_client"]),
 ];
 
-/// Extends each directive that names one of [`SPLIT_CRATES`] to its successors. The added directives come first, so the
-/// filter's own directives override them.
+/// Extends a log filter. For each directive that names a crate in [`SPLIT_CRATES`], the same directive is added for the
+/// crates that now contain that crate's code. The added directives come first, so the original directives override
+/// them.
 fn with_split_crates(filter: &str) -> String {
     let mut extended = String::new();
     for directive in filter.split(',') {
@@ -112,7 +115,8 @@ impl Write for EscapedEvent {
 mod tests {
     use super::*;
 
-    /// Returns whether a filter lets the debug events of the client library and of the transport pass.
+    /// Returns whether a filter enables the debug events of the client library, and whether it enables those of the
+    /// transport.
     fn debugs(filter: &str) -> (bool, bool) {
         let subscriber = tracing_subscriber::registry().with(EnvFilter::new(with_split_crates(filter)));
         tracing::subscriber::with_default(subscriber, || {

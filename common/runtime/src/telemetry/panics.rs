@@ -17,8 +17,8 @@ pub(super) fn log_and_count(json: bool) {
             tracing::error!(thread, place, message, "a defect: a panic aborted the current operation\n{backtrace}");
         } else {
             tracing::error!(thread, place, message, "a defect: a panic aborted the current operation");
-            // The backtrace is printed directly because the log would escape its line breaks. This is safe because it
-            // contains no untrusted text.
+            // The backtrace is printed directly because the log would escape its line breaks. Printing it is safe,
+            // because a backtrace contains no untrusted text.
             stderr::print_error(backtrace);
         }
         metrics::counter!(PANICS).increment(1);

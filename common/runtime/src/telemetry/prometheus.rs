@@ -19,14 +19,14 @@ const COUNT_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 2
 
 static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
 
-/// Installs the recorder of the process. Does nothing if there is one.
+/// Installs the metrics recorder of the process. Does nothing if a recorder is already installed.
 pub(super) fn install(program: &'static str, name: &str) {
     let builder = PrometheusBuilder::new()
         .add_global_label("program", program)
         .add_global_label("name", name)
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS_BUCKETS)
         .and_then(|b| b.set_buckets(&COUNT_BUCKETS));
-    // Fails for empty bucket lists only.
+    // Configuring the builder fails only if a list of buckets is empty.
     let Ok(builder) = builder else { return };
     let recorder = builder.build_recorder();
     let handle = recorder.handle();
@@ -38,9 +38,9 @@ pub(super) fn install(program: &'static str, name: &str) {
     }
 }
 
-/// Starts a thread that periodically aggregates histogram samples. A histogram keeps every sample until it is
-/// aggregated, so this must happen even if the metrics are never scraped. It uses a dedicated thread because the
-/// runtime produces the most samples when it is busiest.
+/// Starts a thread that periodically aggregates histogram samples. A histogram keeps every sample until the sample is
+/// aggregated, so aggregation must happen even if the metrics are never scraped. A dedicated thread is used because
+/// most samples are produced when the async runtime is busiest.
 fn fold_regularly(handle: PrometheusHandle) {
     let folding = move || {
         loop {

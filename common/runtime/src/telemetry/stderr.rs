@@ -11,8 +11,8 @@ use tracing::Level;
 
 use cairn_proto::printable::PrintableLines;
 
-/// The environment variable that identifies the stream that is connected to the journal. Child processes inherit it
-/// even if their output is redirected, so it is honored only if it matches standard error.
+/// The environment variable that identifies the stream that is connected to the journal. Child processes inherit the
+/// variable even if their output is redirected, so the variable is honored only if its value matches standard error.
 pub const JOURNAL_STREAM: &str = "JOURNAL_STREAM";
 
 static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
@@ -25,8 +25,8 @@ pub fn stream_id(stream: impl AsFd) -> io::Result<String> {
     Ok(format!("{}:{}", status.st_dev, status.st_ino))
 }
 
-/// Prints an error that may have several lines, with control characters escaped. It works before logging has started,
-/// and whatever the log filter is.
+/// Prints an error that may have several lines, with control characters escaped. The function works before logging has
+/// started, and ignores the log filter.
 pub fn print_error(text: impl Display) {
     // There is no other place to report that standard error cannot be written.
     let _ = write_lines(Level::ERROR, &PrintableLines(text).to_string());
@@ -37,7 +37,7 @@ pub fn print_warning(text: impl Display) {
     let _ = write_lines(Level::WARN, &PrintableLines(text).to_string());
 }
 
-/// Writes escaped text with a single call, so that other threads cannot interrupt it.
+/// Writes escaped text with a single call, so that the output of other threads cannot be mixed into the text.
 pub(super) fn write_lines(level: Level, text: &str) -> io::Result<()> {
     let prefix = match level {
         _ if !*IS_JOURNAL => "",

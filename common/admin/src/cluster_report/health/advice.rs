@@ -1,10 +1,10 @@
-//! Advice that several findings share: when repair begins, what it waits for, and how to add servers.
+//! Advice that several findings share: when repair begins, what blocks a repair, and how to add servers.
 
 use crate::cluster_report::repair::RepairState;
 use crate::cluster_report::report::{NodeReport, Report};
 use crate::cluster_report::text::{duration, some_of};
 
-/// The general rule, for a leader that does not report what it waits for.
+/// The general rule for when repair begins. This text is shown if the leader does not report the state of repair.
 const RULE: &str = "other chunk servers take over from a server that has been down for 10 minutes, if the number of \
                     running servers is at least the replication factor";
 
@@ -39,7 +39,7 @@ pub(super) fn repair(report: &Report) -> String {
     }
 }
 
-/// Describes when other chunk servers take over from those that are down.
+/// Describes when other chunk servers take over from the servers that are down.
 pub(super) fn takeover(report: &Report) -> String {
     let Some(repair) = &report.repair else { return RULE.to_owned() };
     match repair.begins_in_s {

@@ -11,7 +11,7 @@ const NAMED_FILES: usize = 3;
 /// A disk is nearly full if less than this percentage of it is free.
 const LEAST_FREE_PERCENT: u64 = 10;
 
-/// Reports blocks that have no replica, or only one of several.
+/// Reports blocks that have no replica, and blocks that should have several replicas but have only one.
 pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
     let Some(copies) = &report.copies else { return };
     let with = |number: usize| copies.blocks_by_copies.get(number).copied().unwrap_or(0);
@@ -39,7 +39,7 @@ pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
 pub(super) fn add_few(report: &Report, findings: &mut Vec<Finding>) {
     let few = match &report.copies {
         Some(copies) => copies.blocks_by_copies.iter().skip(2).sum(),
-        // A leader of the first release reports only the total number of under-replicated blocks.
+        // A leader of version 0.1.0 reports only the total number of under-replicated blocks.
         None => report.under_replicated.unwrap_or(0),
     };
     if few > 0 {
@@ -101,7 +101,7 @@ pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
     let is_reserve_full = report.write_reserve.is_some_and(|reserve| reserve.full || reserve.full_mounts > 0);
     let servers = report.nodes.iter().filter(|node| node.full_disks().next().is_some());
     let subjects: Vec<String> = servers.map(|node| node.name.clone()).collect();
-    // A write succeeds only if fewer than half of the owners of its block are full.
+    // A write succeeds only if fewer than half of the disks that should store the block are full.
     let lacks_quorum = report.replicas.is_some_and(|replicas| subjects.len() * 2 >= usize::from(replicas));
     if !full.is_empty() && (is_reserve_full || lacks_quorum) {
         let text = format!("{}: writes are slow and may fail with ENOSPC.", are_full(&full));

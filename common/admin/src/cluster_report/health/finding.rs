@@ -31,13 +31,13 @@ pub enum Severity {
 pub struct Finding {
     /// A stable identifier for the kind of problem.
     pub id: &'static str,
-    /// How urgent it is.
+    /// The urgency of the problem.
     pub severity: Severity,
     /// The names of the affected servers, clients or certificates. Empty if the problem concerns the whole cluster.
     pub subjects: Vec<String>,
     /// What is wrong, as a sentence.
     pub text: String,
-    /// What to do about it.
+    /// The action that the administrator should take.
     pub action: String,
 }
 
@@ -74,8 +74,8 @@ impl Health {
         Self { state, findings }
     }
 
-    /// Returns the exit code of a health check. Two other codes describe the command itself: 1 if it failed, and 2 for
-    /// a usage error.
+    /// Returns the exit code that describes the cluster's health. The command has two further exit codes: 1 if the
+    /// command itself failed, and 2 for a usage error.
     pub fn exit_code(&self) -> ExitCode {
         match self.findings.first().map(|worst| worst.severity) {
             None | Some(Severity::Notice) => ExitCode::SUCCESS,

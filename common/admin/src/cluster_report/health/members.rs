@@ -12,21 +12,22 @@ use crate::cluster_report::text::{duration, some_of};
 const DAY_S: i64 = 24 * 3600;
 /// A certificate that expires within this many days makes the cluster degraded.
 const SOON_DAYS: i64 = 60;
-/// Servers warn at most this many days before expiry. A warning with more time left therefore means that the
-/// certificate is not valid yet.
+/// Servers warn at most this many days before a certificate expires. If a certificate has a warning although more time
+/// is left, the warning must mean that the certificate is not valid yet.
 const WARNING_DAYS: i64 = 180;
-/// A client is reported as unresponsive after this many milliseconds. Clients renew their sessions four times per
-/// second, so its shared leases have expired by then.
+/// A client is reported as unresponsive after this many milliseconds without contact. A working client renews its
+/// session four times per second, and the shared leases of an unresponsive client have expired by this time.
 const UNRESPONSIVE_MS: u64 = 5000;
 
-/// Reports certificates that expire soon or are not valid, and a policy that admits keys without a record.
+/// Reports certificates that expire soon or are not valid. Also reports if the cluster admits keys that it has not
+/// recorded.
 pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
     if report.access.as_ref().is_some_and(|access| access.admits_first_use) {
         let text = "certificates that were obtained with a token are still admitted without a record.";
         let action = "when `cairnctl certificate list` shows every machine, run `cairnctl certificate require-records`";
         findings.push(Finding::new("key-records-optional", Severity::Notice, Vec::new(), text, action));
     }
-    // A clock before 1970 is wrong. It is treated as zero, which puts every expiry far in the future.
+    // A system time before 1970 is wrong. Such a time is treated as zero, which puts every expiry far in the future.
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
     for certificate in report.certificates.iter().flatten() {
         let Some(warning) = &certificate.warning else { continue };

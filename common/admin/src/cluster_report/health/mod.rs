@@ -23,7 +23,8 @@ pub struct Assessed<'r> {
     health: Health,
 }
 
-/// Runs all health checks. Among findings of equal severity, those from earlier checks are more urgent.
+/// Runs all health checks. The checks run in order of urgency, which determines the order of findings of equal
+/// severity.
 pub fn assess(report: &Report) -> Health {
     let mut findings = Vec::new();
     servers::add_leader(report, &mut findings);

@@ -11,7 +11,7 @@ const FAR_BEHIND: u64 = 10_000;
 const MOST_SKEW_MS: u64 = 1000;
 /// The disk of a metadata server's data directory is nearly full if less than this percentage is free.
 const LEAST_FREE_PERCENT: u64 = 10;
-/// If less than this percentage is free, the metadata server is expected to stop soon.
+/// If less than this percentage of a metadata server's disk is free, the server is expected to stop soon.
 const LAST_FREE_PERCENT: u64 = 3;
 
 /// Reports that the cluster has no leader.
@@ -35,7 +35,7 @@ pub(super) fn add_leader(report: &Report, findings: &mut Vec<Finding>) {
     findings.push(Finding::new("no-leader", Severity::Affected, down, text, action));
 }
 
-/// Reports servers whose certificates were revoked. They count as down, but starting them does not help.
+/// Reports servers whose certificates were revoked. These servers count as down, but starting them does not help.
 pub(super) fn add_revoked(report: &Report, findings: &mut Vec<Finding>) {
     for (role, kind) in [("metadata", "metadata server"), ("chunk", "chunk server")] {
         let revoked = names(report, role, |node| is_revoked(report, node));

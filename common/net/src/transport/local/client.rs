@@ -1,6 +1,6 @@
-//! The client side of the local transport. It sends a request with a large payload over a Unix socket if the server is
-//! on this machine, and all other requests over the network. If the local connection fails, it sends the request over
-//! the network instead.
+//! The client side of the local transport. A request with a large payload is sent over a Unix socket if the server is
+//! on this machine. All other requests are sent over the network. If the local connection fails, the request is sent
+//! over the network instead.
 
 use std::collections::HashMap;
 use std::io;
@@ -39,7 +39,7 @@ pub struct LocalTransport {
     connector: Connector,
 }
 
-/// A connection that the server has confirmed (attached).
+/// A local connection that the server has confirmed over QUIC. Such a connection is called attached.
 type Connection = (UnixStream, ServerCheck);
 
 /// A server, which may be on this machine.
@@ -76,7 +76,8 @@ impl LocalTransport {
                 received(address, status, header, payload)
             }
             Ok(Err(error)) => {
-                // One cause is that the server closes the connection when this client's certificate loses its rights.
+                // A local connection can fail, for example, because the server closes it when this client's certificate
+                // loses its rights.
                 tracing::debug!(%address, %error, "a local connection failed; using the network instead");
                 self.remember_absent(address);
                 return None;
@@ -91,7 +92,7 @@ impl LocalTransport {
         {
             let mut servers = self.servers.lock();
             let server = servers.entry(address).or_default();
-            // A non-blocking read detects a connection that the server has closed before anything is sent on it.
+            // Before a request is sent, a non-blocking read checks whether the server has closed the idle connection.
             while let Some((stream, check)) = server.idle.pop() {
                 let closed = stream.try_read(&mut [0]);
                 if closed.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) && !check.is_revoked() {

@@ -1,9 +1,9 @@
 //! Opens a connection to a local socket of a chunk server, and verifies that the intended server is at the other end.
 //!
-//! The client sends nothing on the socket for this check. It reads the listener's challenge. It then asks the server
-//! over QUIC whether the server has accepted a connection with this challenge, from the client's socket name, in the
-//! client's network namespace. A process that relays between the two cannot meet that condition, because the client has
-//! already bound that name in that namespace.
+//! The client sends nothing on the socket for this check. It reads a challenge from the listener, and then asks the
+//! server over QUIC to confirm the connection. The server must have accepted a connection that has this challenge and
+//! comes from the client's socket name in the client's network namespace. A process that relays between the client and
+//! the server cannot meet this condition, because the client has already bound that socket name.
 
 use std::io;
 use std::net::SocketAddr;
@@ -45,7 +45,7 @@ impl ServerCheck {
 }
 
 impl Connector {
-    /// Creates a connector that asks servers over `network` to confirm its connections.
+    /// Creates a connector. For each local connection, the connector asks the server for confirmation over `network`.
     pub(crate) fn new(network: Arc<dyn Transport>) -> Self {
         Self { network, challenge_timeout: CHALLENGE_TIMEOUT, attach_timeout: ATTACH_TIMEOUT }
     }

@@ -1,5 +1,6 @@
-//! Accepts connections on a local socket. A connection is served only after a request over QUIC has attached a
-//! certificate to it, and only while that certificate keeps its rights. The `connecting` module explains the check.
+//! Accepts connections on a local socket. A connection is served only after the client has attached its certificate to
+//! the connection with a request over QUIC, and only while that certificate keeps its rights. The `connecting` module
+//! explains the check.
 
 use std::collections::HashMap;
 use std::io;
@@ -20,7 +21,7 @@ use super::socket::{Namespace, Socket};
 use crate::transport::PeerIdentity;
 use cairn_proto::protocol::chunk::LocalConnection;
 
-/// A connection that is not attached within this time is closed.
+/// A local connection is closed if the client does not attach its certificate within this time.
 pub(super) const PENDING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay after a failed `accept`, which can be caused by a lack of file descriptors, for example.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -44,7 +45,7 @@ impl PendingConnections {
     }
 }
 
-/// Removes a connection from the pending ones when it is dropped.
+/// A guard that removes a connection from the pending connections when the guard is dropped.
 struct Pending<'a>(&'a PendingConnections, LocalConnection);
 
 impl Drop for Pending<'_> {

@@ -58,7 +58,7 @@ async fn answer_all(mut stream: UnixStream, peer: Arc<PeerIdentity>, shared: Arc
         let began = Instant::now();
         let frame = RequestFrame::decode(&fixed).map_err(invalid)?;
         let units = ((frame.header_bytes + frame.payload_bytes).div_ceil(UNIT_BYTES) as u32).min(MEMORY_BUDGET);
-        // This fails only if the semaphore is closed, and it is never closed.
+        // Acquiring permits fails only if the semaphore is closed, and this semaphore is never closed.
         let _room = shared.room.acquire_many(units).await;
         let body = read_body(&mut stream, frame.header_bytes, frame.payload_bytes);
         let (header, payload) = tokio::time::timeout(ARRIVES_WITHIN, body).await??;

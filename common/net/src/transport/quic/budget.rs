@@ -1,7 +1,7 @@
 //! Limits the memory that a server uses for incoming requests and for responses that peers have not received yet. Each
-//! peer has its own budget and waits when that is exhausted, so a peer with many partially sent requests does not block
-//! other peers. The server does not read a waiting request, and flow control limits the peer to one receive window per
-//! connection.
+//! peer has its own memory budget, and the peer's requests wait when that budget is exhausted. A peer with many
+//! partially sent requests therefore does not block other peers. The server does not read a waiting request, and flow
+//! control limits the peer to one receive window per connection.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,8 +15,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::transport::PeerIdentity;
 use cairn_proto::protocol::Role;
 
-/// Messages up to this size are not counted. A connection can have only a limited number of them, and counting them
-/// could let requests that wait for other requests block the arrival of those requests.
+/// Messages up to this size do not count against the budget, and a connection can have only a limited number of them.
+/// Counting small messages could cause a deadlock: requests could use up the budget while they wait for another
+/// request, which then could not be received.
 const SMALL_BYTES: usize = 16 << 10;
 /// The unit in which memory is counted.
 const UNIT_BYTES: usize = 1 << 10;
@@ -27,7 +28,8 @@ const PART_OF_MEMORY: u64 = 8;
 const ALL_BYTES: (u64, u64) = (256 << 20, 4 << 30);
 /// The maximum number of connections of one peer from one address. Several processes may use the same certificate.
 const PEER_CONNECTIONS: usize = 256;
-/// The number of those connections that get the full receive window. The others get `NARROW_WINDOW_BYTES`.
+/// The number of connections of one peer that get the full receive window. The peer's other connections get
+/// `NARROW_WINDOW_BYTES`.
 const WIDE_CONNECTIONS: usize = 6;
 const NARROW_WINDOW_BYTES: u32 = 1 << 20;
 /// The maximum number of connections of all peers together.
@@ -54,7 +56,7 @@ struct Budget {
     answers: Arc<Semaphore>,
 }
 
-/// One connection's registration with its peer's account. Dropping it removes the registration.
+/// The registration of one connection in the peer's `Account`. Dropping this value removes the registration.
 pub(super) struct Member {
     budgets: Arc<Budgets>,
     sharer: BudgetOwner,

@@ -1,6 +1,6 @@
-//! Congestion control for network connections: CUBIC, which is notified only of losses that indicate congestion. A
-//! wireless link loses packets even when no queue overflows. Plain CUBIC treats each such loss as a full queue and then
-//! uses only a fraction of the link's bandwidth.
+//! Congestion control for network connections. The algorithm is CUBIC, but it is notified only of packet losses that
+//! indicate congestion. A wireless link loses packets even when no queue overflows. Plain CUBIC treats each such loss
+//! as a full queue and then uses only a fraction of the link's bandwidth.
 //!
 //! A loss indicates congestion if the round-trip time has increased, which means that packets are waiting in a queue.
 //! It also indicates congestion if the loss rate is higher than random loss explains. That second rule detects the
@@ -15,7 +15,7 @@ use quinn_proto::RttEstimator;
 
 /// The round-trip time that is assumed until the first measurement.
 pub(super) const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(2);
-/// Losing up to one in this many bytes counts as random loss.
+/// A loss rate of up to 1/`NOISE` of the bytes counts as random loss.
 const NOISE: u64 = 40;
 /// The minimum number of bytes over which the loss rate is computed, because a smaller sample is unreliable.
 const ENOUGH_BYTES: u64 = 1 << 20;

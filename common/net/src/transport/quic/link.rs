@@ -140,13 +140,13 @@ impl LinkMaker {
         Ok(link)
     }
 
-    /// Rejects a server that the access list does not admit, before anything is sent to it.
+    /// Rejects a server that the access list does not admit, before any request is sent to that server.
     async fn admit(&self, address: SocketAddr, connection: &Connection) -> Result<ShownCertificate, TransportError> {
         let identity = |reason: String| TransportError::Identity { address, reason };
         let shown = shown_by(connection).map_err(|error| identity(error.to_string()))?;
         let shown = shown.ok_or_else(|| identity("it presented no certificate".to_owned()))?;
-        // Report such a server as unreachable. The caller's own certificate is valid, so it should use the other
-        // servers.
+        // Report a server that is not admitted as unreachable. The caller's own certificate is valid, so the caller
+        // should try the other servers.
         let reason = match self.admission.admit(connection, &shown).await {
             Ok(()) => return Ok(shown),
             Err(Closed::Refused(why)) => format!("the certificate of {} is refused: {why}", shown.key.name),

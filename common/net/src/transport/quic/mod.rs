@@ -3,8 +3,8 @@
 //!
 //! [`QuicTransport`] sends requests, and [`QuicServer`] serves them. Raft, metadata and bulk data traffic to the same
 //! server use separate connections ([`lane::Lane`]), because each connection has a single lock and a single driver
-//! task. The transport retries a request only if none of it was sent, since only the caller knows whether a request is
-//! safe to repeat. The transport keeps no persistent state.
+//! task. The transport retries a request only if no byte of the request was sent, because only the caller knows whether
+//! a request is safe to repeat. The transport keeps no persistent state.
 
 mod admission;
 mod budget;
@@ -60,7 +60,7 @@ pub enum QuicError {
 
 /// The close code for a connection that is no longer needed.
 const CLOSE_DONE: VarInt = VarInt::from_u32(0);
-/// The close code for a connection whose peer's port is unreachable. Only the local side sees it.
+/// The close code for a connection on which the peer's port has become unreachable. Only the local side sees this code.
 const CLOSE_UNREACHABLE: VarInt = VarInt::from_u32(1);
 /// The close code for a peer whose certificate has no valid identity or is not recorded in the cluster.
 const CLOSE_NOBODY: VarInt = VarInt::from_u32(2);
@@ -68,7 +68,7 @@ const CLOSE_NOBODY: VarInt = VarInt::from_u32(2);
 const CLOSE_REVOKED: VarInt = VarInt::from_u32(3);
 /// The close code for a connection that exceeds a connection limit.
 const CLOSE_TOO_MANY: VarInt = VarInt::from_u32(4);
-/// The stream error code for a request that the server did not process because it is shutting down.
+/// The stream error code for a request that was not processed because the server is shutting down.
 const STREAM_NOT_ACCEPTED: VarInt = VarInt::from_u32(16);
 /// The stream error code for an invalid frame, or for a response that would arrive too late.
 const STREAM_ABORTED: VarInt = VarInt::from_u32(17);

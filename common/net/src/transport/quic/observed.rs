@@ -17,7 +17,7 @@ const MEMORY: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     pub(super) moving: MovingTime,
-    /// The server of the newest connection to each address.
+    /// The certificate that the server at each address presented on the newest connection.
     pub(super) admitted: Mutex<HashMap<SocketAddr, AdmittedServer>>,
     /// The recent round-trip samples for each server, oldest first.
     round_trips: Mutex<HashMap<SocketAddr, VecDeque<(Instant, Duration)>>>,
@@ -29,7 +29,8 @@ impl Observed {
         let now = Instant::now();
         let mut all = self.round_trips.lock();
         let recent = all.entry(server).or_default();
-        // An older sample that is not shorter than the new one can never be the minimum again.
+        // Drop the older samples that are at least as long as the new sample, because they can never be the minimum
+        // again.
         recent.retain(|(when, earlier)| *earlier < took && now.duration_since(*when) < MEMORY);
         recent.push_back((now, took));
     }

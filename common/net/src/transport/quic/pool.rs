@@ -47,8 +47,8 @@ impl Pool {
         Arc::new(Self { cluster, maker: Arc::new(maker), states: Mutex::new(HashMap::new()) })
     }
 
-    /// Returns an open link, and connects if there is none. The connection attempt continues even if the caller is
-    /// cancelled.
+    /// Returns an open connection (`Link`), and connects if the pool has no such connection. The connection attempt
+    /// continues even if the caller is cancelled.
     pub(super) async fn link(self: &Arc<Self>, key: Key) -> Result<Arc<Link>, TransportError> {
         let attempt = {
             let mut states = self.states.lock();

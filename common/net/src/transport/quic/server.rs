@@ -27,7 +27,7 @@ use cairn_proto::ids::ClusterId;
 use cairn_proto::protocol::{Role, ServiceError};
 use cairn_runtime::telemetry::metric_names as names;
 
-/// The server abandons a request if no more of it arrives for this long.
+/// The server abandons a partly received request if no further data arrives for this long.
 const REQUEST_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for receiving a complete request, and for sending its response. It is long enough for low-bandwidth
 /// links.
@@ -60,7 +60,7 @@ struct Shared {
     active: watch::Sender<usize>,
 }
 
-/// Counts a request as active until it is dropped.
+/// A guard that counts a request as active until the guard is dropped.
 struct Active<'a>(&'a watch::Sender<usize>);
 
 impl<'a> Active<'a> {
@@ -137,8 +137,9 @@ impl QuicServerHandle {
         self.local_address
     }
 
-    /// Stops accepting requests, waits up to `grace` for the requests in progress, and closes the connections. Requests
-    /// that arrive in the meantime are rejected with a code that tells the caller that they were not processed.
+    /// Stops accepting requests, waits up to `grace` for the requests in progress, and closes the connections. A
+    /// request that arrives in the meantime is rejected with an error code, which tells the caller that the request was
+    /// not processed.
     pub async fn shutdown(&self, grace: Duration) {
         self.draining.send_replace(true);
         let mut active = self.shared.active.subscribe();

@@ -1,6 +1,7 @@
-//! The UDP socket of an endpoint. It uses large buffers and limits batches to a size that Linux accepts. A client's
-//! connected socket also reports "port unreachable" errors, so that a killed server is detected within one round trip
-//! instead of an idle timeout. The link that owns the socket decides how to react.
+//! The UDP socket of an endpoint. The socket uses large buffers and limits batches of packets to a size that Linux
+//! accepts. A client's connected socket also reports "port unreachable" errors, so that a killed server is detected
+//! within one round trip instead of after an idle timeout. The connection (`Link`) that owns the socket decides how to
+//! react.
 
 use std::fmt;
 use std::future::Future;
@@ -36,7 +37,8 @@ impl TunedSocket {
     }
 
     /// Creates a client's socket, which receives packets only from `server`. When the server's machine reports that the
-    /// port is closed, the socket notifies `unreachable`. The notification is stored if no task is waiting for it.
+    /// port is closed, the socket notifies `unreachable`. If no task is waiting on `unreachable`, the notification is
+    /// kept for the next task that waits.
     pub(super) fn connect(server: SocketAddr, tuning: &Tuning, unreachable: Arc<Notify>) -> io::Result<Arc<Self>> {
         let socket = open(server, tuning)?;
         socket.bind(&any_address(server).into())?;
@@ -83,7 +85,7 @@ pub(super) fn address_towards(server: SocketAddr) -> io::Result<IpAddr> {
 /// Returns the size of the receive buffer that the kernel grants when this process requests the configured size.
 pub(super) fn granted_buffer_bytes(tuning: &Tuning) -> io::Result<usize> {
     let socket = open((Ipv4Addr::LOCALHOST, 0).into(), tuning)?;
-    // Linux doubles the size for its own bookkeeping, and reports that.
+    // Linux doubles the requested size to allow for its own bookkeeping, and reports the doubled size.
     Ok(socket.recv_buffer_size()? / 2)
 }
 
@@ -112,7 +114,8 @@ impl AsyncUdpSocket for TunedSocket {
         self.io.try_io(Interest::WRITABLE, || match self.state.try_send((&self.io).into(), transmit) {
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(e),
             Err(e) => {
-                // The packet is lost, and QUIC recovers from that. EMSGSIZE is the result of an oversized MTU probe.
+                // The packet is lost, and QUIC recovers from the loss. EMSGSIZE is the result of an oversized MTU
+                // probe.
                 self.note(&e);
                 tracing::trace!(destination = %transmit.destination, error = %e, "UDP send failed");
                 Ok(())

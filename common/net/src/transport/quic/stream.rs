@@ -10,7 +10,7 @@ use quinn::{ReadError, RecvStream, SendStream, WriteError};
 use crate::transport::answering::payload_bytes;
 use crate::transport::frame::{ANSWER_BYTES, AnswerFrame, FrameError, REQUEST_BYTES, RequestFrame, Status};
 
-/// The maximum number of chunks that are read from the connection per acquisition of its lock.
+/// The maximum number of chunks that are read at once while the connection's lock is held.
 const CHUNKS: usize = 32;
 /// A message up to this size, in bytes, is appended to the fixed header so that both are sent as one buffer.
 const JOIN_BYTES: usize = 4 << 10;
@@ -59,7 +59,7 @@ impl FrameReader {
         Ok(AnswerFrame::decode(&fixed)?)
     }
 
-    /// Reads the message and the payload. Fails if the stream does not end after them.
+    /// Reads the message and the payload. Fails if the stream does not end after the payload.
     pub(super) async fn body(&mut self, header: usize, payload: usize) -> Result<(Bytes, Bytes), ReadFrameError> {
         let header = self.take(header).await?;
         let payload = self.take(payload).await?;

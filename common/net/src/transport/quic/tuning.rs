@@ -13,7 +13,7 @@ use quinn::{AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
 
 /// The largest UDP payload over IPv4, in bytes. Linux also rejects a GSO batch that is larger than this.
 pub(super) const MAX_BATCH_BYTES: usize = 65_507;
-/// The smallest packet size that QUIC allows, in bytes; every network carries it.
+/// The smallest packet size that QUIC allows, in bytes. Every network can carry packets of this size.
 const SMALLEST_MTU_BYTES: u16 = 1200;
 /// Socket buffers smaller than this, in bytes, hold too few packets of the maximum size.
 const LARGE_PACKETS_NEED_BYTES: usize = 1 << 20;
@@ -25,17 +25,19 @@ const MAX_STREAMS: u32 = 4096;
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 /// The flow control window of one connection, in bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
-/// The initial congestion window on the loopback interface, in bytes. It is also limited to half a socket buffer.
+/// The initial congestion window on the loopback interface, in bytes. The window is further limited to half of a socket
+/// buffer.
 const LOOPBACK_INITIAL_WINDOW_BYTES: usize = 1 << 20;
-/// The initial congestion window on a network, in bytes. It is small because it doubles with each round trip, several
-/// connections start at once, and a low-bandwidth link drops the packets that do not fit into its queue.
+/// The initial congestion window on a network, in bytes. A small value is enough, because the window doubles with each
+/// round trip. A large value would be harmful, because several connections start at once and a low-bandwidth link drops
+/// the packets that do not fit into its queue.
 const NETWORK_INITIAL_WINDOW_BYTES: usize = 64 << 10;
 
 /// The configurable QUIC parameters. The defaults are the values that performed best in measurements.
 #[derive(Clone, Debug)]
 pub struct Tuning {
-    /// The UDP payload size on the loopback interface, in bytes, which is used from the first packet on. It is reduced
-    /// if the kernel grants only small socket buffers.
+    /// The UDP payload size on the loopback interface, in bytes. Connections use this size from their first packet. The
+    /// size is reduced if the kernel grants only small socket buffers.
     pub loopback_mtu_bytes: u16,
     /// The maximum UDP payload size on a network, in bytes. MTU discovery probes upwards from 1200 bytes (RFC 8899), so
     /// a smaller path MTU costs only a few lost probes.
@@ -100,7 +102,7 @@ impl Tuning {
         batched.map(|mtu| MAX_BATCH_BYTES / usize::from(mtu)).min().unwrap_or(1)
     }
 
-    /// Returns whether packets of this size are sent in batches, which requires that at least two fit into a batch.
+    /// Returns whether packets of this size are sent in batches. At least two packets must fit into a batch.
     fn batches(&self, mtu: u16) -> bool {
         self.segmentation_offload && usize::from(mtu) <= MAX_BATCH_BYTES / 2
     }

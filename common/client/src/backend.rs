@@ -20,7 +20,8 @@ use futures::future::BoxFuture;
 /// The client's view of a cluster. Every call has a timeout, except for the future that [`Backend::submit`] returns.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
-    /// Performs a linearizable read. If `lease` is set, it also requests shared leases on the inodes in the response.
+    /// Performs a linearizable read. If `lease` is set, the query also requests shared leases on the inodes in the
+    /// response.
     async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError>;
     /// Submits a mutation and waits for a definite outcome, however long that takes. The mutation continues if the
     /// future is dropped. `memory` describes what this client has cached about the affected inodes.
@@ -32,7 +33,8 @@ pub trait Backend: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Changed, ClientError>>;
     /// Requests shared leases on open files.
     async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError>;
-    /// Returns shared leases of an epoch to the leader. After an error, the leader may still take them back.
+    /// Returns shared leases of one lease epoch to the leader. The leader may process the request even if this call
+    /// fails.
     async fn return_leases(
         &self,
         request: RequestId,
@@ -44,8 +46,8 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the space reservation, which limits how much data may be acknowledged to applications before it is
     /// committed.
     fn space_reservation(&self) -> Arc<SpaceReservation>;
-    /// Notifies the leader that the client has dropped everything from earlier lease epochs and has reclaimed the
-    /// leases on its open files.
+    /// Notifies the leader that the client has dropped all state that it cached in earlier lease epochs, and has
+    /// reclaimed the leases on its open files.
     fn check_in(&self, generation: LeaseGeneration);
     /// Makes a block durable on a write quorum; see [`ChunkClient::put`].
     async fn put(
@@ -66,8 +68,8 @@ pub trait Backend: Send + Sync + 'static {
         PoolId::DEFAULT
     }
 
-    /// Makes a block durable in a directory's pool if that is possible without a long wait; see
-    /// [`ChunkClient::try_put`].
+    /// Makes a block durable in the pool that is configured for a directory, if that is possible without a long wait.
+    /// See [`ChunkClient::try_put`].
     async fn try_put(
         &self,
         _request: RequestId,
@@ -98,11 +100,12 @@ pub trait Backend: Send + Sync + 'static {
     async fn read_local(&self, _block: BlockId, _block_bytes: u32, _offset: u32, _target: &mut [u8]) -> bool {
         false
     }
-    /// Starts loading a whole block into memory if the block is on this machine. Returns false if it is not.
+    /// Starts loading a whole block into memory. Returns false if the block is not stored on this machine.
     fn expect_local(&self, _block: BlockId, _block_bytes: u32) -> bool {
         false
     }
-    /// Acknowledges a recall. `open` means that an application has the file open without a registration.
+    /// Acknowledges a recall. `open` means that an application has the file open and that the open is not registered
+    /// with the cluster.
     async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError>;
     /// Ends the session.
     async fn close(&self, bound: Duration) -> Result<(), ClientError>;
@@ -117,7 +120,7 @@ pub trait Backend: Send + Sync + 'static {
     ) -> Result<LockWait, ClientError>;
     /// Cancels a wait that [`Self::await_lock`] started.
     async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError>;
-    /// Returns the transport that carries file data, if it can report whether a transfer is making progress.
+    /// Returns the transport that carries file data, or `None` if the backend cannot report the progress of transfers.
     fn transport(&self) -> Option<Arc<dyn Transport>> {
         None
     }
@@ -127,7 +130,7 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Returns the ID of the session.
     fn session(&self) -> SessionId;
-    /// Returns whether the cluster has ended the session, after which nothing can be written.
+    /// Returns whether the cluster has ended the session. Nothing can be written in a session that has ended.
     fn is_fenced(&self) -> bool;
 }
 

@@ -1,5 +1,5 @@
-//! Resolves the directory of the cluster that was chosen as the root of a mount. The client looks it up only once. If
-//! the directory is moved, the mount follows it, and ignores any new directory at the old path.
+//! Resolves the cluster directory that was chosen as the root of a mount. The client looks up the path only once. If
+//! the directory is moved later, the mount keeps showing that directory and ignores any new directory at the old path.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -26,7 +26,7 @@ pub enum RootError {
         "{} is {is} in the cluster: only a directory can be the root of a mount, and symlinks are not \
          followed", path.display())]
     NotDirectory {
-        /// The path up to that component.
+        /// The path up to the component that is not a directory.
         path: PathBuf,
         /// A description of the component's file type.
         is: &'static str,

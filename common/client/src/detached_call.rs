@@ -1,7 +1,7 @@
-//! Lets a call continue after its caller has timed out. This is the only place where that happens. The application gets
-//! a reply within the timeout, but the call still runs to completion, because the cluster may have made the change and
-//! the client's state must reflect it. The layers below are therefore sequential code that is never cancelled. However,
-//! a call starts no further change once it has timed out ([`check_deadline`]).
+//! Lets a call continue after its caller has timed out. No other module does this. The application gets a reply within
+//! the timeout, but the call still runs to completion, because the cluster may have made the change and the client's
+//! state must reflect that change. The lower layers are therefore sequential code that is never cancelled. However, a
+//! call starts no further change once it has timed out ([`check_deadline`]).
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -56,8 +56,9 @@ impl From<Duration> for Bound {
     }
 }
 
-/// Runs a call to completion. `answer` receives the result, or `TimedOut` when the timeout expires, and hands the
-/// result back if it cannot deliver it. A successful result that did not reach the application is passed to `undo`.
+/// Runs a call to completion. `answer` is called with the result, or with `TimedOut` when the timeout expires. If
+/// `answer` cannot deliver a result, it returns that result. A successful result that did not reach the application is
+/// passed to `undo`.
 pub async fn answer_within<T, U: Future<Output = ()>>(
     bound: impl Into<Bound>,
     what: &'static str,
@@ -71,7 +72,7 @@ pub async fn answer_within<T, U: Future<Output = ()>>(
         Some(result) => answer(result).err(),
         None => {
             has_timed_out.store(true, Ordering::SeqCst);
-            // A caller that is gone does not need the error.
+            // The error can be dropped if the caller no longer waits for it.
             let _ = answer(Err(timed_out(what, bound.limit)));
             Some(call.await)
         }
@@ -94,8 +95,8 @@ pub async fn run_detached<T: Send + 'static, U: Future<Output = ()> + Send + 'st
     answer.await.unwrap_or_else(|_| Err(ClientError::Protocol { reason: format!("{what}: the call panicked") }))
 }
 
-/// Runs a task on this thread until it first has to wait, and then moves it to the current runtime. Switching to the
-/// runtime and back costs more than most calls do. Returns whether the task had to wait.
+/// Runs a task on this thread until the task first has to wait, and then moves the task to the current runtime.
+/// Switching to the runtime and back takes longer than most calls do. Returns whether the task had to wait.
 pub fn spawn_eagerly(what: &'static str, task: impl Future<Output = ()> + Send + 'static) -> bool {
     let mut task = Box::pin(task);
     // A no-op waker loses no wake-up, because a pending task is spawned and then polled again in any case.
@@ -105,7 +106,8 @@ pub fn spawn_eagerly(what: &'static str, task: impl Future<Output = ()> + Send +
             tokio::spawn(task);
             true
         }
-        // A dropped reply becomes EIO, whereas a panic on this thread would end the mount.
+        // Catching the panic drops the reply, so the application gets EIO. An uncaught panic on this thread would end
+        // the mount.
         Err(_) => {
             tracing::error!(operation = what, "a request panicked");
             false
@@ -114,7 +116,7 @@ pub fn spawn_eagerly(what: &'static str, task: impl Future<Output = ()> + Send +
 }
 
 /// Checks that the current call has not timed out. A call that may have waited must check this before it changes
-/// anything. After a timeout, the application may already have made a newer change, which this one would overwrite.
+/// anything. After a timeout, the application may already have made a newer change, which the old call would overwrite.
 ///
 /// # Errors
 /// Returns `TimedOut` if the call has timed out for the application.
@@ -122,7 +124,7 @@ pub fn check_deadline(what: &'static str) -> Result<(), ClientError> {
     let waited = DEADLINE.try_with(|(has_timed_out, limit)| has_timed_out.load(Ordering::SeqCst).then_some(*limit));
     match waited {
         Ok(Some(limit)) => Err(timed_out(what, limit)),
-        // This includes calls that no application has made.
+        // This case includes calls that did not come from an application.
         _ => Ok(()),
     }
 }

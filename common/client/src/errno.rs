@@ -44,7 +44,8 @@ pub fn fs_errno(error: FsError) -> i32 {
         FsError::Locked => libc::EAGAIN,
         FsError::Deadlock => libc::EDEADLK,
         FsError::NoLocks => libc::ENOLCK,
-        // Applications never see the errors that ask for another upload, because the client uploads the blocks again.
+        // Applications never see the errors that require a new upload, because the client handles those errors by
+        // uploading the blocks again.
         FsError::PutAgain | FsError::PutNewer(_) | FsError::TooFewReplicas | FsError::Io => libc::EIO,
     }
 }

@@ -1,5 +1,5 @@
-//! Responses to a query for extents. A response covers only a part of a file, so it has its own type, and the only way
-//! from an [`ExtentPage`] to [`AllExtents`] checks that the page covers the whole file.
+//! Responses to a query for extents. A response may cover only a part of a file, so it has its own type,
+//! [`ExtentPage`]. The only conversion from that type to [`AllExtents`] checks that the page covers the whole file.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use cairn_proto::extent::Extent;
 use cairn_proto::ids::DataVersion;
 use cairn_proto::protocol::metadata::{Query, QueryResult};
 
-/// The extents within one range of a file. It says nothing about any offset outside of that range.
+/// The extents within one range of a file. A page has no information about offsets outside that range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExtentPage {
     version: DataVersion,
@@ -16,12 +16,13 @@ pub struct ExtentPage {
     extents: Vec<Extent>,
 }
 
-/// Every extent of a file, in ascending order. A gap is a hole, wherever it is.
+/// Every extent of a file, in ascending order. Any range of the file that no extent covers is a hole.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AllExtents(Vec<Extent>);
 
 impl ExtentPage {
-    /// Returns the page in `result`, or `None` if it is not a response to a query for extents or covers nothing.
+    /// Returns the page in `result`. Returns `None` if `result` is not a response to a query for extents, or if the
+    /// page covers an empty range.
     pub fn of(query: &Query, result: &QueryResult) -> Option<Self> {
         let (Query::Extents { from, to, .. }, QueryResult::Extents { extents, complete_to, size, data_version }) =
             (query, result)
@@ -39,7 +40,7 @@ impl ExtentPage {
         self.version
     }
 
-    /// Returns the length of the file in that version.
+    /// Returns the length that the file has in the data version that the page describes.
     pub fn file_size(&self) -> u64 {
         self.file_size
     }
@@ -61,7 +62,7 @@ impl ExtentPage {
 }
 
 impl AllExtents {
-    /// Wraps a list that is complete by construction, such as the one in the response to an open.
+    /// Wraps a list of extents that is known to be complete, such as the list in the response to an open.
     pub(crate) fn complete(extents: Vec<Extent>) -> Self {
         Self(extents)
     }

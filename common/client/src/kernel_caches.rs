@@ -1,5 +1,5 @@
-//! The interface through which the core invalidates the kernel's caches when a lease ends. The FUSE adapter implements
-//! it. A client that runs without a kernel uses [`NoKernel`].
+//! The interface through which the core (`Filesystem`) invalidates the kernel's caches when a lease ends. The FUSE
+//! adapter implements this interface. A client that runs without a kernel uses [`NoKernel`].
 
 use async_trait::async_trait;
 use cairn_proto::ids::InodeId;
@@ -7,15 +7,15 @@ use cairn_proto::name::Name;
 
 /// The caches of the kernel. When an invalidation returns, the kernel no longer uses any reply that the client sent
 /// before the call, including replies that were still in flight. An invalidation may wait for kernel locks, so the core
-/// calls it only from tasks that no request waits for. While the pages of a file are being invalidated, the core
-/// continues to accept writes and serve reads of that file.
+/// starts invalidations only from tasks that do not block any request. While the pages of a file are being invalidated,
+/// the core continues to accept writes and serve reads of that file.
 #[async_trait]
 pub trait KernelCaches: Send + Sync + 'static {
     /// Invalidates the attributes and access control lists (ACLs) of an inode.
     async fn invalidate_attributes(&self, inode: InodeId);
-    /// Invalidates the ACLs of an inode, and possibly its attributes. This never needs to wait: a reply with an ACL
-    /// never introduces an inode that the kernel does not know, and the kernel does not cache an ACL that was still in
-    /// flight.
+    /// Invalidates the ACLs of an inode, and possibly its attributes. This call never needs to wait, for two reasons. A
+    /// reply that contains an ACL never adds a new inode to the kernel's cache. The kernel also does not cache an ACL
+    /// whose reply was in flight during the invalidation.
     fn invalidate_acls(&self, inode: InodeId);
     /// Invalidates the positive and negative entries of a directory.
     async fn invalidate_names(&self, directory: InodeId);
@@ -26,17 +26,18 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// file. Returns whether the invalidation succeeded.
     async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool;
     /// Starts to invalidate all pages of a file, after a WRITE has been executed and just before its reply is sent. The
-    /// kernel keeps the pages of that WRITE locked until the reply. This returns once the invalidation is waiting only
-    /// for pages, so the kernel will not discard the reply to any later request. `gone` is called when the pages have
-    /// been dropped. An implementation may also do nothing.
+    /// kernel keeps the pages of that WRITE locked until the reply. This call returns once the invalidation is waiting
+    /// only for locked pages, so the kernel will not discard the reply to any later request. `gone` is called when the
+    /// pages have been dropped. An implementation may also do nothing.
     async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: Box<dyn FnOnce() + Send>);
-    /// Returns whether the kernel currently has the inode in its cache, and so may have pages of it.
+    /// Returns whether the inode is currently in the kernel's cache, in which case the kernel may also have cached
+    /// pages of the inode.
     async fn knows(&self, inode: InodeId) -> bool;
-    /// Returns the expected dentry: the directory that a name refers to in the kernel's cache, if the client has a
-    /// record of it.
+    /// Returns the directory that a name refers to in the kernel's dentry cache, if the client has a record of that
+    /// dentry.
     fn expected_directory(&self, parent: InodeId, name: &Name) -> Option<InodeId>;
-    /// Waits until the core has been notified of the release of each of these handles that was closed before the call.
-    /// Only a real kernel reports a release after `close` has returned.
+    /// Waits until the core has received the release of every listed handle that was closed before this call. Waiting
+    /// is necessary only with a real kernel, which can report a release after `close` has returned.
     async fn await_releases(&self, _handles: &[u64]) {}
 }
 

@@ -1,5 +1,6 @@
-//! Wraps the lease cache with a lock and a clock, so that the client's threads and tasks can share it. Its lock may be
-//! taken while a file's lock is held, but never in the opposite order. No code waits while it holds the lock.
+//! Wraps the lease cache with a lock and a clock, so that the client's threads and tasks can share the cache. The
+//! cache's lock may be taken while a file's lock is held, but the two locks are never taken in the opposite order. No
+//! code waits while holding the cache's lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,14 +23,14 @@ pub struct LeaseManager {
     misses: AtomicU64,
 }
 
-/// A query that has been sent and has no response yet. Dropping it abandons the query.
+/// A query that has been sent and has no response yet. Dropping this value abandons the query.
 pub struct InFlightQuery<'a> {
     manager: &'a LeaseManager,
     request: Option<InFlightRequest>,
 }
 
-/// Exclusive leases that are being released. The client ignores any new lease on these inodes until this guard is
-/// dropped. Dropping it takes the lock of the [`LeaseManager`].
+/// A guard for exclusive leases that are being released. The client ignores any new lease on these inodes until the
+/// guard is dropped. Dropping the guard takes the lock of the [`LeaseManager`].
 #[must_use = "to be kept until the cluster has answered"]
 pub struct LeaseRelease<'a> {
     manager: &'a LeaseManager,
@@ -72,8 +73,8 @@ impl LeaseManager {
         &self.clock
     }
 
-    /// Runs `read` on the cache and returns its result. `read` receives the time, so that it can check whether the
-    /// leases are valid.
+    /// Runs `read` on the cache and returns the result. `read` also receives the current time, which it needs to check
+    /// whether the leases are valid.
     pub fn read_cached<T>(&self, read: impl FnOnce(&mut LeaseCache, &LeaseTime) -> Option<T>) -> Option<T> {
         // The time is read under the lock, so that an entry cannot be served after a recall has dropped it.
         let mut cache = self.cache.lock();
@@ -102,7 +103,8 @@ impl LeaseManager {
         InFlightQuery { manager: self, request: Some(self.cache.lock().begin_request()) }
     }
 
-    /// Starts to release exclusive leases. `choose` selects them under the lock, so no new lease can arrive in between.
+    /// Starts to release exclusive leases. `choose` selects the leases while the cache is locked, so no new lease can
+    /// arrive between the selection and the start of the release.
     pub fn begin_lease_release(&self, choose: impl FnOnce() -> Vec<InodeId>) -> LeaseRelease<'_> {
         let mut cache = self.lock();
         let inodes = choose();

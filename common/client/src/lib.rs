@@ -1,6 +1,6 @@
-//! The Cairn client as a library. It implements the file system without FUSE or a kernel, so that `cairn-mount` and
-//! other programs can share it. Requests pass through the layers in one direction only: file system → open files and
-//! leases → blocks → backend → cluster.
+//! The Cairn client as a library. The library implements the file system without FUSE or a kernel, so that
+//! `cairn-mount` and other programs can share the implementation. Requests pass through the layers in one direction
+//! only: file system → open files and leases → blocks → backend → cluster.
 
 pub mod backend;
 pub mod blocks;

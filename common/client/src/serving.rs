@@ -1,5 +1,5 @@
 //! Holds the core (a [`Filesystem`]) that serves the kernel's requests. A core lasts as long as its session, and is
-//! then replaced by a new one (see `session_recovery` in [`crate::filesystem`]). Applications notice only a delay.
+//! then replaced by a new core (see `session_recovery` in [`crate::filesystem`]). Applications notice only a delay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +25,8 @@ impl Serving {
         self.0.read().clone()
     }
 
-    /// Returns the core for a call that needs the cluster. Waits while the session may have ended, because the call
-    /// would fail now but can succeed on a new session shortly afterwards. The caller must apply a timeout.
+    /// Returns the core for a call that needs the cluster. If the session may have ended, waits until there is a usable
+    /// session, because the call would fail now but can succeed on a new session. The caller must apply a timeout.
     pub async fn ready(&self) -> Arc<Filesystem> {
         loop {
             let core = self.core();

@@ -10,13 +10,14 @@ use cairn_proto::tunables::tunables;
 
 use crate::lease::CacheLimits;
 
-/// Whether reads update access times, following the relatime rule of Linux. A remount may change the setting, and all
-/// clones share it.
+/// Whether reads update access times, following the relatime rule of Linux. A remount may change the setting. All
+/// clones of this value share the same setting.
 #[derive(Clone, Debug)]
 pub struct Relatime(Option<Arc<AtomicBool>>);
 
 impl Relatime {
-    /// The setting for a client whose access times the cluster does not accept. It cannot be turned on.
+    /// The setting for a client that is not allowed to store access times in the cluster. This setting cannot be turned
+    /// on.
     pub const NEVER: Self = Self(None);
 
     /// Creates a setting with this initial value.
@@ -38,8 +39,9 @@ impl Relatime {
 /// The client's limits and options.
 #[derive(Clone, Debug)]
 pub struct MountSettings {
-    /// The maximum number of written but uncommitted bytes across all files. The space reservation from the cluster may
-    /// lower it. Writers wait when the limit is reached. The default is small enough to be flushed within 2 s (P3).
+    /// The maximum number of written but uncommitted bytes across all files. A smaller space reservation from the
+    /// cluster lowers this limit. Writers wait when the limit is reached. The default is small enough that the data can
+    /// be flushed within 2 s (guarantee P3).
     pub dirty_limit_bytes: u64,
     /// The time after which the client commits data that no application has flushed.
     pub flush_interval: Duration,
@@ -47,16 +49,16 @@ pub struct MountSettings {
     pub commit_batch_bytes: u64,
     /// Whether reads update access times.
     pub relatime: Relatime,
-    /// Whether namespace operations are stored in batches, up to a second later.
+    /// Whether the client buffers namespace operations for up to a second and stores them in batches.
     pub delays_names: bool,
-    /// Whether the client immediately requests exclusive leases on the entries next to a changed one, even if other
-    /// clients use them. Tests set this so that leases are acquired and recalled constantly.
+    /// Whether the client immediately requests exclusive leases on the directory entries next to a changed entry, even
+    /// if other clients use those entries. Tests set this so that leases are acquired and recalled constantly.
     pub holds_eagerly: bool,
-    /// Whether blocks of chunk servers on this machine are read directly from their files.
+    /// Whether blocks on chunk servers of this machine are read directly from the servers' files.
     pub reads_local_files: bool,
     /// Whether the mount is read-only. The kernel then rejects all changes.
     pub read_only: bool,
-    /// The access that the client's certificate authorizes. A change of the grant ends the session.
+    /// The grant (access rule) for the client's certificate. A change of the grant ends the session.
     pub grant: KnownGrant,
     /// Whether the file system is mounted with the kernel's noatime flag.
     pub noatime: bool,
@@ -70,9 +72,9 @@ pub struct MountSettings {
     pub no_symlinks: bool,
     /// Whether listing a directory leaves its access time unchanged.
     pub no_directory_atime: bool,
-    /// The kernel treats every write as if its file had been opened with `O_DSYNC`.
+    /// Whether the kernel treats every write as if the file had been opened with `O_DSYNC`.
     pub synchronous: bool,
-    /// Whether other users may access the mount. This is always the case when root mounts.
+    /// Whether other users may access the mount. This is always the case when root mounts the file system.
     pub allow_other: bool,
     /// The name that the kernel's mount table shows as the source.
     pub source: String,
@@ -84,14 +86,17 @@ pub struct MountSettings {
     pub block_cache_bytes: usize,
     /// The number of blocks that are fetched ahead of a sequential reader.
     pub read_ahead_blocks: u32,
-    /// The time for which a registration for reading is kept after the last close, so that reopening needs no request.
+    /// How long a file stays registered as open for reading after its last close, so that reopening it needs no
+    /// request.
     pub read_release_delay: Duration,
-    /// The corresponding delay for a registration for writing and its exclusive lease. They are never released before
-    /// the data has been flushed.
+    /// How long a file stays registered as open for writing, with its exclusive lease, after its last close. The
+    /// registration and the lease are never released before the data has been flushed.
     pub write_release_delay: Duration,
-    /// The maximum number of unused registrations. Above this number they are released without delay.
+    /// The maximum number of closed files that stay registered as open. Above this number, registrations are released
+    /// without delay.
     pub idle_registrations_max: usize,
-    /// The limits of the cache under shared leases. An inode takes about 600 bytes, and a directory entry about 100.
+    /// The size limits of the metadata cache. A cached inode takes about 600 bytes, and a directory entry about 100
+    /// bytes.
     pub cache: CacheLimits,
     /// The timeout of one request from the kernel.
     pub call_timeout: Duration,
@@ -105,7 +110,8 @@ impl MountSettings {
         if known.grant.read_only {
             (self.read_only, self.relatime) = (true, Relatime::NEVER);
         }
-        // Only the server can decide whether a limited range of users may change a name.
+        // If the grant is limited to a range of users, only the server can decide whether a namespace operation is
+        // allowed.
         self.delays_names &= known.grant.users == Grant::ALL.users;
         Self { grant: known, ..self }
     }

@@ -1,5 +1,5 @@
-//! Starts and stops the client. Startup sets up the identity, the session, the core and the kernel mount in this order,
-//! and shutdown reverses it.
+//! Starts and stops the client. Startup sets up the identity, the session, the core (`Filesystem`) and the kernel
+//! mount, in that order. Shutdown uses the reverse order.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -62,7 +62,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Returns whether every start fails until an administrator corrects the configuration.
+    /// Returns whether this is a configuration error, which makes every start fail until an administrator corrects it.
     pub fn is_configuration_error(&self) -> bool {
         matches!(self, Self::Identity(error) if exit_status::is_configuration_error(error))
     }
@@ -120,7 +120,8 @@ impl Connector {
             None => match chosen_root::find(&metadata, &self.folder).await {
                 Ok(root) => root,
                 Err(error) => {
-                    // If this request does not arrive, the cluster ends the session when it times out.
+                    // If the request to close the session is lost, the cluster ends the session when the session times
+                    // out.
                     let _ = metadata.close(CLOSE_TIMEOUT).await;
                     return Err(error.into());
                 }
@@ -145,8 +146,8 @@ impl Connector {
         Ok(filesystem)
     }
 
-    /// Opens a new session whenever the cluster has ended the current one, and retries until it succeeds. A machine
-    /// that was suspended or disconnected therefore recovers automatically.
+    /// Opens a new session whenever the cluster has ended the current session, and retries until that succeeds. A
+    /// machine that was suspended or disconnected therefore recovers automatically.
     pub async fn keep_serving(self, serving: Arc<Serving>) {
         loop {
             let lost = serving.core();
@@ -190,7 +191,7 @@ async fn publish_metrics(filesystem: Weak<Filesystem>) {
         metrics::gauge!(MOUNT_WRITE_GRANT_BYTES).set(filesystem.granted_bytes() as f64);
         metrics::gauge!(MOUNT_OPEN_FILES).set(filesystem.open_handles() as f64);
         metrics::gauge!(MOUNT_LEASES).set(filesystem.leases_held() as f64);
-        // The counters are incremented instead of set, because earlier cores have also contributed to them.
+        // The counters are incremented instead of set, because they also include the counts from earlier sessions.
         metrics::counter!(MOUNT_CACHE_HITS).increment(hits - counted.0);
         metrics::counter!(MOUNT_CACHE_MISSES).increment(misses - counted.1);
         counted = (hits, misses);

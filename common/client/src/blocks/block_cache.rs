@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 const GROUP: u32 = VERIFY_GROUP_BYTES as u32;
 
-/// The memory overhead of a group in bytes, for its entries in the two maps.
+/// The memory overhead of one cached group in bytes, which accounts for the group's entries in the cache's two maps.
 const ENTRY_BYTES: usize = 192;
 
 type Key = (BlockId, u32);

@@ -60,8 +60,8 @@ impl BlockReader {
         }
     }
 
-    /// Fills `target` from an offset in a block. `ahead` means that the reader is sequential, so the whole block is
-    /// fetched.
+    /// Fills `target` from an offset in a block. `ahead` means that the application reads sequentially, in which case
+    /// the whole block is fetched.
     pub async fn read(
         self: &Arc<Self>,
         request: RequestId,

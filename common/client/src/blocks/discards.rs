@@ -1,5 +1,6 @@
 //! Collects blocks that this client has uploaded and that no commit will ever reference, because the data was
-//! overwritten first or the file was deleted. Only this client knows about them, so it reports them to the cluster.
+//! overwritten or the file was deleted before the commit. Only this client knows about these blocks, so it must report
+//! them to the cluster.
 
 use cairn_proto::block::BlockId;
 use cairn_proto::tunables::tunables;

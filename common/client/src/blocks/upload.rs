@@ -1,7 +1,7 @@
-//! Uploads a run of bytes as a block. A block is uploaded once. The upload is repeated only after a failure, if the
-//! block's owners have changed, or if its replicas may have been deleted before the commit. Data that was already
-//! acknowledged to an application is charged to the space reservation, so it can be stored even when the disks are
-//! full.
+//! Uploads a contiguous range of bytes as a block. A block is normally uploaded once. The upload is repeated only if it
+//! failed, if the block's owners have changed, or if the block's replicas may have been deleted before the commit. Data
+//! that was already acknowledged to an application is charged to the space reservation, so that data can be stored even
+//! when the disks are full.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +22,8 @@ use super::discards::Discards;
 use super::upload_slots::UploadSlots;
 use crate::backend::Backend;
 
-/// Blocks above this length, in bytes, are hashed on the blocking pool: about 0.1 ms.
+/// Blocks that are longer than this many bytes are hashed on the blocking thread pool. Hashing this many bytes takes
+/// about 0.1 ms.
 const HASH_INLINE_BYTES: usize = 256 << 10;
 
 /// The interval at which a disconnected client checks whether its session has been renewed.
@@ -34,8 +35,8 @@ pub struct Upload {
     bytes: Bytes,
     /// Whether the bytes are sent in the commit itself instead of to chunk servers.
     inline: bool,
-    /// The reserved space. It is released only when no task can upload these bytes any longer, even if they have been
-    /// overwritten.
+    /// The space that is reserved for these bytes. The space is released only when no task can upload the bytes any
+    /// longer, even if an application has overwritten them before then.
     charge: Charge,
     state: Mutex<State>,
     /// Whether a file references the block, or has referenced it.
@@ -45,9 +46,9 @@ pub struct Upload {
 #[derive(Debug, Default)]
 struct State {
     stored: Arc<OnceCell<Stored>>,
-    /// The conditions for the next upload, which the last rejected commit requires.
+    /// The conditions that the next upload must meet because a commit of the block was rejected.
     terms: PutTerms,
-    /// Whether a commit was rejected for a reason that a directory's pool may have caused.
+    /// Whether a commit was rejected, possibly because the block was in a directory's pool instead of the default pool.
     needs_default_pool: bool,
     /// The list to which the block is added if it is never committed.
     discards: Option<Arc<Discards>>,
@@ -61,7 +62,7 @@ struct Stored {
 
 impl Upload {
     /// Creates an upload. If `inline` is set, the bytes are sent in the commit instead of as a block. A non-empty
-    /// `charge` means that they have already been acknowledged to an application.
+    /// `charge` means that the write has already been acknowledged to an application.
     pub fn new(bytes: Bytes, inline: bool, charge: Charge) -> Arc<Self> {
         Arc::new(Self { bytes, inline, charge, state: Mutex::default(), is_committed: AtomicBool::new(false) })
     }
@@ -76,7 +77,7 @@ impl Upload {
         self.bytes.len()
     }
 
-    /// Returns whether the upload is empty. In practice it never is, because a run has at least one byte.
+    /// Returns whether the upload is empty. In practice, every upload has at least one byte.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -86,13 +87,13 @@ impl Upload {
         self.inline || self.state.lock().stored.initialized()
     }
 
-    /// Makes the block durable on a write quorum. Concurrent callers share one upload. If a directory's pool does not
-    /// accept the block promptly, it goes to the default pool, which tolerates the loss of a server and has the write
-    /// reserve. The leader later converts the block to the directory's pool.
+    /// Makes the block durable on a write quorum. Concurrent callers share one upload. If the directory's pool does not
+    /// accept the block promptly, the block goes to the default pool, which tolerates the loss of a server and has the
+    /// write reserve. The leader later moves the block to the directory's pool.
     ///
     /// # Errors
-    /// For bytes without a charge, `NoSpace` means that nothing was changed. For charged bytes it means that the write
-    /// reserve is exhausted, which only something other than a client can cause.
+    /// For bytes that are not charged to the space reservation, `NoSpace` means that nothing was changed. For charged
+    /// bytes, the error means that the write reserve is exhausted. Clients alone cannot exhaust the write reserve.
     pub async fn store(
         &self,
         backend: &dyn Backend,
@@ -148,7 +149,8 @@ impl Upload {
         if !grant.is_full() {
             match put(SpaceAllowance::Free).await {
                 Err(ClientError::NoSpace { reason }) => {
-                    // Stop buffering before any of the reserve is used, so that no further data comes to depend on it.
+                    // Stop buffering writes before any of the write reserve is used, so that no further data depends on
+                    // the reserve.
                     if grant.mark_full(backend.leases().now()) {
                         tracing::warn!(%request, reason, "the disks are full; writes are no longer buffered");
                     }
@@ -160,7 +162,7 @@ impl Upload {
         put(SpaceAllowance::Reserve).await
     }
 
-    /// Returns the block's ID and contents, once it is durable.
+    /// Returns the block's ID and contents, or `None` if the block is not durable yet.
     pub fn block(&self) -> Option<(BlockId, Bytes)> {
         let stored = self.state.lock().stored.clone();
         stored.get().map(|stored| (stored.block, self.bytes.clone()))
@@ -183,7 +185,7 @@ impl Upload {
             Refusal::OtherOwners => (state.terms.newer_than, state.needs_default_pool) = (Some(table), true),
             Refusal::TooFewReplicas if block.pool != PoolId::DEFAULT => state.needs_default_pool = true,
             Refusal::TooOld(newest) if generation < newest => state.terms.at_least = newest,
-            // The rejection concerns another block of the commit.
+            // The commit was rejected because of a different block.
             Refusal::TooOld(_) | Refusal::TooFewReplicas => return,
         }
         if let Some(discards) = &state.discards
@@ -196,7 +198,7 @@ impl Upload {
     }
 
     /// Returns the extent that maps `length` bytes, starting at `block_offset` in this upload, to `offset` in the file.
-    /// Also returns the generation of the replicas. Returns `None` while the block is not durable.
+    /// Also returns the garbage collection generation of the replicas. Returns `None` while the block is not durable.
     pub fn extent(&self, offset: u64, block_offset: u32, length: u64) -> Option<(NewExtent, Generation)> {
         if self.inline {
             let from = block_offset as usize;
@@ -231,9 +233,9 @@ impl Drop for Upload {
 pub enum Refusal {
     /// The owners of the blocks have changed.
     OtherOwners,
-    /// Replicas older than this generation may be deleted.
+    /// Garbage collection may delete replicas that are older than this generation.
     TooOld(Generation),
-    /// The file requires a higher replication factor than the pool of the blocks has.
+    /// The file requires a higher replication factor than the blocks' pool provides.
     TooFewReplicas,
 }
 
@@ -249,7 +251,7 @@ impl Refusal {
     }
 }
 
-/// Waits until the session is known to be alive. Once a session has ended, its share of the write reserve belongs to
+/// Waits until the session is known to be alive. The share of the write reserve that an ended session had belongs to
 /// other clients.
 async fn until_renewed(backend: &dyn Backend) -> Result<(), ClientError> {
     let leases = backend.leases();

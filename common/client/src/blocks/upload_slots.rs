@@ -1,5 +1,6 @@
-//! Limits the number of concurrent block uploads and measures their throughput. Another client that needs a file must
-//! wait until all of its data is stored, so a client buffers no more than it can upload in a few seconds.
+//! Limits the number of concurrent block uploads and measures their throughput. When another client needs a file, that
+//! client must wait until all buffered data of the file is stored. A client therefore buffers only as much data as it
+//! can upload in a few seconds.
 
 use std::time::Duration;
 
@@ -8,14 +9,15 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The time within which all buffered data should be stored.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
-/// The buffer limit in bytes until the throughput has been measured.
+/// The limit on buffered data, in bytes, that applies until the throughput has been measured.
 const FIRST_BYTES: u64 = 16 << 20;
 /// The lowest buffer limit in bytes, which covers one block and its memory overhead.
 const LEAST_BYTES: u64 = 5 << 20;
 /// The smallest block that is used to measure throughput. The upload time of smaller blocks depends on disk syncs.
 const MIN_SAMPLE_BYTES: usize = 1 << 20;
-/// Blocks up to this size share an upload slot, because latency limits them rather than bandwidth. With a round trip of
-/// 20 ms, eight concurrent uploads store only 400 blocks per second, and a source tree has thousands.
+/// Blocks up to this size share an upload slot, because their uploads are limited by latency rather than by bandwidth.
+/// With a round-trip time of 20 ms, eight concurrent uploads store only 400 blocks per second, and a source tree has
+/// thousands of small blocks.
 const SMALL_BYTES: usize = 128 << 10;
 /// The number of small blocks that share one slot.
 const SMALL_IN_PLACE: u32 = 4;
@@ -23,7 +25,7 @@ const SMALL_IN_PLACE: u32 = 4;
 /// The slots for concurrent block uploads.
 #[derive(Debug)]
 pub struct UploadSlots {
-    /// The free capacity. Like `count`, it is measured in small blocks.
+    /// The free upload capacity. This field and `count` are measured in small blocks.
     free: Semaphore,
     count: usize,
     most_bytes: u64,
@@ -44,8 +46,8 @@ impl UploadSlots {
         drained.map_or(FIRST_BYTES, |drained| drained.max(LEAST_BYTES)).min(self.most_bytes)
     }
 
-    /// Waits for a slot for a block of this size. This never returns `None` in practice. If it did, the upload would
-    /// merely bypass the concurrency limit.
+    /// Waits for a slot for a block of this size. The result is never `None` in practice, and a result of `None` would
+    /// only let the upload bypass the concurrency limit.
     pub(super) async fn take(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
         self.free.acquire_many(if bytes <= SMALL_BYTES { 1 } else { SMALL_IN_PLACE }).await.ok()
     }
@@ -83,7 +85,7 @@ mod tests {
         for _ in 0..4 {
             places.push(slots.take(4 << 20).await);
         }
-        // 4 blocks of 4 MiB in 2 s.
+        // Four blocks of 4 MiB are stored in 2 s.
         slots.stored(4 << 20, Duration::from_secs(2));
         assert_eq!(slots.buffered_bytes_max(), 24 << 20);
         (0..30).for_each(|_| slots.stored(4 << 20, Duration::from_secs(60)));

@@ -26,15 +26,15 @@ use cairn_runtime::telemetry::metric_names::{
     MOUNT_FAILOVERS, MOUNT_GET_BYTES, MOUNT_LOCAL_READ_BYTES, MOUNT_VERIFICATION_FAILURES,
 };
 
-/// The initial and the maximum delay between two rounds over the replicas.
+/// The initial and the maximum delay between two rounds. In one round, the client tries each replica.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 /// A server that has sent nothing for this long is suspected of hanging.
 const HANG_THRESHOLD: Duration = Duration::from_secs(1);
 /// Ranges of more than this many bytes are hashed on the blocking pool. Hashing this much takes about 0.1 ms.
 const HASH_INLINE_BYTES: usize = 256 << 10;
 
-/// A server counts as distant if its round-trip time exceeds that of the nearest owner multiplied by the factor, plus
-/// the duration.
+/// A factor and a margin. A server counts as distant if its round-trip time exceeds `factor * nearest + margin`, where
+/// `nearest` is the round-trip time to the block's nearest owner.
 const FAR: (u32, Duration) = (3, Duration::from_millis(3));
 
 /// The parameters of a read.
@@ -52,17 +52,17 @@ struct ReadRequest {
 enum Miss {
     /// The replica is missing or corrupt. It is reported for repair, and another replica must serve the read.
     Bad(String),
-    /// The attempt failed, but the replica may be intact.
+    /// The read attempt failed, but the replica may be intact.
     Unsure(String),
-    /// The server does not authorize this certificate to read.
+    /// The server does not authorize the client's certificate to read.
     Forbidden(String),
 }
 
 impl ChunkClient {
     /// Reads the verification groups that cover `[offset, offset + length)` of a block that is `block_bytes` long. The
-    /// read times out after `call_timeout` without progress. It fails with `NoReplica` if every owner responded but
-    /// none returned the correct bytes, and with `Refused` if no owner returned the bytes and most owners forbade the
-    /// read.
+    /// read times out after `call_timeout` without progress. It fails with `NoReplica` if every owner responded but no
+    /// owner returned the correct bytes. It fails with `Refused` if no owner returned the bytes and most owners denied
+    /// access.
     pub async fn read(
         &self,
         request: RequestId,
@@ -82,7 +82,7 @@ impl ChunkClient {
                 Ok(range) => return Ok(range),
                 Err(misses) => {
                     let all_bad = !misses.is_empty() && misses.iter().all(|miss| matches!(miss, Miss::Bad(_)));
-                    // A single server may have an outdated access list.
+                    // One denial is not conclusive, because a single server may have an outdated access list.
                     let forbidden = misses.iter().filter(|miss| matches!(miss, Miss::Forbidden(_))).count();
                     let is_forbidden = table.row_of(&block).is_some_and(|row| forbidden > row.write_set().len() / 2);
                     let said: Vec<String> = misses
@@ -124,8 +124,8 @@ impl ChunkClient {
     }
 }
 
-/// Tries the owners in order until one returns the correct bytes. If an owner is slow, the next one is asked in
-/// parallel.
+/// Tries the block's owners in order until an owner returns the correct bytes. If an owner is slow, the client sends a
+/// parallel request to the next owner.
 async fn read_round(
     shared: &Arc<Shared>,
     wanted: ReadRequest,
@@ -176,8 +176,9 @@ async fn read_round(
     }
 }
 
-/// Waits for a response. Returns `None` when the caller should also ask another server. That is the case when this
-/// server is slower than usual or, if the budget for hedged reads is used up, when it sends nothing at all.
+/// Waits for a server's response. Returns `None` when the caller should also send the request to a second server (a
+/// hedged read). Normally that happens when the first server is slower than usual. If the budget for hedged reads is
+/// used up, it happens only when the first server sends nothing at all.
 async fn until_slow<T>(
     shared: &Shared,
     wanted: ReadRequest,
@@ -260,8 +261,8 @@ async fn read_replica(
     };
     match got {
         GotRange::Missing => {
-            // This is normal for a block that was just written or deleted. The leader knows whether that is the case,
-            // and logs a warning otherwise.
+            // A missing replica is normal for a block that was just written or deleted. The leader can recognize those
+            // cases, and logs a warning in all other cases.
             shared.report_damage(block, disk);
             Err(Miss::Bad(say("block is missing")))
         }
@@ -307,7 +308,8 @@ impl ChunkClient {
         known.is_some_and(|known| known.read(offset, target, false)) && count_local(target)
     }
 
-    /// Like `read_local_now`, but waits for the disk for as long as a read would wait for a healthy server.
+    /// Works like `read_local_now`, but waits for the disk. The timeout is the time that a network read would wait for
+    /// a healthy server.
     pub async fn read_local(&self, block: BlockId, block_bytes: u32, offset: u32, target: &mut [u8]) -> bool {
         let Some((local, replicas)) = self.local_replicas(&block) else { return false };
         local.connect(&replicas).await;
@@ -369,7 +371,7 @@ impl ChunkClient {
     }
 }
 
-/// Counts a local read in the metrics, including the total of bytes read from chunk servers. Always returns true.
+/// Adds a local read to the metrics, including the metric for all bytes read from chunk servers. Always returns true.
 fn count_local(read: &[u8]) -> bool {
     metrics::counter!(MOUNT_GET_BYTES).increment(read.len() as u64);
     metrics::counter!(MOUNT_LOCAL_READ_BYTES).increment(read.len() as u64);

@@ -24,17 +24,19 @@ use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::PutOutcome;
 
-/// The initial and the maximum delay between two rounds.
+/// The initial and the maximum delay between two rounds. In one round, the client sends the block to each owner that
+/// has not confirmed it.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 
-/// A put fails with `NoSpace` if it has no quorum after this long and at least one disk is full. The other owners are
-/// then slow or down, and the application should not wait for them when a full disk also prevents the quorum.
+/// A put fails with `NoSpace` if it has no quorum after this long and at least one disk is full. In that situation the
+/// other owners are slow or down. The application should not have to wait for those owners, because the full disk is
+/// also a reason for the missing quorum.
 const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout of a put that can fall back to another pool.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Blocks smaller than this are always sent directly to every owner, because forwarding them between owners would cost
-/// more in the extra round trip than it saves.
+/// Blocks smaller than this are always sent directly to every owner. For such a block, the extra round trip of
+/// forwarding between owners would cost more time than forwarding saves.
 const PASSED_ON_BYTES: usize = 64 << 10;
 
 /// The pending response of an owner.
@@ -51,27 +53,28 @@ async fn answered(
 /// The disk space that a put may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpaceAllowance {
-    /// Everything except the write reserve. The application can still be given ENOSPC.
+    /// The put may use all free space except the write reserve, because the application can still receive ENOSPC.
     Free,
-    /// The write reserve as well, because the write was already acknowledged under a space reservation.
+    /// The put may also use the write reserve, because the write was already acknowledged under a space reservation.
     Reserve,
 }
 
-/// Extra conditions that a put must meet after a commit of the block was rejected. The default has none.
+/// Extra conditions that a put must meet after a commit of the block was rejected. The default value imposes no
+/// conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PutTerms {
     /// The put must use a partition table that is newer than this epoch.
     pub newer_than: Option<TableEpoch>,
-    /// The minimum generation of the replicas. Older replicas may be deleted.
+    /// The minimum generation that the replicas must have. Garbage collection may delete replicas of older generations.
     pub at_least: Generation,
 }
 
-/// Where a block is durable.
+/// Describes where a block has been stored durably.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
     /// The epoch of the partition table under which the write quorum was reached.
     pub table: TableEpoch,
-    /// The owners in that table that did not confirm the block.
+    /// The owners, according to that partition table, that did not confirm the block.
     pub missed: Vec<DiskId>,
     /// The oldest generation among the confirmed replicas.
     pub generation: Generation,
@@ -89,11 +92,11 @@ struct Put<'a> {
     row: PartitionRow,
     /// The owners that have the block on stable storage, with the generation of each replica.
     confirmed: BTreeMap<DiskId, Generation>,
-    /// Whether to ask the owners if they already have the block before sending it.
+    /// Whether the client asks the owners if they already have the block before it sends the data.
     ask_first: bool,
     tried: Vec<String>,
     full_disks: usize,
-    /// The owners that refused this certificate in the last round.
+    /// The owners that rejected the client's certificate in the last round.
     forbidden: BTreeSet<DiskId>,
 }
 
@@ -101,7 +104,8 @@ struct Put<'a> {
 enum Round {
     /// The block is durable. The listed owners did not confirm it.
     Quorum(Vec<DiskId>),
-    /// The block is not durable. If `refresh` is set, a table newer than that epoch must be fetched first.
+    /// The block is not durable. If `refresh` contains an epoch, the client must fetch a newer partition table before
+    /// the next round.
     Failed { refresh: Option<TableEpoch> },
 }
 
@@ -110,8 +114,8 @@ impl ChunkClient {
     ///
     /// # Errors
     /// Returns `NoSpace` if full disks, alone or together with unresponsive servers, prevent a quorum. Some disks may
-    /// still have stored the block, although no commit references it. Returns `Refused` if the owners that forbid the
-    /// put leave too few others for a quorum.
+    /// still have stored the block, although no commit references it. Returns `Refused` if so many owners deny access
+    /// that the remaining owners cannot form a quorum.
     pub async fn put(
         &self,
         request: RequestId,
@@ -243,8 +247,9 @@ impl<'a> Put<'a> {
         Placed { table: table.epoch, missed, generation }
     }
 
-    /// Switches to the owners in `row`. If they have changed, earlier confirmations are discarded, because a disk that
-    /// has lost the partition may delete a block that it confirmed, even if it later owns the partition again.
+    /// Switches to the owners in `row`. If the owners have changed, all confirmations so far are discarded. A disk that
+    /// stops owning a partition may delete a block that it has confirmed, even if the disk later owns the partition
+    /// again.
     fn follow(&mut self, row: &PartitionRow) {
         if self.row != *row {
             self.ask_first |= !self.confirmed.is_empty();
@@ -273,9 +278,9 @@ impl<'a> Put<'a> {
         answer
     }
 
-    /// Ensures that a block crosses a low-bandwidth link only once. Leaves one owner in `unsent` to receive the bytes
-    /// (or none, if an owner already has the block), and returns the owners that should fetch the block from another
-    /// owner.
+    /// Ensures that a block crosses a low-bandwidth link only once. Leaves one owner in `unsent` to receive the bytes,
+    /// or empties `unsent` if an owner already has the block. Returns the remaining owners, which should fetch the
+    /// block from another owner.
     fn split_behind<'t>(&self, unsent: &mut Vec<(DiskId, &'t DiskLocation)>) -> Vec<(DiskId, &'t DiskLocation)> {
         let is_thin = unsent.iter().all(|(_, location)| self.shared.puts.is_thin(location.address));
         if self.bytes.len() < PASSED_ON_BYTES || !is_thin {
@@ -311,7 +316,7 @@ impl<'a> Put<'a> {
                 }
             }
         }
-        // These owners fetch the block from an owner that has it. If that fails, the client sends it to them directly.
+        // These owners fetch the block from another owner. If that fails, the client sends the block to them directly.
         let mut behind = self.split_behind(&mut unsent);
         let (mut waiting, mut fetching) = (FuturesUnordered::new(), BTreeSet::new());
         for (disk, location) in unsent {
@@ -375,7 +380,8 @@ impl<'a> Put<'a> {
                                 TransportError::Refused { error: ServiceError::Forbidden { .. }, .. } => {
                                     self.forbidden.insert(disk);
                                 }
-                                // If this certificate was revoked, the request for a table fails and ends the put.
+                                // If the client's certificate was revoked, the request for a new partition table fails,
+                                // which ends the put.
                                 TransportError::Unreachable { .. } | TransportError::Identity { .. } => {
                                     refresh = Some(table.epoch);
                                 }

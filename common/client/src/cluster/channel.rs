@@ -25,8 +25,8 @@ use cairn_runtime::telemetry::metric_names::MOUNT_FAILOVERS;
 /// The initial and the maximum delay after a failed attempt.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
 
-/// The leader may be dead if it takes this long to respond to a request that involves no waiting. The value is a tenth
-/// of the failover time, and many times the normal response time.
+/// The client suspects that the leader is dead if a request that involves no waiting gets no response for this long.
+/// The value is a tenth of the failover time, and many times the normal response time.
 const SLOW_LEADER_THRESHOLD: Duration = Duration::from_millis(150);
 /// The interval between two rounds of searching for another leader, and the timeout of each request in a round.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -115,8 +115,9 @@ impl Channel {
         }
     }
 
-    /// Handles a failed attempt. Switches to another server if that can help, and otherwise returns the error for the
-    /// caller. Returns true if the caller should wait before retrying, because no better server is known.
+    /// Handles a failed attempt. Switches to another server if that can help, and otherwise returns the error that the
+    /// call should fail with. Returns true if the caller should wait before retrying, because no better server is
+    /// known.
     fn leave(
         &self,
         address: SocketAddr,
@@ -156,9 +157,10 @@ impl Channel {
         }
     }
 
-    /// Asks the other servers for the leader while the current server is unresponsive, and redirects all calls to the
-    /// leader that they report. Without this, a dead server would be noticed only when an attempt times out, and a new
-    /// leader applies no mutations until every client has found it. `message` must be safe to process twice.
+    /// Asks the other servers for the leader's address while the current server is unresponsive, and redirects all
+    /// calls to that address. Without this search, the client would notice a dead server only when an attempt times
+    /// out. That delay matters because a new leader applies no mutations until every client has contacted it. `message`
+    /// must be safe to process twice.
     pub(super) async fn search_for_leader(&self, message: &MetadataRequest) -> Infallible {
         tokio::time::sleep(SLOW_LEADER_THRESHOLD).await;
         loop {
@@ -195,7 +197,7 @@ impl Channel {
         self.transport.shortest_round_trip(server)
     }
 
-    /// Returns whether the server has responded to another call after `since`. If so, it is alive and considers itself
+    /// Returns whether the server has responded to another call after `since`. If so, the server is alive and acts as
     /// the leader.
     fn has_answered(&self, address: SocketAddr, since: Instant) -> bool {
         self.answered.lock().is_some_and(|(who, when)| who == address && when > since)
@@ -241,9 +243,9 @@ impl Channel {
 /// The outcome of one attempt.
 enum Attempt {
     Answered(MetadataReply),
-    /// The attempt was abandoned for a reason unrelated to the server's health. The server may be the next leader. If
-    /// it were marked as failed, this client would avoid it for one second, and the whole cluster would wait for this
-    /// client.
+    /// The attempt was abandoned for a reason unrelated to the server's health. The server must not be marked as
+    /// failed, because it may be the next leader. This client would then avoid the server for one second, and the whole
+    /// cluster would wait for this client.
     GivenUp(&'static str),
     Failed(TransportError),
 }
@@ -286,8 +288,9 @@ mod tests {
         channel.call("test", RequestId::random(), &message, Instant::now() + within).await
     }
 
-    /// During a failover, calls try one server after another. A server that they were redirected away from may be the
-    /// next leader. If it were marked as failed, the client would avoid it for one second and stall the whole cluster.
+    /// During a failover, calls try one server after another. A server that a call has abandoned may be the next
+    /// leader. If that server were marked as failed, the client would avoid it for one second and stall the whole
+    /// cluster.
     #[tokio::test(start_paused = true)]
     async fn a_server_that_is_given_up_for_another_does_not_count_as_dead() {
         let channel = channel();

@@ -47,7 +47,7 @@ pub struct ChunkClientSettings {
     pub get_timeout: Duration,
     /// How long a put that has its quorum waits for the other owners.
     pub straggler_grace: Duration,
-    /// The minimum time that a read waits before it also asks a second server.
+    /// The minimum time that a read waits before it sends the same request to a second server.
     pub hedge_after: Duration,
     /// Whether blocks on chunk servers of this machine are read directly from the servers' files.
     pub reads_local_files: bool,
@@ -75,7 +75,7 @@ pub struct VerifiedRange {
     pub bytes: Bytes,
 }
 
-/// Talks to chunk servers. Cheap to clone.
+/// The client for the chunk servers. Cloning it is cheap.
 #[derive(Clone)]
 pub struct ChunkClient {
     pub(super) shared: Arc<Shared>,
@@ -89,7 +89,7 @@ pub(super) struct Shared {
     pub(super) puts: Arc<PutQueues>,
     pub(super) duplicates: Duplicates,
     pub(super) hedges: Hedges,
-    /// Direct access to local chunk servers. If it is `None`, all reads use the network.
+    /// Direct access to the files of chunk servers on this machine. If this is `None`, all reads use the network.
     pub(super) local: Option<Arc<LocalBlocks>>,
     reported: Mutex<HashSet<(BlockId, DiskId)>>,
 }

@@ -1,7 +1,7 @@
-//! Falls back to older requests when a server runs an earlier release. The transport fails with `TooOld` instead of
-//! sending a request that the server does not support. The functions here then send the older equivalent and convert
-//! the response, so their callers handle only current messages. Only `Rights` is needed for servers with `cairn/2`;
-//! everything else is for servers with `cairn/1`.
+//! Falls back to older requests when a server runs an earlier version of Cairn. The transport fails with `TooOld`
+//! instead of sending a request that the server does not support. The functions here then send the older equivalent and
+//! convert the response, so their callers handle only current messages. Servers that speak the protocol `cairn/2` need
+//! only the fallback for `Rights`. All other fallbacks are for servers that speak `cairn/1`.
 
 use std::net::SocketAddr;
 
@@ -14,7 +14,7 @@ use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation};
 
 use super::error::{ClientError, mismatched_outcomes};
 
-/// Sends a request to the metadata leader with `send`, and falls back to its predecessors if necessary.
+/// Sends a request to the metadata leader with `send`, and falls back to older forms of the request if necessary.
 pub(super) async fn call<F: Future<Output = Result<MetadataReply, ClientError>>>(
     mut message: MetadataRequest,
     send: impl Fn(MetadataRequest) -> F,
@@ -24,7 +24,7 @@ pub(super) async fn call<F: Future<Output = Result<MetadataReply, ClientError>>>
             Err(error @ ClientError::TooOld { .. }) => match message {
                 MetadataRequest::WholeTable { known } => message = MetadataRequest::PartitionTable { known },
                 MetadataRequest::Grant { session } => message = MetadataRequest::Rights { session },
-                // This leader does not support grants, so it restricts nothing.
+                // This leader does not support grants (access rules), so the client has all rights.
                 MetadataRequest::Rights { .. } => return Ok(MetadataReply::Grant(KnownGrant::ALL)),
                 _ => return Err(error),
             },
@@ -38,8 +38,9 @@ pub(super) async fn call<F: Future<Output = Result<MetadataReply, ClientError>>>
     }
 }
 
-/// Removes one thing from a mutation that a leader with `cairn/1` does not support: first the user for the audit log,
-/// and then the generations of a commit. Returns false if there is nothing left to remove.
+/// Removes one piece of information that a leader with the protocol `cairn/1` does not support. The first call removes
+/// the user ID for the audit log, and the next call removes the replica generations from a commit. Returns false if
+/// there is nothing left to remove.
 pub(super) fn downgrade(mutation: &mut Mutation, user: &mut Option<u32>) -> bool {
     if user.take().is_some() {
         return true;
@@ -59,9 +60,9 @@ pub(super) struct Put {
     pub(super) payload: Vec<Bytes>,
 }
 
-/// Sends a put with `send` to a chunk server that does not support generations. Such a server never deletes blocks, so
-/// its replicas count as having the generation `newest`, which was known before the put. This does not hold if the
-/// server was upgraded during the put, so the put fails in that case.
+/// Sends a put with `send` to a chunk server that does not support the generations that garbage collection uses. Such a
+/// server never deletes blocks, so its replicas count as having the generation `newest`, which was known before the
+/// put. That assumption is wrong if the server was upgraded during the put, so the put fails in that case.
 pub(super) async fn put<F: Future<Output = Result<ChunkReply, TransportError>>>(
     address: SocketAddr,
     Put { table, blocks, at_least, payload }: Put,

@@ -1,5 +1,5 @@
-//! Reports this client's round-trip time to each metadata server to the leader, so that leadership can move close to
-//! the active clients.
+//! Measures this client's round-trip time to each metadata server and reports the results to the leader, so that
+//! leadership can move close to the active clients.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,7 +33,7 @@ pub(super) async fn report_periodically(session: Arc<Session>) {
             leader_us: micros(leader),
             others_us: others.into_iter().map(|(server, distance)| (server, micros(distance))).collect(),
         };
-        // A leader of an older release rejects this request.
+        // A leader that runs an older version rejects this request.
         if let Err(error) =
             session.done("report round-trip times", RequestId::random(), &message, session.channel.deadline()).await
         {
@@ -44,7 +44,7 @@ pub(super) async fn report_periodically(session: Arc<Session>) {
 
 /// Returns the round-trip time to each of the other servers that responds.
 async fn measure_others(session: &Session) -> Vec<(std::net::SocketAddr, Duration)> {
-    // Any request that only the leader serves will do, because the connection itself measures the round-trip time.
+    // The connection itself measures the round-trip time, so any request that only the leader serves is suitable.
     let message = MetadataRequest::PartitionTable { known: TableEpoch(u64::MAX) };
     let mut found = Vec::new();
     for server in session.channel.route.others() {

@@ -1,12 +1,12 @@
-//! Decides whether to ask the owners if they already have a block before sending it. Such a probe costs a round trip
-//! and pays off only for duplicate data. The client therefore probes for one block in sixteen, and for every block as
-//! long as the probes find duplicates.
+//! Decides whether the client asks a block's owners if they already have the block before it sends the data. Such a
+//! probe costs a round trip and is worthwhile only for duplicate data. The client therefore normally probes for one
+//! block in sixteen. As long as the probes find duplicates, it probes for every block.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The minimum block size for a probe, in bytes. Sending a smaller block takes no longer than probing for it.
 const MIN_PROBED_BYTES: usize = 64 << 10;
-/// The number of blocks per probe while no duplicates are being found.
+/// While no duplicates are being found, the client probes once per this many blocks.
 const PROBE_EVERY: u32 = 16;
 /// The number of consecutive unsuccessful probes after which the client stops probing for every block.
 const MAX_MISSES: u32 = 8;
@@ -15,7 +15,7 @@ const MAX_MISSES: u32 = 8;
 #[derive(Debug, Default)]
 pub(super) struct Duplicates {
     blocks: AtomicU32,
-    /// The number of further probes that may fail before the client returns to sampling.
+    /// The number of further probes that may find nothing before the client stops probing for every block.
     time_limit: AtomicU32,
 }
 

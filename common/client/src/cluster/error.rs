@@ -30,7 +30,8 @@ pub enum ClientError {
         /// The session.
         session: SessionId,
     },
-    /// No server accepts the certificate of this process, or its role is not authorized for the operation.
+    /// No server accepts the certificate of this process, or the certificate's role is not authorized for the
+    /// operation.
     #[error("refused by the cluster: {reason}")]
     Refused {
         /// The server that refused, and its reason.
@@ -50,14 +51,14 @@ pub enum ClientError {
         /// A description of the disks that are full.
         reason: String,
     },
-    /// The cluster and the client disagree about the last mutation of a slot, which indicates a bug. The slot is not
-    /// used again.
+    /// The cluster and the client disagree about the last mutation in one of the session's request slots, which
+    /// indicates a bug. The slot is not used again.
     #[error("slot out of sequence: {reason}")]
     OutOfSequence {
         /// The server's error message.
         reason: String,
     },
-    /// The metadata servers run an older release than this process and do not support the request.
+    /// The metadata servers run an older version than this process and do not support the request.
     #[error("{reason}")]
     TooOld {
         /// The server and the protocol version that it supports.

@@ -1,5 +1,6 @@
-//! Decides when to hedge a read, that is, to ask a second server while the first may still respond. A hanging server
-//! must not delay reads for long, but a low-bandwidth link cannot carry all data twice.
+//! Decides when to hedge a read, that is, to ask a second server while the first server may still respond. A hanging
+//! server must not delay reads for long, but a low-bandwidth link cannot carry all data twice. A budget therefore
+//! limits the number of bytes in hedged reads.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::time::Duration;
 const SHARE: i64 = 20;
 /// The initial and the maximum hedging budget, in bytes.
 const BUDGET_BYTES: (i64, i64) = (1 << 20, 16 << 20);
-/// A response is slow if it takes this many times the average for its size.
+/// A response counts as slow if it takes this many times as long as an average response of the same size.
 const SLOW: u32 = 3;
 /// The minimum size of a response that is used to estimate throughput.
 const MIN_SAMPLE_BYTES: u64 = 64 << 10;
@@ -66,7 +67,7 @@ mod tests {
     fn slow_is_what_takes_longer_than_others_did() {
         let (hedges, least) = (Hedges::default(), Duration::from_millis(100));
         assert_eq!(hedges.time_limit(least, BLOCK), least);
-        // 20 Mbit/s.
+        // This corresponds to 20 Mbit/s.
         (0..50).for_each(|_| hedges.answered(u64::from(BLOCK), Duration::from_millis(1700)));
         let time_limit = hedges.time_limit(least, BLOCK);
         assert!((5000..5200).contains(&time_limit.as_millis()), "{time_limit:?}");

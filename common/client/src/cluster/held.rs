@@ -1,6 +1,6 @@
-//! Asks the owners of a block whether they already have it before the client sends it. This avoids sending duplicate
-//! data, or a block whose replicas only need a newer generation. An owner that does not respond quickly is sent the
-//! block.
+//! Asks the owners of a block whether they already have the block, before the client sends the data. This probe avoids
+//! sending duplicate data, and avoids sending a block again when its replicas only need a newer garbage collection
+//! generation. If an owner does not respond quickly, the client sends the block to that owner.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

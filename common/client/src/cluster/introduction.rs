@@ -1,5 +1,5 @@
-//! Reports this client's software version to every new leader, so that administrators can see it when they upgrade a
-//! cluster.
+//! Reports this client's software version to every new leader, so that administrators can see the versions of all
+//! clients when they upgrade a cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use cairn_proto::protocol::programs::Program;
 /// How often the client checks for a new leader.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports the version after each leader change for as long as the session lasts. A change is detected by the lease
-/// generation, which differs for every leadership term, even if the leader's address stays the same.
+/// Reports the version after each leader change for as long as the session lasts. The client detects a leader change
+/// from the lease epoch, which differs for every leadership term even if the leader's address stays the same.
 pub(super) async fn report_periodically(session: Arc<Session>) {
     let mut told = None;
     // The first tick is immediate, so that the status shows the version as soon as the file system is mounted.
@@ -32,7 +32,7 @@ pub(super) async fn report_periodically(session: Arc<Session>) {
         match session.done("report the version", RequestId::random(), &message, session.channel.deadline()).await {
             Ok(()) => {}
             Err(ClientError::TimedOut { .. }) => continue,
-            // A leader of an older release rejects this request.
+            // A leader that runs an older version rejects this request.
             Err(error) => tracing::debug!(%error, "cannot report this client's version to the leader"),
         }
         told = generation;

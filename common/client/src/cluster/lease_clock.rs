@@ -1,7 +1,10 @@
 //! Tracks how long the leases of a session remain valid. The keep-alive task writes this state, and code that serves
-//! requests from the cache reads it without a lock. A lease is timed from the moment when the keep-alive was *sent*, on
-//! a clock that keeps running while the machine is suspended. As a result, a lease always expires on the client before
-//! it expires on the leader.
+//! requests from the cache reads the state without a lock. A lease is timed from the moment when the keep-alive was
+//! *sent*, on a clock that keeps running while the machine is suspended. As a result, a lease always expires on the
+//! client before it expires on the leader.
+//!
+//! Every shared lease belongs to a lease epoch (`LeaseGeneration`). A new epoch invalidates the shared leases of all
+//! earlier epochs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,16 +20,17 @@ pub struct LeaseClock {
     clock: Arc<dyn Clock>,
     /// The cluster's time of day. It has no effect on leases.
     time: HybridClock,
-    /// The generation whose leases the client accepts.
+    /// The lease epoch whose leases the client accepts.
     adopted: AtomicU64,
-    /// The generation that keep-alives carry. It becomes equal to `adopted` once the leases on open files have been
-    /// reclaimed.
+    /// The lease epoch that the client reports in keep-alives. It becomes equal to `adopted` once the leases on open
+    /// files have been reclaimed.
     checked_in: AtomicU64,
     /// The expiry of all shared leases, in nanoseconds on the monotonic clock. Zero means that no shared lease is
     /// valid.
     shared_expiry: AtomicU64,
     exclusive_expiry: AtomicU64,
-    /// The send time of the last request whose response confirmed that the session is alive, or zero if there was none.
+    /// The time at which the client sent the last request whose response confirmed that the session is alive. Zero
+    /// means that there has been no such response.
     confirmed: AtomicU64,
 }
 
@@ -34,9 +38,9 @@ pub struct LeaseClock {
 /// took the snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseTime {
-    /// The generation whose leases the client accepts. The default (0) means that there is none.
+    /// The lease epoch whose leases the client accepts. The default (0) means that the client has no lease epoch yet.
     pub generation: LeaseGeneration,
-    /// The time at which shared leases of this generation expire.
+    /// The time at which the shared leases of this lease epoch expire.
     pub shared_expiry: Duration,
     /// The time until which the client may use its exclusive leases.
     pub exclusive_expiry: Duration,
@@ -80,8 +84,8 @@ impl LeaseClock {
         self.clock.monotonic()
     }
 
-    /// Returns the time of day for the timestamps that this client sets. This is the local time, unless it differs too
-    /// much from the cluster's time. The result can move backward.
+    /// Returns the time of day for the timestamps that this client sets. The result is the local time, unless the local
+    /// time differs too much from the cluster's time. The result can move backward.
     pub fn time_of_day(&self) -> Timestamp {
         self.time.truth()
     }
@@ -99,16 +103,17 @@ impl LeaseClock {
         self.confirmed.fetch_max(nanos(sent), Ordering::SeqCst);
     }
 
-    /// Returns whether the session may have expired. This is the case if it has not been confirmed for the duration of
-    /// an exclusive lease, which is the earliest time at which the session of an unresponsive client expires.
+    /// Returns whether the session may have expired, which is the case if the leader has not confirmed the session for
+    /// the duration of an exclusive lease. The session of an unresponsive client never expires sooner than that.
     pub fn is_session_uncertain(&self) -> bool {
         let confirmed = self.confirmed.load(Ordering::SeqCst);
         confirmed != 0 && self.now() >= Duration::from_nanos(confirmed) + limits::EXCLUSIVE_LEASE
     }
 
-    /// Takes a snapshot of the expiries, the generation and the time, in that order. The expiries are read before the
-    /// generation, so they belong to that generation or to an earlier one that was valid at the time. The time is read
-    /// last, so that a process that was suspended between the reads sees its leases as expired.
+    /// Takes a snapshot of the expiry times, the lease epoch and the current time, in that order. Because the expiry
+    /// times are read first, they belong to the epoch in the snapshot or to an earlier epoch that was valid when they
+    /// were read. The current time is read last, so that a process that was suspended between the reads sees its leases
+    /// as expired.
     pub fn read(&self) -> LeaseTime {
         let shared_expiry = Duration::from_nanos(self.shared_expiry.load(Ordering::SeqCst));
         let exclusive_expiry = Duration::from_nanos(self.exclusive_expiry.load(Ordering::SeqCst));
@@ -116,13 +121,13 @@ impl LeaseClock {
         LeaseTime { generation, shared_expiry, exclusive_expiry, now: self.clock.monotonic() }
     }
 
-    /// Returns the generation that keep-alives carry.
+    /// Returns the lease epoch that the client reports in keep-alives.
     pub fn checked_in(&self) -> LeaseGeneration {
         LeaseGeneration(self.checked_in.load(Ordering::SeqCst))
     }
 
-    /// Extends the leases after the leader has confirmed the generation of a keep-alive that was sent at `sent`. Within
-    /// one generation, expiries never move backward.
+    /// Extends the leases after the leader has confirmed the lease epoch of a keep-alive that was sent at `sent`.
+    /// Within one epoch, expiry times never move backward.
     pub(super) fn renewed(&self, generation: LeaseGeneration, sent: Duration, shared: Duration, exclusive: Duration) {
         if generation.0 == 0 || self.checked_in() != generation || self.adopted.load(Ordering::SeqCst) != generation.0 {
             return;
@@ -137,14 +142,14 @@ impl LeaseClock {
         self.shared_expiry.store(0, Ordering::SeqCst);
     }
 
-    /// Accepts only leases of this generation from now on. The caller must first drop everything that it cached under
-    /// earlier generations. The cache becomes usable again with the first keep-alive after [`Self::check_in`].
+    /// Accepts only leases of the given lease epoch from now on. The caller must first drop everything that it cached
+    /// in earlier epochs. The cache becomes usable again with the first keep-alive after [`Self::check_in`].
     pub fn adopt(&self, generation: LeaseGeneration) {
         self.lose_shared();
         self.adopted.store(generation.0, Ordering::SeqCst);
     }
 
-    /// Records that the leases on open files have been reclaimed, so that keep-alives carry the new generation.
+    /// Records that the leases on open files have been reclaimed, so that keep-alives report the new lease epoch.
     pub(super) fn check_in(&self, generation: LeaseGeneration) {
         self.checked_in.store(generation.0, Ordering::SeqCst);
     }

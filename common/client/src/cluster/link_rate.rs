@@ -1,4 +1,4 @@
-//! Estimates the bandwidth from this machine to the chunk servers from the duration of puts.
+//! Uses the duration of puts to estimate the bandwidth between this machine and the chunk servers.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -9,9 +9,10 @@ use tokio::time::Instant;
 /// The minimum size of a request that is measured. The duration of a smaller request depends more on the disks than on
 /// the link.
 const MIN_SAMPLE_BYTES: usize = 1 << 20;
-/// A link has low bandwidth below this rate, in bytes per second. Current disks write faster than this.
+/// A link counts as having low bandwidth below this rate, in bytes per second. Modern disks write faster than this.
 const THIN: f64 = 25e6;
-/// The round-trip time from which a server counts as distant. A local network is faster unless it is saturated.
+/// A server counts as distant if its round-trip time is at least this long. A local network has a shorter round-trip
+/// time unless it is saturated.
 const FAR: Duration = Duration::from_millis(2);
 
 /// The combined throughput of all puts.
@@ -44,7 +45,7 @@ impl LinkRate {
     }
 
     fn sent(&self, bytes: usize, took: Duration) {
-        // Concurrent puts shared the link with this one.
+        // Other puts in flight shared the link's bandwidth with the measured put.
         let at_once = f64::from(self.under_way.load(Ordering::Relaxed).max(1));
         let now = bytes as f64 * at_once / took.as_secs_f64().max(1e-6);
         let mut rate = self.bytes_a_second.lock();

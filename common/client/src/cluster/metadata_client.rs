@@ -54,7 +54,7 @@ pub struct Reclaimed {
     pub held: Vec<Attributes>,
     /// The commit sequence number of the state that the attributes reflect.
     pub sequence: CommitSequence,
-    /// Generation of the leases.
+    /// The lease epoch of the leases.
     pub generation: LeaseGeneration,
 }
 
@@ -71,8 +71,8 @@ async fn learn_time(session: &Session) -> Result<(), ClientError> {
     Ok(())
 }
 
-/// An open session. Cheap to clone; background tasks end with [`MetadataClient::close`] or when the
-/// last clone is dropped.
+/// An open session. Cloning it is cheap. The session's background tasks end when [`MetadataClient::close`] is called or
+/// when the last clone is dropped.
 #[derive(Clone)]
 pub struct MetadataClient {
     session: Arc<Session>,
@@ -132,13 +132,13 @@ impl MetadataClient {
         &self.session.leases
     }
 
-    /// Returns the session's space reservation, which limits the writes that it may acknowledge before they are
-    /// committed.
+    /// Returns the session's space reservation, which limits how much written data the client may acknowledge before
+    /// the data is committed.
     pub fn space_reservation(&self) -> &Arc<SpaceReservation> {
         &self.session.reservation
     }
 
-    /// Fetches the grant of the client's certificate.
+    /// Fetches the grant (access rule) that applies to the client's certificate.
     pub async fn grant(&self) -> Result<KnownGrant, ClientError> {
         let message = MetadataRequest::Grant { session: self.session.id };
         match self.session.call_or_fall_back("fetch the grant", message).await? {
@@ -164,8 +164,9 @@ impl MetadataClient {
         self.session.channel.choose_root(folder);
     }
 
-    /// Sends an immediate keep-alive that checks in with `generation`. The caller must already have dropped everything
-    /// that it cached under earlier generations and reclaimed the leases on its open files.
+    /// Sends an immediate keep-alive, which confirms that the client has switched to the lease epoch `generation`. The
+    /// caller must already have dropped everything that it cached in earlier epochs and reclaimed the leases on its
+    /// open files.
     pub fn check_in(&self, generation: LeaseGeneration) {
         self.session.leases.check_in(generation);
         self.session.renew_now.notify_one();
@@ -181,7 +182,7 @@ impl MetadataClient {
         }
     }
 
-    /// Asks for shared leases on open files.
+    /// Requests shared leases on open files.
     pub async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError> {
         let message = MetadataRequest::Reclaim { session: self.session.id, inodes };
         match self.session.call("reclaim leases", request, &message, self.session.channel.deadline()).await? {
@@ -190,8 +191,8 @@ impl MetadataClient {
         }
     }
 
-    /// Returns shared leases of a generation to the leader. After an error, the leader may have processed the request,
-    /// or may still process it later.
+    /// Returns shared leases of one lease epoch to the leader. After an error, the leader may have processed the
+    /// request, or may still process it later.
     pub async fn return_leases(
         &self,
         request: RequestId,
@@ -222,8 +223,8 @@ impl MetadataClient {
     }
 
     /// Performs a mutation without a timeout, so that its outcome is always known. The mutation is retried until a
-    /// leader responds or the session ends, even if the returned future is dropped. A caller that needs its mutations
-    /// to be applied in order must await each one.
+    /// leader responds or the session ends, even if the returned future is dropped. To apply mutations in order, the
+    /// caller must await each mutation before submitting the next.
     pub fn submit(
         &self,
         request: RequestId,
@@ -237,8 +238,9 @@ impl MetadataClient {
             let result = session.settle(request, &slot, &mutation, &*memory).await;
             match &result {
                 Ok(_) | Err(ClientError::Fs(_)) => session.slots.settled(slot),
-                // The mutation was rejected before it was proposed, so its sequence number is still unused. An ended
-                // session sends nothing more, but tasks that wait for a slot must get one to learn that it has ended.
+                // The mutation was rejected before it was proposed to Raft, so its sequence number is still unused. The
+                // slot is also released if the session has ended, because tasks that wait for a slot learn of the
+                // session's end only after they get a slot.
                 Err(
                     ClientError::SessionFenced { .. }
                     | ClientError::Refused { .. }
@@ -271,8 +273,8 @@ impl MetadataClient {
         self.session.done("discard blocks", RequestId::random(), &message, self.session.channel.deadline()).await
     }
 
-    /// Notifies the leader that the data which a recall waits for is still being sent. Older metadata servers do not
-    /// support this request.
+    /// Notifies the leader that the client is still uploading the data that a recall is waiting for. Older metadata
+    /// servers do not support this request.
     pub async fn still_sending(&self) -> Result<(), ClientError> {
         let message = MetadataRequest::StillSending { session: self.session.id };
         let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;

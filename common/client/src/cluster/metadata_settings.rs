@@ -1,11 +1,11 @@
-//! Addresses and time limits of a client of the metadata group.
+//! The server addresses and timeouts that a client of the metadata group uses.
 
 use std::time::Duration;
 
 use cairn_net::membership::KnownServers;
 use cairn_proto::limits;
 
-/// How a client talks to the metadata group.
+/// The settings for a client's communication with the metadata group.
 #[derive(Clone, Debug)]
 pub struct MetadataClientSettings {
     /// The addresses of the metadata servers, in any order. There must be at least one.

@@ -48,9 +48,10 @@ pub struct PutJob {
     pub bytes: Bytes,
     /// Whether the block may use the disk's write reserve.
     pub reserve: bool,
-    /// The generation that an existing replica is raised to, if it is older.
+    /// The minimum garbage collection generation. The server raises an older existing replica to this generation.
     pub at_least: Generation,
-    /// The channel for the outcome and the replica's generation. The caller closes it when it stops waiting.
+    /// The channel that delivers the outcome and the replica's generation. The caller closes the channel when it no
+    /// longer waits for the outcome.
     pub outcome: oneshot::Sender<Result<(PutOutcome, Generation), TransportError>>,
 }
 
@@ -97,7 +98,8 @@ impl PutQueues {
         })
     }
 
-    /// Queues a block for a server. The block is sent immediately unless the server is at its limit of requests.
+    /// Queues a block for a server. The block is sent immediately unless the maximum number of requests to that server
+    /// is already in flight.
     pub fn push(self: &Arc<Self>, address: SocketAddr, job: PutJob) {
         let mut queues = self.queues.lock();
         let queue = queues.entry(address).or_default();
@@ -116,8 +118,8 @@ impl PutQueues {
         self.link.is_thin(self.transport.round_trip(address))
     }
 
-    /// Asks a server to fetch a block from the disk `from`, which has it on stable storage. The job's bytes are not
-    /// sent.
+    /// Asks a server to fetch a block from the disk `from`, which has the block on stable storage. The client does not
+    /// send the job's bytes.
     pub fn pass_on(self: &Arc<Self>, address: SocketAddr, from: DiskId, job: PutJob) {
         let queues = self.clone();
         tokio::spawn(async move {
@@ -152,7 +154,7 @@ impl PutQueues {
     }
 
     async fn send(&self, address: SocketAddr, batch: Vec<PutJob>) {
-        // A request has only one ID and one table epoch, so it uses those of the first block.
+        // A request has only one request ID and one table epoch, so both values are taken from the first block.
         let (id, table) = (batch[0].request, batch[0].table);
         let blocks: Vec<PutBlock> = batch.iter().map(PutJob::description).collect();
         let bytes: usize = batch.iter().map(|job| job.bytes.len()).sum();

@@ -1,12 +1,13 @@
-//! The interface to the cache of the client that sends a mutation. The sender suspends its cache entries for all inodes
-//! that the mutation affects.
+//! The interface to the cache of the client that sends a mutation. That client suspends (temporarily stops using) its
+//! cache entries for all inodes that the mutation affects.
 
 use async_trait::async_trait;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{Covered, TakenFor};
 
-/// The cache of the sender of one mutation. The sender does not use a suspended entry until the response has arrived.
+/// The cache of the client that sends a mutation. The client does not use a suspended entry until the response to the
+/// mutation has arrived.
 #[async_trait]
 pub trait SenderMemory: Send + Sync + 'static {
     /// Returns the suspended entries.
@@ -15,7 +16,7 @@ pub trait SenderMemory: Send + Sync + 'static {
     /// Suspends the entries of further inodes, after the leader has reported that the mutation affects them too.
     async fn suspend(&self, inodes: Vec<InodeId>);
 
-    /// Returns the inodes that the sender's kernel expects the mutation's directory entries to refer to.
+    /// Returns the inodes that the mutation's file names refer to according to the cache of the sender's kernel.
     fn expected_dentries(&self) -> Vec<TakenFor>;
 
     /// Returns the user on whose behalf the mutation is made, if known.
@@ -23,9 +24,9 @@ pub trait SenderMemory: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether the mutation writes back what the sender has buffered under an exclusive lease, which the sender
-    /// keeps until the response arrives. A recall of that lease waits for such a mutation, and the mutation itself
-    /// never waits for another client.
+    /// Returns whether the mutation writes back changes that the sender has buffered under an exclusive lease. The
+    /// sender keeps that lease until the response arrives. A recall of the lease waits for such a mutation, and the
+    /// mutation itself never waits for another client.
     fn is_write_back(&self) -> bool {
         false
     }

@@ -14,7 +14,7 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(1);
 /// time must be repaired later.
 const LAG_MEMORY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
-/// Failures and load, by address.
+/// The recent failures and the load of each chunk server, by address.
 #[derive(Debug, Default)]
 pub struct ServerHealth {
     servers: Mutex<HashMap<SocketAddr, Record>>,
@@ -75,7 +75,8 @@ impl ServerHealth {
         self.servers.lock().get(&address).is_some_and(|record| record.trouble(Instant::now()) > 0)
     }
 
-    /// Returns a sort key for choosing a replica to read. Healthy servers sort first, and among them the least busy.
+    /// Returns a sort key for choosing a replica to read. Healthy servers sort first, and less busy servers sort before
+    /// busier servers of the same health.
     pub fn rank(&self, address: SocketAddr) -> (u8, u32) {
         self.servers.lock().get(&address).map_or((0, 0), |record| (record.trouble(Instant::now()), record.reads))
     }

@@ -27,9 +27,10 @@ use cairn_proto::protocol::metadata::{
 pub enum ClientEvent {
     /// A request from the leader. The leader repeats it until the client responds.
     FromLeader(SessionEvent),
-    /// The leader knows none of this session's shared leases, and now grants leases of the given generation. All shared
-    /// leases are invalid. The client must drop what it cached under them, [adopt](LeaseClock::adopt) the generation,
-    /// reclaim the leases on its open files, and [check in](super::MetadataClient::check_in).
+    /// The leader has no record of this session's shared leases, and now issues leases in the given lease epoch. All
+    /// existing shared leases are invalid. The client must drop what it cached under those leases,
+    /// [adopt](LeaseClock::adopt) the new epoch, reclaim the leases on its open files, and [check
+    /// in](super::MetadataClient::check_in).
     NewGeneration(LeaseGeneration),
 }
 
@@ -50,9 +51,9 @@ pub(super) struct Session {
     pub(super) tables: TableCache,
     pub(super) leases: Arc<LeaseClock>,
     pub(super) reservation: Arc<SpaceReservation>,
-    /// The number of requests to return leases that the session has sent.
+    /// The number of lease-return requests that the session has sent.
     pub(super) returns: AtomicU64,
-    /// Ends the wait before the next keep-alive.
+    /// Wakes the keep-alive task, so that the next keep-alive is sent immediately.
     pub(super) renew_now: Notify,
     pub(super) table_fetch: tokio::sync::Mutex<()>,
     pub(super) slots: SlotPool,
@@ -63,7 +64,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Sends one request to the leader, and marks the session as fenced if the cluster has ended it.
+    /// Sends one request to the leader. If the response shows that the cluster has ended the session, marks the session
+    /// as ended (fenced).
     pub(super) async fn call(
         &self,
         what: &'static str,
@@ -84,7 +86,8 @@ impl Session {
         result
     }
 
-    /// Sends a request for which an older leader may need an older equivalent. Each attempt has its own timeout.
+    /// Sends a request, and falls back to an older form of the request if the leader runs an older version. Each
+    /// attempt has its own timeout.
     pub(super) async fn call_or_fall_back(
         &self,
         what: &'static str,
@@ -129,13 +132,14 @@ impl Session {
             };
             match self.call("change", request, &message, self.channel.deadline()).await {
                 Ok(MetadataReply::Mutated { result, effects }) => return Ok(Changed { result, effects }),
-                // The retry keeps the stamp, because an earlier attempt may have been applied and its response lost.
+                // The retry keeps the stamp that identifies the mutation, because an earlier attempt may have been
+                // applied although its response was lost.
                 Ok(MetadataReply::NotCovered { inodes }) => memory.suspend(inodes).await,
                 Ok(other) => return Err(unexpected("change", &other)),
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {
                     tracing::warn!(%request, slot = %slot.id, tried, "no response to a mutation yet; sending it again");
                 }
-                // This retry also keeps the stamp, because it is still the same mutation.
+                // This retry also keeps the identifying stamp, because the request still describes the same mutation.
                 Err(ClientError::TooOld { .. }) if compat::downgrade(&mut mutation, &mut user) => {}
                 Err(error) => return Err(error),
             }

@@ -1,6 +1,6 @@
-//! The background tasks of a session. One task renews the session, its leases and its space reservation, and learns
-//! about new leaders, servers and partition tables from the responses. Another task polls for events. Both retry after
-//! failures and stop when the session ends.
+//! The background tasks of a session. One task renews the session, its leases and its space reservation. The responses
+//! also inform that task about new leaders, servers and partition tables. Another task polls for events. Both tasks
+//! retry after failures and stop when the session ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +19,15 @@ use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
 use cairn_runtime::persistent;
 use cairn_runtime::telemetry::metric_names::MOUNT_SESSION;
 
-/// The maximum time for which the leader holds a poll for events. It is shorter than the attempt timeout, so that the
-/// client can tell an idle leader from a dead one.
+/// The maximum time for which the leader delays its response to a poll while there are no events. This time is shorter
+/// than the attempt timeout, so that the client can distinguish an idle leader from a dead leader.
 const POLL_WAIT: Duration = Duration::from_millis(1000);
 /// The delay after a failed renewal. It is short because the renewal has already been retried for a whole lease period.
 const RENEWAL_RETRY_DELAY: Duration = Duration::from_millis(10);
-/// Pause after a failed poll.
+/// The delay after a failed poll.
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Aborts its tasks when dropped.
+/// The handles of the background tasks. Dropping this value aborts the tasks.
 pub(super) struct SessionTasks {
     tasks: Vec<JoinHandle<()>>,
 }
@@ -56,7 +56,7 @@ impl Drop for SessionTasks {
     }
 }
 
-/// Renews the session immediately, then periodically, and also whenever the client checks in.
+/// Renews the session immediately, then periodically, and also whenever the client confirms a new lease epoch.
 async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) {
     let interval = session.channel.settings.keep_alive;
     let mut announced = LeaseGeneration(0);
@@ -112,7 +112,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
             () = tokio::time::sleep(pause) => {}
             () = session.renew_now.notified() => {}
             () = session.reservation.needs_more() => {}
-            // There may be a new leader, which delays mutations until this client has checked in.
+            // There may be a new leader, which delays mutations until this client has confirmed the new lease epoch.
             _ = route.changed() => {}
         }
     }

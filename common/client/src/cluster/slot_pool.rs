@@ -1,9 +1,9 @@
-//! The slots of a session (NFSv4.1 style). A slot carries one mutation at a time, and its sequence number makes a retry
-//! harmless. A slot is returned only when its mutation has a definite response.
+//! The request slots of a session, as in NFSv4.1. A slot carries one mutation at a time, and the slot's sequence number
+//! makes a retry harmless. A slot is released only when its mutation has a definite response.
 //!
-//! A mutation keeps its slot while the server waits for another client to return a lease, and returning a lease takes
-//! mutations as well. If both clients had all of their slots waiting, neither could return anything. So a quarter of the
-//! slots is reserved for mutations that never wait for another client.
+//! A mutation keeps its slot while the server waits for another client to return a lease. Returning a lease also
+//! requires mutations. If all slots of two clients were occupied by waiting mutations, neither client could return a
+//! lease. A quarter of the slots is therefore reserved for mutations that never wait for another client.
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -12,12 +12,12 @@ use super::sender_memory::SenderMemory;
 use cairn_proto::ids::SlotId;
 use cairn_proto::protocol::metadata::Mutation;
 
-/// Which slots a mutation may use.
+/// Determines which slots a mutation may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotClass {
-    /// It may wait for another client's exclusive lease, so it must leave the reserved slots free.
+    /// The mutation may wait for another client's exclusive lease, so it must not use the reserved slots.
     MayWait,
-    /// It waits for no other client's mutations, and may use any slot.
+    /// The mutation never waits for another client's mutations, and may use any slot.
     NeverWaits,
 }
 
@@ -25,13 +25,13 @@ impl SlotClass {
     /// Returns the class of a mutation.
     pub fn of(mutation: &Mutation, sender: &dyn SenderMemory) -> Self {
         let never_waits = match mutation {
-            // The server recalls nothing for these.
+            // The server recalls no leases for these mutations.
             Mutation::GiveUpExclusive { .. }
             | Mutation::Release { .. }
             | Mutation::Unlock { .. }
             | Mutation::Accessed { .. }
             | Mutation::ReserveInodes { .. } => true,
-            // The sender keeps its leases on everything that a batch changes until the batch is stored.
+            // Until a batch is stored, the sender keeps its leases on all inodes that the batch changes.
             Mutation::Batch { .. } => true,
             _ => sender.is_write_back(),
         };

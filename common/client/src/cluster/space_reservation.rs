@@ -1,7 +1,7 @@
-//! A client's space reservation (`SpaceReservation`): its share of the chunk servers' write reserve, which limits how much
-//! data the client may acknowledge before committing it. Each such byte is charged to the reservation before it is
-//! buffered, and stays charged for as long as it may still be sent in a put. Keep-alives report and renew the
-//! reservation.
+//! A client's space reservation (`SpaceReservation`) is its share of the chunk servers' write reserve. The reservation
+//! limits how much written data the client may acknowledge before the data is committed. Each such byte is charged to
+//! the reservation before it is buffered, and stays charged for as long as it may still be uploaded. Keep-alives report
+//! and renew the reservation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
 
 /// The reservation that an idle client requests so that it can start writing, in bytes.
 const IDLE_BYTES: u64 = 4 << 20;
-/// How long a client keeps requesting its full limit after it last needed more space.
+/// After a write has needed a larger reservation, the client requests its maximum reservation for this long.
 const WRITER_WINDOW: Duration = Duration::from_secs(10);
-/// How long a write that exceeds the reservation waits for the response to the keep-alive that requests more.
+/// The maximum time that a write waits for the leader to increase a reservation that is too small for the write.
 const GROWTH_TIMEOUT: Duration = Duration::from_millis(100);
-/// After a client has encountered full disks, it believes a response that reports free space only if it sent the
-/// request at least this much later. By then, the leader's response is based on heartbeats that were sent after the
-/// disks became full.
+/// After a client has encountered full disks, it ignores reports of free space in the responses to requests that it
+/// sends within this time. Later responses are based on chunk server heartbeats that were sent after the disks became
+/// full.
 const FULL_AT_LEAST: Duration = CHUNK_SERVER_TIMEOUT.saturating_add(CHUNK_HEARTBEAT_INTERVAL);
 
 /// A client's space reservation, and the bytes that are charged to it.
@@ -37,7 +37,7 @@ pub struct SpaceReservation {
 
 #[derive(Debug)]
 struct State {
-    /// The client's own upper limit, in bytes.
+    /// The largest reservation that the client uses or requests, in bytes.
     limit: u64,
     used: u64,
     granted: u64,
@@ -47,9 +47,9 @@ struct State {
     wishes: bool,
     writing_until: Duration,
     number: u64,
-    /// Whether the latest report requested the client's full limit.
+    /// Whether the latest keep-alive requested the maximum reservation (`limit`).
     asks_all: bool,
-    /// Whether the latest response belongs to a report that requested the full limit.
+    /// Whether the latest response belongs to a keep-alive that requested the maximum reservation.
     all_answered: bool,
 }
 
@@ -60,7 +60,7 @@ enum Attempt {
     Later,
     /// The bytes may fit if the leader increases the reservation.
     Asked,
-    /// The bytes do not fit, and requesting more would not help at present.
+    /// The bytes do not fit, and requesting a larger reservation would not help at present.
     Refused,
 }
 
@@ -112,7 +112,8 @@ impl SpaceReservation {
         self.state.lock().full_since.is_some()
     }
 
-    /// Returns whether more than half of the reservation is used, in which case the client should commit stored data.
+    /// Returns whether more than half of the reservation is used, in which case the client should commit the data that
+    /// it has already uploaded.
     pub fn is_pressed(&self) -> bool {
         self.state.lock().is_pressed()
     }
@@ -141,8 +142,8 @@ impl SpaceReservation {
         matches!(self.attempt(bytes), Attempt::Charged).then(|| Charge::of(self.clone(), bytes))
     }
 
-    /// Charges `bytes`, and waits if the commits of other writes or one keep-alive can provide the space. Returns
-    /// `None` if the bytes cannot be buffered now. The caller is responsible for any timeout.
+    /// Charges `bytes` to the reservation. Waits if the commits of other writes or one keep-alive can provide the
+    /// missing space. Returns `None` if the bytes cannot be buffered now. The caller is responsible for any timeout.
     pub async fn charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
         let asking = tokio::time::sleep(GROWTH_TIMEOUT);
         tokio::pin!(asking);
@@ -203,8 +204,8 @@ impl SpaceReservation {
         self.needs_more.notified().await;
     }
 
-    /// Builds the report for a keep-alive that is sent at `now`. Only one report may be outstanding: the caller must
-    /// have processed the response to the previous report, or must never process it.
+    /// Builds the reservation report for a keep-alive that is sent at `now`. Only one report may be outstanding. The
+    /// caller must either have processed the response to the previous report or ignore that response.
     pub fn report(&self, now: Duration) -> ReserveReport {
         let mut state = self.state.lock();
         state.number += 1;
@@ -269,7 +270,8 @@ impl Charge {
         }
     }
 
-    /// Splits off `bytes` into a new charge, or the whole charge if it is smaller.
+    /// Moves `bytes` bytes of this charge into a new charge. If this charge is smaller than `bytes`, all of it is
+    /// moved.
     pub fn split(&mut self, bytes: u64) -> Self {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;

@@ -1,5 +1,6 @@
-//! Detects that an application is working through a directory. Prefetching and delegations pay off only if more events
-//! of the same kind follow, which is likely after three of them with less than a second between each.
+//! Detects that an application is working through a directory. Prefetching and delegations are worthwhile only if more
+//! events of the same kind follow. More events are likely after a burst of three events that are less than a second
+//! apart.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -7,9 +8,9 @@ use std::time::Duration;
 use cairn_proto::ids::InodeId;
 use tokio::time::Instant;
 
-/// The number of events from which a burst is expected to continue.
+/// The number of events after which a burst is expected to continue.
 const SUSTAINED_EVENTS: u32 = 3;
-/// The time without events that ends a burst.
+/// A burst ends when there has been no event for this long.
 const BURST_GAP: Duration = Duration::from_secs(1);
 /// The maximum number of tracked directories.
 const DIRECTORIES_MAX: usize = 256;
@@ -27,7 +28,8 @@ pub(super) struct Burst<T> {
 }
 
 impl<T: Default> AccessPattern<T> {
-    /// Counts an event and returns its burst. Returns `None` if too many directories are tracked.
+    /// Counts an event and returns the burst that the event belongs to. Returns `None` if too many directories are
+    /// tracked.
     pub(super) fn record(&mut self, directory: InodeId) -> Option<&mut Burst<T>> {
         let now = Instant::now();
         if self.0.len() >= DIRECTORIES_MAX {
@@ -50,7 +52,7 @@ impl<T: Default> AccessPattern<T> {
         self.0.get_mut(&directory).map(|(_, burst)| burst)
     }
 
-    /// Ages a directory's burst so that the next event begins a new one.
+    /// Makes a directory's burst appear older, so that the next event begins a new burst.
     #[cfg(test)]
     pub(super) fn let_time_pass(&mut self, directory: InodeId) {
         self.0.get_mut(&directory).expect("it is remembered").0 -= BURST_GAP;
@@ -63,13 +65,13 @@ impl<T> Burst<T> {
         self.events >= SUSTAINED_EVENTS
     }
 
-    /// Returns whether the latest event justifies a request for exclusive leases. A refusal means that other clients
-    /// also use the directory, so each further attempt waits for twice as many events.
+    /// Returns whether the client should request exclusive leases after the latest event. A refused request means that
+    /// other clients also use the directory, so each further attempt waits for twice as many events.
     pub(super) fn is_attempt_due(&self) -> bool {
         self.events.is_multiple_of(SUSTAINED_EVENTS) && (self.events / SUSTAINED_EVENTS).is_power_of_two()
     }
 
-    /// Discards the events so far, but keeps the state.
+    /// Resets the count of events, but keeps the caller's state.
     pub(super) fn restart(&mut self) {
         self.events = 0;
     }

@@ -38,7 +38,8 @@ pub struct AccessTimes {
     shared: Arc<Shared>,
     router: Arc<Router>,
     waiting_since: Mutex<Option<Instant>>,
-    /// Held while a batch is being sent, so that an older access time cannot overwrite one that an application sets.
+    /// Held while a batch is being sent, so that an older access time from the batch cannot overwrite an access time
+    /// that an application sets explicitly.
     sending: tokio::sync::Mutex<()>,
 }
 
@@ -52,8 +53,8 @@ impl AccessTimes {
         })
     }
 
-    /// Records a read through a handle, and returns whether it updates the access time. The kernel already expects that
-    /// update if the read came from one of its READ requests.
+    /// Records a read through a handle, and returns whether the read updates the access time. If the read came from a
+    /// READ request, the kernel already expects that update.
     pub(super) fn handle_accessed(&self, handle: &FileHandle) -> bool {
         let file = handle.file();
         if !self.shared.settings.relatime.is_on() || !handle.counts_accesses {
@@ -69,7 +70,7 @@ impl AccessTimes {
     }
 
     /// Records that an application is about to read a file from the page cache. Must be called before the reply to the
-    /// open. A later notification would make the kernel discard the reply to the application's next call.
+    /// open. If the kernel were notified after that reply, it would discard the reply to the application's next call.
     pub(super) fn opened_to_read(&self, handle: &FileHandle) {
         if self.handle_accessed(handle) {
             let _runtime = self.shared.runtime.enter();
@@ -87,7 +88,7 @@ impl AccessTimes {
         }
     }
 
-    /// Sends access times to the cluster if there are many, or if some have waited for `delay`.
+    /// Sends the unsent access times to the cluster if there are many, or if some have waited for `delay`.
     pub async fn send_accesses(&self, delay: Duration) {
         let unsent = self.shared.leases.lock().accesses().len();
         if !self.is_due(unsent, delay) {
@@ -110,8 +111,8 @@ impl AccessTimes {
         }
     }
 
-    /// Discards the access times from earlier reads, because an application is setting the time explicitly. Must be
-    /// awaited before that change is sent to the cluster.
+    /// Discards the access times from earlier reads, because an application is setting the access time explicitly. Must
+    /// be awaited before the explicit time is sent to the cluster.
     pub(super) async fn access_time_is_set(&self, inode: InodeId) {
         if let Some(file) = self.shared.files.get(inode) {
             file.lock().access_time_is_set();
@@ -125,8 +126,8 @@ impl AccessTimes {
         self.waiting_since.lock().get_or_insert_with(Instant::now);
     }
 
-    /// Returns whether `many` unsent access times should be sent now, because they fill a message or have waited for
-    /// `longest`.
+    /// Returns whether the unsent access times should be sent now, because they fill a message or have waited for
+    /// `longest`. `many` is the number of unsent access times.
     fn is_due(&self, many: usize, longest: Duration) -> bool {
         let waited = self.waiting_since.lock().is_some_and(|since| since.elapsed() >= longest);
         many > 0 && (waited || many >= tunables().leases_per_message)

@@ -18,7 +18,8 @@ pub struct Caller {
     pub keeps_suid_sgid: bool,
 }
 
-/// The credentials that decide, together with the group in the request, whether a caller may keep a file's setgid bit.
+/// The credentials that decide whether a caller may keep a file's setgid bit. The group ID in the request is also
+/// considered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallerGroups {
     /// The caller's supplementary groups.

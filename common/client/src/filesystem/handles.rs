@@ -111,14 +111,14 @@ impl Handles {
                 return Err(FsError::Stale.into());
             }
             match self.open_found(caller, reference, shown, options).await {
-                // The existing file has been removed since, so the create can be retried.
+                // The file that had this name has been removed in the meantime, so the create can be retried.
                 Err(ClientError::Fs(FsError::Stale)) => {}
                 result => return result,
             }
         }
     }
 
-    /// Opens the existing file that a create has found.
+    /// Opens the file that a create request found already existing under the requested name.
     async fn open_found(
         &self,
         caller: Caller,
@@ -161,8 +161,8 @@ impl Handles {
     }
 
     /// Creates the handle for an open file. `known` holds the attributes if they were just read from memory. Fails with
-    /// `Stale` if the name by which the caller found the file has been removed since. The kernel then looks the name up
-    /// again.
+    /// `Stale` if the name by which the caller found the file has been removed since the lookup. The kernel then looks
+    /// up the name again.
     fn add_handle(
         &self,
         reference: OpenReference,
@@ -197,8 +197,8 @@ impl Handles {
             return KernelPages::Bypass;
         };
         let version = attributes.data_version;
-        // The pages are kept if they belong to this version and no other client has changed the file since they were
-        // read.
+        // The kernel keeps its cached pages if they belong to the current data version and no other client has changed
+        // the file since the pages were read.
         let keeps = self.shared.leases.read_cached(|cache, time| Some(cache.opened(file.inode, version, time)));
         if keeps == Some(true) { KernelPages::Keep } else { KernelPages::Renew }
     }

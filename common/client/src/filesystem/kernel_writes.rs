@@ -24,8 +24,8 @@ pub struct KernelWrite {
     pub offset: u64,
     /// Whether the write bypasses the page cache.
     pub past_pages: bool,
-    /// Whether this is the writeback of pages that were modified through a memory mapping. It then contains all bytes
-    /// of those pages, including the unchanged ones.
+    /// Whether this write is the writeback of pages that were modified through a memory mapping. Such a write contains
+    /// all bytes of those pages, including the unchanged bytes.
     pub stores_mapping: bool,
     /// Whether the descriptor currently has O_APPEND.
     pub append: bool,
@@ -43,14 +43,14 @@ impl KernelWrite {
     }
 
     /// Returns whether the write appends through the page cache, which happens when `fcntl` sets O_APPEND after the
-    /// open. The kernel has then copied the bytes to the last end of file that it saw, and another client may have
-    /// changed the length since.
+    /// open. The kernel has then copied the bytes to the offset where it believes the file ends, but another client may
+    /// have changed the file's length.
     fn appends_through_pages(&self) -> bool {
         self.append && !self.past_pages
     }
 
-    /// Returns the offset and length of the changed range, where a length of 0 extends to the end. An append returns
-    /// the whole file, because the kernel may not know where the file ended.
+    /// Returns the offset and length of the changed range. A length of 0 means that the range extends to the end of the
+    /// file. For an append, the range is the whole file, because the kernel may not know where the file ended.
     fn range(&self, bytes: usize) -> (u64, u64) {
         if self.append { (0, 0) } else { (self.offset, bytes as u64) }
     }
@@ -126,11 +126,12 @@ impl KernelWrites {
         let waiting = self.cache.pages().write_waits(write.inode);
         let written = self.write_and_sync(caller, &write, data).await;
         if written.is_err() && !write.past_pages && !write.stores_mapping {
-            // Linux has already copied the bytes into its pages, and not every version reverts that after an error.
+            // Linux has already copied the bytes into its cached pages, and not every Linux version reverts the pages
+            // after an error.
             self.cache.pages().fills_unleased(write.inode);
         }
         if write.appends_through_pages() {
-            // The bytes may have been stored at another offset than the one at which the pages show them.
+            // The cluster may have stored the bytes at a different offset than the kernel's pages show.
             self.cache.pages().fills_unleased(write.inode);
         }
         drop(waiting);

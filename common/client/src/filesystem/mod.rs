@@ -1,5 +1,6 @@
-//! Implements the POSIX semantics of each call, independently of the kernel and on any backend. Whatever leases cover
-//! is served from memory, and everything else is one request to the cluster (P1).
+//! Implements the POSIX semantics of each call, independently of the kernel and on any backend. Data that is covered by
+//! a lease is served from memory, and any other call takes one request to the cluster. All clients therefore see one
+//! consistent file system (guarantee P1 in `docs/guarantees.md`).
 //!
 //! [`Filesystem`] forwards each call to a component. A component owns its state, and can call only the components that
 //! are created before it in [`Filesystem::start`].
@@ -69,7 +70,7 @@ use crate::settings::MountSettings;
 
 pub use caller::{Caller, CallerGroups};
 
-/// A mounted file system for the duration of one session. It is also called the core.
+/// A mounted file system for the duration of one session. Other comments call this structure the core.
 pub struct Filesystem {
     shared: Arc<Shared>,
     cache: Arc<MetadataCache>,
@@ -86,7 +87,7 @@ pub struct Filesystem {
     reader: Arc<Reader>,
     writer: Arc<Writer>,
     kernel_writes: Arc<KernelWrites>,
-    /// The background task holds only a weak reference.
+    /// Keeps the recall handler alive, because its background task holds only a weak reference.
     _recalls: Arc<Recalls>,
 }
 
@@ -147,7 +148,8 @@ impl Filesystem {
         })
     }
 
-    /// Sets the kernel whose caches are invalidated when leases end. No reply may have a TTL before this is called.
+    /// Sets the kernel whose caches are invalidated when leases end. Until this is called, no reply to the kernel may
+    /// have a TTL.
     pub fn set_kernel(&self, kernel: Arc<dyn KernelCaches>) {
         self.shared.set_kernel(kernel);
     }
@@ -186,8 +188,8 @@ impl Filesystem {
         self.shared.backend.space_reservation().granted()
     }
 
-    /// Like [`Self::try_read`], for a handle number. Reads that end beyond `SMALL_READ_BYTES` are not served here,
-    /// because they may need to start read-ahead.
+    /// Works like [`Self::try_read`], but takes a handle number. Reads that end beyond `SMALL_READ_BYTES` are not
+    /// served here, because they may need to start read-ahead.
     pub fn try_read_of(&self, handle: u64, offset: u64, length: u32) -> Option<Vec<u8>> {
         if offset.saturating_add(length.into()) > SMALL_READ_BYTES {
             return None;

@@ -85,7 +85,8 @@ impl Names {
         }
     }
 
-    /// Creates a hard link. The file's buffered data is flushed first, so that data is stored before names (P3).
+    /// Creates a hard link. The file's buffered data is flushed first, so that the new name is never stored before the
+    /// data (guarantee P3).
     pub async fn link(
         &self,
         caller: Caller,
@@ -102,7 +103,7 @@ impl Names {
         }
     }
 
-    /// Removes a name of anything but a directory.
+    /// Removes a directory entry that does not refer to a directory.
     pub async fn unlink(&self, caller: Caller, parent: InodeId, name: Name) -> Result<(), ClientError> {
         let last = self.cache.try_lookup(parent, &name).and_then(Result::ok).filter(|attributes| attributes.links == 1);
         self.policy.submit_expecting(caller.request, Mutation::Unlink { parent, name }, Vec::new()).await?;
@@ -113,8 +114,8 @@ impl Names {
         Ok(())
     }
 
-    /// Discards the dirty data of a file whose last name has been removed. It does so only if no application on any
-    /// client has the file open, because the data can then never be read.
+    /// Discards the dirty data of a file whose last name has been removed. The data is discarded only if no application
+    /// on any client has the file open, because only then can the data never be read.
     fn discard_if_unused(&self, inode: InodeId) {
         let Some(file) = self.shared.files.get(inode) else { return };
         {
@@ -123,7 +124,7 @@ impl Names {
             if inner.is_open() || !inner.exclusive_lease.is_unseen(&self.shared.leases.time()) {
                 return;
             }
-            // An older response may still be in flight, and would show the file without these bytes.
+            // An older response may still be in flight, and would show the file without the discarded bytes.
             if let Some(known) = inner.known.filter(|_| !inner.is_clean()) {
                 inner.discarded = Some(self.cache.unlinked().keep(inner.shown(known)));
             }
@@ -133,8 +134,8 @@ impl Names {
         self.shared.files.unmark_if_clean(&file);
     }
 
-    /// Returns the expected dentries: the directories that these names refer to in the kernel's cache. Must be called
-    /// before the operation first waits.
+    /// Returns the directories that these names refer to in the kernel's dentry cache. Must be called before the
+    /// operation first waits.
     fn expected_dentries<const N: usize>(&self, places: [(InodeId, &Name); N]) -> Vec<TakenFor> {
         let kernel = self.shared.kernel();
         let expected = places.into_iter().filter_map(|(parent, name)| {
@@ -158,7 +159,7 @@ impl Names {
     }
 
     /// Renames an entry. A file with uncommitted data is flushed first, so that after a crash the new name has either
-    /// its old contents or all of the new contents (P3).
+    /// its old contents or all of the new contents (guarantee P3).
     pub async fn rename(
         &self,
         caller: Caller,

@@ -1,9 +1,9 @@
-//! Recovers from the loss of a session. The client starts a new core on a new session, and transfers the applications'
-//! open handles where that is safe:
+//! Recovers from the loss of a session. The client starts a new core (a `Filesystem`) on a new session, and transfers
+//! the applications' open handles where that is safe:
 //!
-//! - An open file stays usable. If written data was lost, each handle reports that once.
-//! - The handles of a file that had locks, or that no longer exists, fail with ESTALE. Another client may have held the
-//!   lock in the meantime without the application's knowledge.
+//! - An open file stays usable. If written data was lost, each handle reports the loss once.
+//! - The handles of a file that had locks, or that no longer exists, fail with ESTALE. Another client may have held
+//!   such a lock in the meantime without the application's knowledge.
 //! - A directory listing continues from its previous position.
 //!
 //! The kernel's cached pages of the transferred files may be stale, so they are dropped. Until then, the client rejects
@@ -45,7 +45,8 @@ impl Filesystem {
     }
 
     /// Takes over the open handles of a core that has lost its session, and keeps the handle numbers that the kernel
-    /// knows. Afterwards this core may serve requests, and the caller must [drop the leftovers](Self::drop_leftovers).
+    /// knows. Afterwards this core may serve requests, and the caller must [invalidate the kernel's remaining cache
+    /// entries](Self::drop_leftovers).
     ///
     /// # Errors
     /// Fails if this core's session is also lost. The old core is then unchanged.
@@ -75,8 +76,9 @@ impl Filesystem {
         Ok(KernelLeftovers(cached))
     }
 
-    /// Waits until the new session has leases. As long as the core has no open files, adopting the lease epoch does not
-    /// touch the kernel's pages, which calls that are waiting for this core may have locked.
+    /// Waits until the new session has leases. While the core has no open files, adopting the lease epoch does not
+    /// invalidate any of the kernel's pages. That matters because calls that are waiting for this core may have locked
+    /// some pages.
     async fn first_leases(&self) {
         let has_some = async {
             while !self.shared.leases.time().shared_valid() && !self.has_lost_its_session() {
@@ -87,7 +89,7 @@ impl Filesystem {
         let _ = tokio::time::timeout(2 * SHARED_LEASE, has_some).await;
     }
 
-    /// Transfers the handles of one file. Returns whether applications can continue to use them.
+    /// Transfers the handles of one file. Returns whether applications can continue to use those handles.
     async fn inherit_file(
         &self,
         lost: &Self,
@@ -118,12 +120,13 @@ impl Filesystem {
         Ok(true)
     }
 
-    /// Opens a file again in the new session. Returns whether it still exists and is accessible.
+    /// Opens a file again in the new session. Returns whether the file still exists and is accessible.
     async fn keep_inherited(&self, reference: &OpenReference) -> Result<bool, ClientError> {
         loop {
             match self.registrations.keep_open(RequestId::random(), reference).await {
                 Ok(_) => return Ok(true),
-                // The new session may have another grant, or the file was moved out of the granted directory.
+                // The new session may have a different grant (access rule), or the file was moved out of the granted
+                // directory.
                 Err(error @ (ClientError::Fs(_) | ClientError::Refused { .. })) => {
                     tracing::info!(
                         inode = %reference.file().inode, %error,
@@ -152,8 +155,8 @@ impl Filesystem {
         }
     }
 
-    /// Invalidates what the kernel has cached from the previous core. Applications' calls may block the invalidation,
-    /// so this core must already be serving them.
+    /// Invalidates what the kernel has cached from the previous core. Calls by applications may block the invalidation,
+    /// so this core must already be serving requests.
     pub async fn drop_leftovers(&self, leftovers: KernelLeftovers) {
         self.cache.invalidate_kernel_caches(&leftovers.0).await;
         let files = stream::iter(self.cache.pages().inherited());

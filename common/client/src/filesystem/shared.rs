@@ -34,7 +34,8 @@ impl Shared {
         Arc::new(Self { backend, settings, runtime, leases, files, locks, kernel: RwLock::new(Arc::new(NoKernel)) })
     }
 
-    /// Sets the kernel whose caches are invalidated when leases end. No reply may have a TTL before this is called.
+    /// Sets the kernel whose caches are invalidated when leases end. Until this is called, no reply to the kernel may
+    /// have a TTL.
     pub(super) fn set_kernel(&self, kernel: Arc<dyn KernelCaches>) {
         *self.kernel.write() = kernel;
     }

@@ -1,5 +1,5 @@
-//! Shuts the client down. It flushes its changes, releases its files and closes its session, each within a timeout.
-//! Changes that could not be stored are logged for each file.
+//! Shuts down the client. The client flushes its changes, releases its files and closes its session, and each step has
+//! a timeout. For each file whose changes could not be stored, the client logs a message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use super::writeback::lost::Lost;
 use crate::cluster::ClientError;
 use crate::detached_call::{Bound, keep, run_detached};
 
-/// The time for which an unmount with unstored changes waits for a cluster that makes no progress. It is longer than an
-/// election.
+/// How long an unmount waits to store pending changes while the cluster makes no progress. This timeout is longer than
+/// a leader election takes.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The client has shut down without storing everything that it had acknowledged to applications.
@@ -26,8 +26,8 @@ pub struct Unstored {
 }
 
 impl Filesystem {
-    /// Returns whether the cluster lacks namespace operations, data or attributes that were acknowledged to
-    /// applications.
+    /// Returns whether any namespace operations, data or attributes were acknowledged to applications but are not
+    /// stored in the cluster yet.
     pub fn has_unstored(&self) -> bool {
         self.has_unstored_names()
             || self.shared.files.dirty_files().iter().any(|file| Lost::of(&file.lock()) != Lost::Nothing)
@@ -66,7 +66,7 @@ impl Filesystem {
         let deadline = Instant::now() + bound;
         let filesystem = self.clone();
         let release = async move {
-            // This flush converts the data that fsync stored inline in the metadata into blocks.
+            // Data that fsync stored inline in the metadata is converted into blocks by this flush.
             let flushed = filesystem.writeback.flush_all(RequestId::random()).await;
             release_idle(&filesystem.registrations, true).await;
             filesystem.access_times.send_accesses(Duration::ZERO).await;
@@ -92,7 +92,7 @@ impl Filesystem {
         if is_complete { Ok(()) } else { Err(Unstored { bytes }) }
     }
 
-    /// Logs the changes that are not stored, and returns the number of written bytes among them.
+    /// Logs a message about the changes that are not stored, and returns the number of written bytes in those changes.
     fn report_losses(&self) -> u64 {
         if self.has_unstored_names() {
             tracing::error!("the last namespace operations could not be stored and are lost");

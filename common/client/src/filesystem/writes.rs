@@ -1,6 +1,6 @@
 //! Implements writes and appends. A write is buffered until the next flush if the client holds the exclusive lease and
-//! the write fits into its share of the chunk servers' write reserve, which guarantees space for it. Otherwise the
-//! write is uploaded and committed before it returns, and fails with ENOSPC if there is no free space.
+//! the write fits into the client's space reservation, which guarantees disk space for the data. Otherwise the write is
+//! uploaded and committed before it returns, and fails with ENOSPC if there is no free space.
 
 use std::sync::Arc;
 
@@ -49,7 +49,8 @@ impl Place {
 /// case of an append.
 type Piece = (u64, Arc<Upload>);
 
-/// Prevents a file from buffering changes until it is dropped. Its holder has the file's `ordering` lock.
+/// A guard that prevents a file from buffering changes. The task that holds the guard also holds the file's `ordering`
+/// lock.
 struct DirectWrite<'f>(&'f FileState);
 
 impl<'f> DirectWrite<'f> {
@@ -99,8 +100,9 @@ impl Writer {
         })
     }
 
-    /// Buffers a write without waiting. Returns `None` if the write has to wait. The request determines the position
-    /// instead of the handle, because `fcntl` can change O_APPEND and the writeback of a memory mapping never appends.
+    /// Buffers a write without waiting. Returns `None` if the write has to wait. The write request, rather than the
+    /// handle, determines whether the write appends, because `fcntl` can change O_APPEND and the writeback of a memory
+    /// mapping never appends.
     pub(super) fn try_write_to(
         &self,
         caller: Caller,
@@ -130,7 +132,7 @@ impl Writer {
         self.write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data).await
     }
 
-    /// Like [`Self::write`], but the request determines the position instead of the handle.
+    /// Works like [`Self::write`], but the write request, rather than the handle, determines whether the write appends.
     pub(super) async fn write_to(
         &self,
         caller: Caller,
@@ -160,7 +162,8 @@ impl Writer {
         self.write_direct(caller, file, place, data).await
     }
 
-    /// Makes a file able to buffer a write, by waiting for its in-flight changes and then flushing it if necessary.
+    /// Prepares a file for buffering a write. Waits for the file's in-flight changes, and then flushes the file if
+    /// necessary.
     async fn ensure_capacity(
         &self,
         request: RequestId,
@@ -174,8 +177,8 @@ impl Writer {
         if file.lock().has_room(bytes) { Ok(()) } else { self.writeback.flush_for_other(request, file).await }
     }
 
-    /// Charges a write of `bytes` bytes to the space reservation, and waits for capacity if necessary. Returns `None`
-    /// if waiting cannot provide any.
+    /// Charges a write of `bytes` bytes to the space reservation, and waits for reserved space if necessary. Returns
+    /// `None` if there is not enough reserved space and waiting would not help.
     async fn charge(&self, bytes: usize) -> Result<Option<Charge>, ClientError> {
         let charging = self.reservation.charge(DirtyMap::cost(bytes));
         self.shared.bound().wait(charging).await.ok_or_else(|| ClientError::TimedOut {
@@ -218,7 +221,7 @@ impl Writer {
             if data.is_empty() {
                 return Some(Ok(0));
             }
-            // The flag does not carry over from earlier dirty data that is gone, for example after a truncation.
+            // The flag is reset if the dirty data that set it no longer exists, for example after a truncation.
             inner.clear_suid_sgid &= !inner.dirty.is_empty();
             inner.clear_suid_sgid |= !caller.keeps_suid_sgid;
             if inner.dirty.end().is_some_and(|dirty_end| offset < dirty_end) {
@@ -282,8 +285,8 @@ impl Writer {
         try_join_all(pieces.iter().map(|(_, upload)| self.writeback.store(request, file, upload))).await.map(|_| ())
     }
 
-    /// Commits an unbuffered write. An append goes to the end of the file at the time when the metadata group applies
-    /// it. The caller holds the file's `ordering` lock.
+    /// Commits an unbuffered write. An append is placed where the file ends when the metadata group applies the commit.
+    /// The caller holds the file's `ordering` lock.
     async fn commit_direct(
         &self,
         caller: Caller,
@@ -332,7 +335,7 @@ fn end_of(offset: u64, bytes: usize) -> Result<u64, ClientError> {
 }
 
 /// Splits an unbuffered write at block boundaries. The write has not been acknowledged to the application, so it is not
-/// charged and cannot use the write reserve.
+/// charged to the space reservation and cannot use the write reserve.
 fn pieces(file: &FileState, place: Place, mut data: Bytes) -> Vec<Piece> {
     let (mut offset, inline) = match place {
         Place::At(offset) => {

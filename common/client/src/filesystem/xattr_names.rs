@@ -9,8 +9,8 @@ const NAMESPACES: [&[u8]; 3] = [b"user.", TRUSTED, b"security."];
 /// The namespace that only privileged users can list.
 pub(super) const TRUSTED: &[u8] = b"trusted.";
 
-/// Checks that a name has a known namespace and is not empty after it. Linux checks this for other file systems, but
-/// not for FUSE. The kernel itself checks whether the caller may use the name.
+/// Checks that an attribute name begins with a known namespace and has at least one more character. Linux checks this
+/// for other file systems, but not for FUSE. The kernel itself checks whether the caller may use the name.
 pub(super) fn check_name(name: &[u8]) -> Result<(), FsError> {
     if name.is_empty() || name.len() > XATTR_NAME_MAX_BYTES {
         return Err(FsError::Range);

@@ -1,4 +1,4 @@
-//! The cached state of one leased inode. All of it is dropped when the inode's lease ends.
+//! The cached state of one leased inode. All of this state is dropped when the inode's lease ends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,14 +42,14 @@ pub(super) struct CachedInode {
     names: BTreeMap<Name, Option<InodeId>>,
     /// Whether `names` is complete, so that any other name is known not to exist.
     complete: bool,
-    /// The server's listing of the directory. If it is complete, it has the same entries as `names`.
+    /// The server's listing of the directory. A complete listing has the same entries as `names`.
     listing: Option<Listing>,
-    /// The entries of `names` in the order of their name hashes, built on demand. After a mutation by this client, the
-    /// names are known but their positions in the server's order are not.
+    /// The entries of `names` in the order of their name hashes, built on demand. This order is needed after a mutation
+    /// by this client, when the names are known but their positions in the server's listing are not.
     numbered: Option<ListingEntries>,
     /// The data version of the pages in the kernel's page cache.
     pub(super) pages_of: Option<DataVersion>,
-    /// Whether the inode has been used since the eviction scan last visited it.
+    /// Whether the inode has been used since the last eviction scan that visited the inode.
     pub(super) used: bool,
 }
 
@@ -76,7 +76,7 @@ impl CachedInode {
         let known = if inode.is_none() && self.complete {
             self.names.remove(&name)
         } else {
-            // A listing is the same whether a name is unknown or known to be absent.
+            // The cached listing stays valid, because it is the same whether a name is unknown or known to be absent.
             self.names.insert(name, inode)
         };
         if known.flatten() != inode {
@@ -166,7 +166,7 @@ impl CachedInode {
         [listing, self.numbered.as_ref()].into_iter().flatten().any(|known| Arc::ptr_eq(known, entries))
     }
 
-    /// Returns all names in the directory, if all are known and there are at most `most`.
+    /// Returns all names in the directory, if all names are known and their number does not exceed `most`.
     pub(super) fn all_names(&self, most: usize) -> Option<Vec<(Name, InodeId)>> {
         if !self.complete || self.names.len() > most {
             return None;

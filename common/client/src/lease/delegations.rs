@@ -1,6 +1,7 @@
-//! Tracks the exclusive leases under which this client performs namespace operations locally and sends them to the
-//! cluster later. The leases cover delegated directories and files that already existed in them. This module also
-//! tracks which inodes in those directories no other client can know about.
+//! Tracks the exclusive leases under which this client performs namespace operations locally and sends those operations
+//! to the cluster later. The leases cover delegated directories and files that already existed in those directories.
+//! This module also tracks the unseen inodes, which are the inodes in those directories that no other client can know
+//! about.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,7 +14,7 @@ pub struct DelegatedInodes {
     directories: BTreeSet<InodeId>,
     /// The existing non-directory inodes that this client has leased exclusively.
     leased: BTreeSet<InodeId>,
-    /// The inodes of both sets, oldest first.
+    /// The delegated directories and the leased files together, oldest first.
     in_order: VecDeque<InodeId>,
     /// The unseen inodes, each with the directory that contains all of its names. An unseen inode is a non-directory
     /// that was created under a delegation or is in `leased`. No other client can have it open or hold a lease on it.
@@ -27,8 +28,8 @@ impl DelegatedInodes {
         self.directories.contains(&directory)
     }
 
-    /// Returns whether the inode is a delegated directory or a leased file. A recall of such an inode releases all of
-    /// them.
+    /// Returns whether the inode is a delegated directory or a leased file. A recall of one such inode releases all
+    /// delegations and all leased files.
     pub fn includes(&self, inode: InodeId) -> bool {
         self.holds(inode) || self.leased.contains(&inode)
     }
@@ -48,8 +49,8 @@ impl DelegatedInodes {
         self.put_unseen(inode, directory);
     }
 
-    /// Stops tracking a leased file because an application is opening it. The lease then ends like that of any open
-    /// file.
+    /// Stops tracking a leased file because an application is opening it. The lease is then released in the same way as
+    /// the lease of any other open file.
     pub fn open_leased(&mut self, inode: InodeId) {
         if self.leased.remove(&inode) {
             self.unseen.remove(&inode);
@@ -76,7 +77,8 @@ impl DelegatedInodes {
         was_held
     }
 
-    /// If the limit has been reached, removes and returns the oldest inodes until half of the limit remains.
+    /// If the number of inodes has reached its limit, removes and returns the oldest inodes until the number is half of
+    /// the limit.
     pub fn release_surplus(&mut self) -> Vec<InodeId> {
         if self.directories.len() + self.leased.len() < tunables().held_inodes {
             return Vec::new();
@@ -97,7 +99,7 @@ impl DelegatedInodes {
         self.unseen.get(&inode) == Some(&directory)
     }
 
-    /// Returns the directory that contains all names of an unseen inode.
+    /// Returns the directory that contains all names of an inode, if no other client can know about the inode.
     pub fn place_of(&self, inode: InodeId) -> Option<InodeId> {
         self.unseen.get(&inode).copied()
     }

@@ -1,5 +1,6 @@
 //! The client's view of the exclusive lease on one file, which decides whether writes may be buffered. The lease itself
-//! is part of the replicated state. The client never assumes more rights than that state gives it.
+//! is part of the metadata servers' replicated state. The client never assumes more rights than the replicated state
+//! gives it.
 
 use std::time::Duration;
 
@@ -13,15 +14,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExclusiveLease {
     state: State,
-    /// The number of in-flight messages that release the lease. While there are any, the client serves nothing from
-    /// memory under the lease and does not request it.
+    /// The number of in-flight messages that release the lease. While this number is not zero, the client neither
+    /// serves requests from memory under the lease nor requests the lease.
     leaving: u32,
     /// Whether a recall has arrived. Pages that the kernel fills from then on may remain cached after the lease ends.
     announced: bool,
     /// The earliest time at which the lease may be requested again.
     not_before: Duration,
-    /// Whether the file was created under this lease and has not been recalled since. If so, no other client can have
-    /// it open.
+    /// Whether the file was created under this lease and the lease has not been recalled since. If so, no other client
+    /// can have the file open.
     unseen: bool,
 }
 
@@ -41,8 +42,8 @@ pub enum LeaseOutcome {
     Held,
     /// The client does not hold the lease.
     None,
-    /// The cluster has given the lease to this client, but a recall overtook the response. The client must release the
-    /// lease without using it.
+    /// The cluster has given the lease to this client, but a recall arrived before the response. The client must
+    /// release the lease without using it.
     GiveUp,
 }
 
@@ -57,8 +58,8 @@ impl ExclusiveLease {
         matches!(self.state, State::Held | State::LeaseRelease) && time.exclusive_valid()
     }
 
-    /// Returns whether the dirty data was written under this lease, even if the client may not serve it at the moment.
-    /// Without the lease, dirty data belongs to writes that have not returned yet.
+    /// Returns whether the dirty data was written under this lease, even if the client may not serve that data at the
+    /// moment. Without the lease, dirty data belongs to writes that have not returned yet.
     pub fn owns_memory(&self) -> bool {
         self.state != State::None
     }
@@ -69,8 +70,8 @@ impl ExclusiveLease {
         self.may_buffer(time) && !self.announced
     }
 
-    /// Records that a recall has arrived. The caller next invalidates the kernel's pages, during which writes must
-    /// still be accepted, and then calls [`Self::recalled`].
+    /// Records that a recall has arrived. The caller next invalidates the kernel's pages and then calls
+    /// [`Self::recalled`]. Writes must still be accepted during that invalidation.
     pub fn announce_recall(&mut self) {
         self.announced = self.state == State::Held;
     }
@@ -107,7 +108,8 @@ impl ExclusiveLease {
             return LeaseOutcome::Held;
         }
         if self.leaving > 0 {
-            // Regardless of this response, the cluster may have processed the release after the request.
+            // Whatever this response says, the cluster may have processed the release of the lease after the request
+            // for the lease.
             return LeaseOutcome::None;
         }
         match (exclusive, recalled) {

@@ -1,6 +1,6 @@
-//! Tracks what this client's in-flight mutations affect. Those items are neither served from memory nor cached until
-//! the mutation ends. If two mutations overlap, the client cannot know which was applied last, so it drops the items
-//! that both affect.
+//! Tracks the items (inodes or directory entries) that this client's in-flight mutations affect. Those items are
+//! neither served from memory nor cached until the mutation ends. If two mutations overlap, the client cannot know
+//! which was applied last, so it drops the items that both mutations affect.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,8 @@ impl<K: Ord + Clone> InFlightMutations<K> {
         mark.contested |= mark.changes > 1;
     }
 
-    /// Ends one mutation of an item. Returns whether another mutation of that item overlapped with it.
+    /// Records the end of one mutation of an item. Returns whether another mutation of the same item was in flight at
+    /// the same time.
     pub(super) fn end(&mut self, thing: &K) -> bool {
         let Some(mark) = self.things.get_mut(thing) else { return true };
         mark.changes -= 1;

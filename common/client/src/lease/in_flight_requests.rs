@@ -1,13 +1,14 @@
 //! Detects responses that are outdated when they arrive. Each request gets a sequence number when it is sent. A recall,
-//! or the completion of one of this client's mutations, marks the inode with a later number, which invalidates earlier
-//! requests for that inode. A mark is kept only while a request that it could affect is in flight.
+//! or the completion of one of this client's mutations, marks the inode with a higher sequence number. The mark
+//! invalidates the responses to earlier requests for that inode. A mark is kept only while such an earlier request may
+//! be in flight.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use cairn_proto::ids::{InodeId, LeaseGeneration};
 
-/// A request that has been sent and has no response yet. The caller hands it back when the response arrives or the
-/// request is abandoned.
+/// A request that has been sent and has no response yet. The caller passes this value back when the response arrives or
+/// the request is abandoned.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[must_use = "a request that is never given back keeps its marks in memory"]
 pub struct InFlightRequest {
@@ -15,7 +16,7 @@ pub struct InFlightRequest {
     pub(super) epoch: LeaseGeneration,
 }
 
-/// The in-flight requests, and the marks that affect them.
+/// The in-flight requests, and the marks on inodes that were recalled or changed while those requests were in flight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct InFlightRequests {
     last: u64,
@@ -37,7 +38,8 @@ impl InFlightRequests {
         InFlightRequest { moment: self.last, epoch }
     }
 
-    /// Records a recall of the inode. The responses to earlier queries and mutations are no longer valid for it.
+    /// Records a recall of the inode. The responses to earlier queries and mutations are no longer valid for that
+    /// inode.
     pub(super) fn recalled(&mut self, inode: InodeId) {
         self.last += 1;
         if !self.open.is_empty() {
@@ -46,7 +48,7 @@ impl InFlightRequests {
     }
 
     /// Records that a mutation of the inode by this client has completed. The responses to earlier queries are no
-    /// longer valid for it.
+    /// longer valid for that inode.
     pub(super) fn changed(&mut self, inode: InodeId) {
         self.last += 1;
         if !self.open.is_empty() {

@@ -1,4 +1,5 @@
-//! The cache of everything that this client knows under shared leases, and the rules for serving requests from it.
+//! The cache of all metadata that this client holds under shared leases, and the rules for serving requests from that
+//! cache.
 //!
 //! A response is cached for an inode if all of these conditions hold:
 //!
@@ -61,25 +62,26 @@ pub struct LeaseCache {
     pub(super) requests: InFlightRequests,
     /// The requests whose response may include an exclusive lease.
     exclusive_requests: InFlightRequests,
-    /// The exclusive leases that this client has decided to release, until the cluster acknowledges the release.
+    /// The exclusive leases that this client has decided to release. A lease stays here until the cluster acknowledges
+    /// the release.
     giving_up: InFlightMutations<InodeId>,
     pub(super) mutating: InFlightMutations<InodeId>,
-    /// The inodes in `mutating` whose new attributes not even the holder of the exclusive lease can predict.
+    /// The inodes in `mutating` whose new attributes the client cannot predict, even if it holds the exclusive lease.
     pub(super) unpredicted: InFlightMutations<InodeId>,
     pub(super) mutating_names: InFlightMutations<(InodeId, Name)>,
     /// The pin count of each inode that must not be evicted, such as an open file.
     pins: BTreeMap<InodeId, u32>,
-    /// The leases that are being returned and that the leader has not confirmed yet. Nothing is cached for these inodes
-    /// in the meantime.
+    /// The inodes whose leases the client is returning. Nothing is cached for these inodes until the leader confirms
+    /// the return.
     returning: BTreeMap<InodeId, ()>,
     /// The evicted inodes whose leases still have to be returned.
     surplus: VecDeque<InodeId>,
-    /// For each inode, the times until which the kernel may cache its attributes and its directory entries. This
-    /// includes inodes that are not in this cache.
+    /// For each inode, the time until which the kernel may cache the attributes, and the time until which it may cache
+    /// the directory entries. This map includes inodes that are not in the lease cache.
     kernel_ttls: BTreeMap<InodeId, (Duration, Duration)>,
-    /// The inodes for which the kernel may have cached access control lists (ACLs) or their absence. Unlike attributes,
-    /// ACLs have no TTL. The kernel requests them again together with the attributes, but it enforces the cached ones
-    /// on open files without a request.
+    /// The inodes for which the kernel may have cached access control lists (ACLs), or the fact that there are no ACLs.
+    /// Unlike attributes, ACLs have no TTL. The kernel requests ACLs again whenever it requests the attributes, but for
+    /// open files it enforces the cached ACLs without a request.
     kernel_acls: BTreeSet<InodeId>,
     /// The access times that have not been sent to the cluster yet. Recalls do not affect them.
     pub(super) accesses: UnsentAccesses,
@@ -157,7 +159,7 @@ impl LeaseCache {
     }
 
     /// Applies a recall. The client no longer serves the inode from memory, and does not cache responses to earlier
-    /// requests for it. Returns what the kernel may have cached about the inode.
+    /// requests for the inode. Returns what the kernel may have cached about the inode.
     pub fn recall(&mut self, inode: InodeId, exclusive: bool, now: Duration) -> KernelCached {
         self.requests.recalled(inode);
         if exclusive {
@@ -185,7 +187,7 @@ impl LeaseCache {
         self.requests.end(request);
     }
 
-    /// Ends a request, and caches those facts of its response that a lease covers.
+    /// Ends a request, and caches the parts of the response that are covered by a lease.
     pub fn answered(
         &mut self,
         request: InFlightRequest,
@@ -323,8 +325,8 @@ impl LeaseCache {
         self.read_cached(inode, time)?.xattr_names()
     }
 
-    /// Returns whether the kernel may cache an access control list, or its absence, that it is about to receive. It may
-    /// if the value is still current. From then on, a recall invalidates the kernel's copy.
+    /// Returns whether the kernel may cache an access control list that it is about to receive, or the absence of such
+    /// a list. Caching is allowed if the value is still current. From then on, a recall invalidates the kernel's copy.
     pub fn let_kernel_cache_acl(
         &mut self,
         inode: InodeId,
@@ -339,7 +341,7 @@ impl LeaseCache {
         is_true
     }
 
-    /// Returns all extents of a file, if the cached ones belong to `version`.
+    /// Returns all extents of a file, if the cached extents belong to `version`.
     pub fn extents(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> Option<AllExtents> {
         let (known, extents) = self.read_cached(inode, time)?.extents()?;
         (known == version).then(|| extents.clone())
@@ -355,8 +357,8 @@ impl LeaseCache {
         }
     }
 
-    /// Returns all entries of a directory, if all are known. If the server's cookies are not known, the entries get
-    /// name hashes as cookies, provided that there are at most `most`.
+    /// Returns all entries of a directory, if all entries are known. If the server's cookies are not known, the entries
+    /// get name hashes as cookies, provided that there are at most `most` entries.
     pub fn whole_listing(&mut self, directory: InodeId, most: usize, time: &LeaseTime) -> Option<WholeListing> {
         let cached = self.read_cached(directory, time)?;
         if let Some(whole) = cached.whole_listing() {
@@ -368,8 +370,8 @@ impl LeaseCache {
         self.read_cached(directory, time)?.number(names, kinds?).map(WholeListing::ByNameHash)
     }
 
-    /// Returns, for a range of directory entries, each entry's cached attributes and the TTL for its name and
-    /// attributes. A TTL of zero means that the kernel must not cache them.
+    /// Returns two values for each directory entry in a range: the cached attributes, and the TTL for the entry and its
+    /// attributes. A TTL of zero means that the kernel must cache neither.
     pub fn listed(
         &mut self,
         directory: InodeId,
@@ -400,7 +402,8 @@ impl LeaseCache {
         listed
     }
 
-    /// Returns the TTL for attributes that the kernel receives now. Zero means that it must not cache them.
+    /// Returns the TTL for attributes that the kernel receives now. Zero means that the kernel must not cache the
+    /// attributes.
     pub fn attribute_ttl(&mut self, inode: InodeId, time: &LeaseTime) -> Duration {
         let ttl = kernel_ttl(time);
         if ttl.is_zero() || self.attributes(inode, time).is_none() {
@@ -439,7 +442,7 @@ impl LeaseCache {
     }
 
     /// Records that an application is opening a file whose data has this version. Returns whether the kernel's cached
-    /// pages belong to that version. From now on they are assumed to.
+    /// pages belong to that version. From now on, the client assumes that the pages belong to that version.
     pub fn opened(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> bool {
         let Some(cached) = self.read_cached(inode, time) else { return false };
         cached.pages_of.replace(version) == Some(version)
@@ -450,14 +453,14 @@ impl LeaseCache {
         std::iter::successors(Some(directory), |at| self.inodes.get(at)?.parent.filter(|parent| parent != at))
     }
 
-    /// Returns the last known attributes, even if the lease is not valid. They must not be returned to an application
-    /// while the inode exists.
+    /// Returns the last known attributes, even if the lease is not valid. The result must not be returned to an
+    /// application while the inode exists.
     pub fn remembered(&self, inode: InodeId) -> Option<Attributes> {
         self.inodes.get(&inode)?.attributes
     }
 
-    /// Records that this client, and no other, has changed a file's data through the kernel's page cache. `extents` is
-    /// the file's complete new list of extents, if it is known.
+    /// Records that this client has changed a file's data through the kernel's page cache, and that no other client has
+    /// changed the data. `extents` is the file's complete new list of extents, if that list is known.
     pub fn wrote(&mut self, inode: InodeId, before: DataVersion, after: DataVersion, extents: Option<AllExtents>) {
         let Some(cached) = self.inodes.get_mut(&inode) else { return };
         if cached.pages_of == Some(before) {
@@ -487,7 +490,7 @@ impl LeaseCache {
 
     // --- Access times, which need no lease.
 
-    /// Records a read by an application. Returns whether it updates the access time, according to the cached
+    /// Records a read by an application. Returns whether the read updates the access time, according to the cached
     /// attributes.
     pub fn accessed(&mut self, inode: InodeId, at: Timestamp) -> bool {
         let known = self.inodes.get(&inode).and_then(|cached| cached.attributes);
@@ -511,7 +514,7 @@ impl LeaseCache {
         &mut self.accesses
     }
 
-    // --- Exclusive leases. Their state is kept with the files. This part tracks how recalls affect requests for them.
+    // --- Requests for exclusive leases, and the effect of recalls on them. Each open file keeps its lease's state.
 
     /// Registers a request whose response may include an exclusive lease. Must be called before the request is sent.
     pub fn begin_exclusive_request(&mut self) -> InFlightRequest {
@@ -519,13 +522,13 @@ impl LeaseCache {
     }
 
     /// Records that the cluster has acknowledged the release of an exclusive lease. The client ignores a lease in the
-    /// response to any earlier request, because it may have been issued before the release.
+    /// response to any earlier request, because that lease may have been issued before the release.
     pub fn gave_up(&mut self, inode: InodeId) {
         self.exclusive_requests.recalled(inode);
     }
 
-    /// Records that a message that releases an exclusive lease will be sent. That message may overtake any request, so
-    /// the client ignores new leases on the inode until [`Self::end_lease_release`].
+    /// Records that the client is about to send a message that releases an exclusive lease. That message may overtake
+    /// any request, so the client ignores new leases on the inode until [`Self::end_lease_release`].
     pub fn begin_lease_release(&mut self, inode: InodeId) {
         self.giving_up.begin(&inode);
     }
@@ -542,8 +545,8 @@ impl LeaseCache {
         self.exclusive_requests.was_recalled(request, inode) || self.giving_up.contains(&inode)
     }
 
-    /// Ends a request for an exclusive lease. `inode` is the inode in the response, if there is one. Returns whether
-    /// its lease was recalled or released in the meantime.
+    /// Ends a request for an exclusive lease. `inode` is the inode that the response refers to, if any. Returns whether
+    /// that inode's lease was recalled or released while the request was in flight.
     pub fn exclusive_answered(&mut self, request: InFlightRequest, inode: Option<InodeId>) -> bool {
         let recalled = inode.is_some_and(|inode| self.was_recalled(&request, inode));
         self.exclusive_requests.end(request);
@@ -557,7 +560,7 @@ impl LeaseCache {
         *self.pins.entry(inode).or_default() += 1;
     }
 
-    /// The reverse of [`Self::pin`].
+    /// Reverses one call of [`Self::pin`].
     pub fn unpin(&mut self, inode: InodeId) {
         if let Some(pins) = self.pins.get_mut(&inode) {
             *pins -= 1;
@@ -567,8 +570,8 @@ impl LeaseCache {
         }
     }
 
-    /// Records that the kernel has dropped the inode, which makes it a preferred candidate for eviction. Returns
-    /// whether the kernel may have cached its access control lists, and clears that record.
+    /// Records that the kernel has dropped the inode, which makes the inode a preferred candidate for eviction. Returns
+    /// whether the kernel may have cached the inode's access control lists, and removes the inode from `kernel_acls`.
     pub fn unused(&mut self, inode: InodeId) -> bool {
         if let Some(cached) = self.inodes.get_mut(&inode) {
             cached.used = false;
@@ -585,7 +588,7 @@ impl LeaseCache {
     }
 
     /// Returns up to `limit` evicted inodes for which the kernel no longer caches anything, so that the caller can
-    /// return their leases. Nothing is cached for them until [`Self::returned`] is called.
+    /// return their leases to the leader. Nothing is cached for these inodes until [`Self::returned`] is called.
     pub fn take_surplus(&mut self, limit: usize, now: Duration) -> Vec<InodeId> {
         let mut taken = Vec::new();
         while let Some(inode) = self.surplus.front().copied() {
@@ -598,10 +601,11 @@ impl LeaseCache {
         taken
     }
 
-    /// Records that the leader has taken back leases that were returned in this epoch. It may have issued one of them
-    /// again just before that, so responses to earlier requests are not cached for these inodes.
+    /// Records that the leader has taken back leases that the client returned in `epoch`. The leader may have issued
+    /// one of those leases again just before processing the return, so responses to earlier requests are not cached for
+    /// these inodes.
     pub fn returned(&mut self, epoch: LeaseGeneration, inodes: &[InodeId]) {
-        // In a newer epoch, the leases on the same inodes may be in the process of being returned again.
+        // If the lease epoch has changed, the client may be returning new leases on the same inodes.
         if epoch != self.epoch {
             return;
         }

@@ -1,4 +1,4 @@
-//! The cached entries of a directory, as one pass over its listing returned them.
+//! The cached entries of a directory, as the server returned them in one pass over the directory.
 
 use std::sync::Arc;
 
@@ -26,7 +26,8 @@ impl From<&DirectoryEntry> for ListingEntry {
     }
 }
 
-/// Entries in the order of their cookies. The cache shares them with the listings that applications have in progress.
+/// Directory entries in the order of their cookies. The cache shares this list with the listings that applications have
+/// in progress.
 pub type ListingEntries = Arc<Vec<ListingEntry>>;
 
 /// All entries of a directory.
@@ -38,15 +39,15 @@ pub enum WholeListing {
     ByNameHash(ListingEntries),
 }
 
-/// The number of different name hashes.
+/// The number of possible name hashes.
 pub const NAME_HASHES: u64 = 1 << 30;
 
-/// Orders entries by a hash of their names, which becomes their cookie. After changing a directory, the client knows
-/// its names but not the server's cookies. A hash stays valid when other names are added or removed, and can be
-/// computed again from the server's listing. Entries with the same hash keep their order.
+/// Orders entries by a hash of their names, and uses each entry's hash as its cookie. After changing a directory, the
+/// client knows the file names but not the server's cookies. A hash stays valid when other names are added or removed,
+/// and can be computed again from the server's listing. Entries with the same hash keep their order.
 pub fn by_name_hash(mut entries: Vec<ListingEntry>) -> ListingEntries {
     for entry in &mut entries {
-        // FNV-1a, and one more multiplication that carries the last byte into the high bits.
+        // The hash is FNV-1a, followed by one more multiplication that carries the last byte into the high bits.
         let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         let hash = entry.name.as_bytes().iter().fold(0xcbf2_9ce4_8422_2325, step).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         entry.cookie = hash >> (u64::BITS - NAME_HASHES.ilog2());
@@ -71,7 +72,7 @@ impl Listing {
         Self { end: true, position: u64::MAX, ..Self::default() }
     }
 
-    /// Appends the page that follows the cookie `after`, if it continues this listing. Returns whether the page
+    /// Appends the page that follows the cookie `after`, if the page continues this listing. Returns whether the page
     /// completes the listing, or `None` if the listing would become too long.
     pub(super) fn add_page(&mut self, after: u64, page: &[DirectoryEntry], end: bool) -> Option<bool> {
         if self.end || self.position != after {

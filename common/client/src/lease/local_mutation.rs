@@ -1,5 +1,5 @@
 //! Tracks the mutations that this client sends to the cluster. While a mutation is in flight, the items that it affects
-//! are neither served from memory nor cached. Its response then updates the cache.
+//! are neither served from memory nor cached. The response to the mutation then updates the cache.
 
 use bytes::Bytes;
 use cairn_proto::ids::{CommitSequence, InodeId};
@@ -15,7 +15,8 @@ use super::lease_cache::LeaseCache;
 /// The items that a mutation affects, as far as this client can know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MutationScope {
-    /// The inodes whose records the mutation may change. The leader need not recall them from this client.
+    /// The inodes whose records the mutation may change. The leader does not need to recall this client's leases on
+    /// these inodes.
     pub inodes: Vec<InodeId>,
     /// The directory entries that the mutation may change.
     pub names: Vec<(InodeId, Name)>,
@@ -38,7 +39,8 @@ pub enum NameEffect {
     Name(InodeId, Name, Option<InodeId>),
     /// The client does not know what the name refers to now.
     Unknown(InodeId, Name),
-    /// A rename has made `to` refer to `inode`, provided that `from` still referred to it at that point.
+    /// A rename has made `to` refer to `inode`, provided that `from` still referred to `inode` when the rename was
+    /// applied.
     Moved {
         /// The inode that the cache had for the old name.
         inode: InodeId,
@@ -67,8 +69,8 @@ pub enum NameEffect {
 }
 
 impl MutationScope {
-    /// Returns the items that a mutation affects. Names are resolved through `cache` even if its leases are not valid,
-    /// because a wrong inode costs at most one extra message.
+    /// Returns the items that a mutation affects. Names are resolved through `cache` even if the leases are not valid,
+    /// because resolving a name to the wrong inode costs at most one extra message.
     pub fn of(mutation: &Mutation, cache: &LeaseCache) -> Self {
         let mut scope = Self::default();
         match mutation {
@@ -127,7 +129,8 @@ impl MutationScope {
 }
 
 impl NameEffect {
-    /// Returns the effects of a mutation with this result. `before` is what the two names of a rename referred to.
+    /// Returns the effects of a mutation with this result. For a rename, `before` holds the inodes that the old and the
+    /// new name referred to before the rename.
     pub fn of(
         mutation: &Mutation,
         result: &MutationResult,
@@ -157,7 +160,7 @@ impl NameEffect {
                         Self::Unknown(*parent, name.clone())
                     }
                     // Renaming onto another name of the same inode does nothing, so the old name remains. The client
-                    // can rule out that case only if it knew both names.
+                    // can rule out that case only if both names were cached.
                     RenameMode::Replace if before.0.is_none() || before.1.is_none() || before.0 == before.1 => {
                         Self::Unknown(*parent, name.clone())
                     }
@@ -169,8 +172,8 @@ impl NameEffect {
                 vec![Self::Xattr(*inode, name.clone(), Some(value.clone()))]
             }
             (Mutation::RemoveXattr { inode, name }, _) => vec![Self::Xattr(*inode, name.clone(), None)],
-            // The server may store less than the list that was set. The attributes show whether it stored a list at
-            // all.
+            // The server may not store the access control list exactly as it was set. The attributes show whether the
+            // server stored a list at all.
             (Mutation::SetAcl { inode, kind, .. }, _) => vec![Self::UnknownAcl(*inode, *kind)],
             (Mutation::SetAttributes { inode, changes }, _) if changes.mode.is_some() => {
                 vec![Self::UnknownAcl(*inode, AclKind::Access), Self::UnknownCapability(*inode)]
@@ -187,7 +190,7 @@ impl NameEffect {
         }
     }
 
-    /// Returns the inode whose lease covers this effect, or `None` if it applies to all changed inodes.
+    /// Returns the inode whose lease covers this effect, or `None` if the effect applies to all changed inodes.
     fn inode(&self) -> Option<InodeId> {
         match self {
             Self::Name(parent, ..) | Self::Unknown(parent, _) | Self::Moved { to: (parent, _), .. } => Some(*parent),
@@ -236,8 +239,8 @@ impl LeaseCache {
         }
     }
 
-    /// Returns whether this client has a mutation of the inode in flight whose effects not even the holder of the
-    /// exclusive lease can predict.
+    /// Returns whether this client has an in-flight mutation of the inode with effects that the client cannot predict,
+    /// even if it holds the exclusive lease.
     pub fn has_unpredicted_mutation(&self, inode: InodeId) -> bool {
         self.unpredicted.contains(&inode)
     }
@@ -248,15 +251,15 @@ impl LeaseCache {
         self.requests.end(mutation.request);
     }
 
-    /// Ends a mutation that may or may not have been applied, and that will not be applied later. The cached state of
-    /// everything that it affects is dropped.
+    /// Ends a mutation that may or may not have been applied, and that will not be applied later. Drops the cached
+    /// state of all items that the mutation affects.
     pub fn mutation_unknown(&mut self, mutation: LocalMutation) {
         let changed = mutation.scope.inodes.clone();
         self.mutation_made(mutation, &ChangeEffects { changed, ..ChangeEffects::default() }, Vec::new());
     }
 
-    /// Ends a mutation that was applied. The new state of the changed inodes is cached if the response includes it and
-    /// the inode was not recalled in the meantime. The state of the other changed inodes is dropped.
+    /// Ends a mutation that was applied. The new state of a changed inode is cached if the response includes that state
+    /// and the inode was not recalled in the meantime. The cached state of the other changed inodes is dropped.
     pub fn mutation_made(&mut self, mutation: LocalMutation, effects: &ChangeEffects, names: Vec<NameEffect>) {
         let contested = self.end_mutation(&mutation);
         let keeps = effects.generation == self.epoch && mutation.request.epoch == self.epoch && self.epoch.0 != 0;
@@ -293,8 +296,8 @@ impl LeaseCache {
         self.requests.end(mutation.request);
     }
 
-    /// Drops the cached state of an inode but keeps an empty entry for it. The leader may consider the lease held, and
-    /// the kernel may have cached replies, so the entry stays until it is recalled or evicted.
+    /// Drops the cached state of an inode but keeps an empty cache entry. The leader may consider the lease held, and
+    /// the kernel may have cached replies, so the entry stays until the inode is recalled or evicted.
     fn mark_stale(&mut self, inode: InodeId) {
         if self.inodes.contains_key(&inode) {
             self.forget(inode);
@@ -399,7 +402,7 @@ impl LeaseCache {
     }
 }
 
-/// The items that another mutation of this client affected at the same time.
+/// The items that were affected by two concurrent mutations of this client.
 #[derive(Debug, Default)]
 struct Contested {
     inodes: Vec<InodeId>,

@@ -1,7 +1,7 @@
-//! Applies delegated mutations, which the client performs locally. It may do so when it holds the directories
-//! exclusively and no other client can know about the inodes. The result equals what the state machine computes when it
-//! later receives the mutation, because both use [`cairn_proto::name_rules`]. Any mutation that is not certain to
-//! succeed is left to the cluster.
+//! Applies delegated mutations, which the client performs locally. The client may perform a mutation locally if it
+//! holds the delegations of the directories and no other client can know about the inodes. The result equals what the
+//! metadata servers' state machine later computes for the mutation, because the client and the state machine both use
+//! [`cairn_proto::name_rules`]. Any mutation that is not certain to succeed is left to the cluster.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +22,12 @@ use super::delegations::DelegatedInodes;
 use super::lease_cache::LeaseCache;
 use super::local_mutation::{MutationScope, NameEffect};
 
-/// A file that applications are using. Its own state is more recent than the lease cache.
+/// A file that applications are using. The state of such a file is more recent than the lease cache.
 #[derive(Clone, Copy, Debug)]
 pub struct InUse {
     /// The attributes that the cluster will have once it has stored all logged operations.
     pub attributes: Attributes,
-    /// Whether the cluster knows that the file is open, or will learn it from the log.
+    /// Whether the cluster knows that the file is open, or will learn that from the operation log.
     pub is_registered: bool,
 }
 
@@ -42,7 +42,7 @@ pub struct Circumstances<'c> {
     pub number: Option<InodeId>,
     /// The files in use that the mutation may affect.
     pub in_use: &'c [InUse],
-    /// The directories that the kernel expects the names to refer to.
+    /// The directories that the mutation's file names refer to in the kernel's cache.
     pub expected: &'c [TakenFor],
 }
 
@@ -216,7 +216,8 @@ impl Draft<'_> {
         Some(made)
     }
 
-    /// Returns an inode's attributes if only this client knows about it and all of its names are in `directory`.
+    /// Returns an inode's attributes if only this client knows about the inode and all of the inode's names are in
+    /// `directory`.
     fn unseen(&mut self, inode: InodeId, directory: InodeId) -> Option<Attributes> {
         if self.held.is_unseen(inode, directory) { self.known(inode) } else { None }
     }
@@ -307,7 +308,8 @@ impl Draft<'_> {
             None => self.held_directory(inode)?,
         };
         let AttributeChanges { mode, uid, gid, size, atime, mtime, clear_suid_sgid, ctime } = *changes;
-        // Changes that remove a file's privileges or also affect an access control list are left to the state machine.
+        // Changes that remove a file's privileges, or that also affect an access control list, are left to the metadata
+        // servers.
         let is_plain = !changed.xattrs.any() && (place.is_none() || changed.mode & (SETUID | SETGID) == 0);
         let takes_rights_away = clear_suid_sgid && mode.unwrap_or_default() & (SETUID | SETGID) != 0;
         if size.is_some() || ctime.is_some() || !is_plain || takes_rights_away {

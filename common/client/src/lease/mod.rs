@@ -1,8 +1,8 @@
-//! The client's side of the lease rules, which decide what it may serve from memory. The code is pure: it receives the
-//! time as a [`LeaseTime`](crate::cluster::LeaseTime), sends no messages, and keeps every table bounded. The
-//! state is small enough for a model checker to clone.
+//! The client's side of the lease rules, which decide what the client may serve from memory. The code is pure: it
+//! receives the time as a [`LeaseTime`](crate::cluster::LeaseTime), sends no messages, and keeps every table bounded.
+//! The state is small enough for a model checker to clone.
 //!
-//! Every result served from here was true at some point between the application's request and the reply, even if
+//! Every result that this module serves was true at some point between the application's request and the reply, even if
 //! messages are delayed, duplicated or reordered. This guarantee requires that the leader follows its side of the rules
 //! in `docs/design/leases.md`.
 

@@ -1,5 +1,6 @@
-//! The access times that reads have updated and that have not been sent to the cluster yet. The client merges them into
-//! the attributes that it receives from the cluster. Access times cause no recalls, and updating one needs no lease.
+//! The access times that reads have updated and that have not been sent to the cluster yet. The client merges these
+//! times into the attributes that it receives from the cluster. Updating an access time needs no lease and causes no
+//! recall.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +49,7 @@ impl UnsentAccesses {
         self.times.insert(inode, at);
     }
 
-    /// Discards the access time from earlier reads, because an application has set it explicitly.
+    /// Discards the access time from earlier reads, because an application has set the access time explicitly.
     pub fn forget(&mut self, inode: InodeId) {
         self.times.remove(&inode);
     }

@@ -1,6 +1,7 @@
 //! Locks that this client grants locally. While the client holds a file's exclusive lease, no other client can acquire
-//! a lock on the file, so the cluster need not know about the locks. The client reports them when the lease is
-//! recalled. It also reports them before an application waits for a lock, because only the cluster sees all waiters.
+//! a lock on the file, so the cluster does not need to know about the locks. The client reports the locks to the
+//! cluster when the lease is recalled. The client also reports the locks before an application waits for a lock,
+//! because only the cluster sees all waiters.
 
 use std::sync::Arc;
 
@@ -12,15 +13,16 @@ use tokio::sync::futures::Notified;
 
 use super::{FileLocks, LockTable, Using};
 
-/// The party that manages the locks of a file.
+/// Identifies whether the cluster or this client manages the locks of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Keeper {
     #[default]
     Cluster,
-    /// The cluster manages the locks while this client checks whether other clients hold any.
+    /// The cluster manages the locks while this client checks whether other clients hold locks on the file.
     Asked,
     Mount,
-    /// This client has managed the locks and is reporting them to the cluster. No lock changes in the meantime.
+    /// This client has managed the locks and is reporting them to the cluster. Locks cannot be acquired or released
+    /// during the report.
     Reporting,
 }
 
@@ -38,7 +40,7 @@ impl Keeper {
 /// The outcome of an attempt to lock or unlock locally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// The change was made.
+    /// The range was locked or unlocked.
     Made,
     /// A lock of another owner conflicts.
     Refused,
@@ -46,7 +48,7 @@ pub enum Decision {
     ByCluster,
     /// The file's existing locks must be reported to the cluster first.
     ReportFirst,
-    /// The file's locks are being reported to the cluster. The caller must retry when that is complete.
+    /// The file's locks are being reported to the cluster. The caller must retry when the report is complete.
     Wait,
 }
 
@@ -60,8 +62,8 @@ pub enum ToReport {
     Locks(LockReport),
 }
 
-/// A report of a file's locks that is in progress. If it is dropped before [`Self::over`] is called, the locks count as
-/// not reported.
+/// A report of a file's locks that is in progress. If this value is dropped before [`Self::over`] is called, the locks
+/// count as not reported.
 pub struct LockReport {
     table: Arc<LockTable>,
     inode: InodeId,
@@ -72,13 +74,13 @@ pub struct LockReport {
 }
 
 impl LockTable {
-    /// Returns a future that completes when a report of locks ends. The caller must create it before checking what
-    /// there is to report.
+    /// Returns a future that completes when a report of locks ends. The caller must create the future before checking
+    /// which locks need to be reported.
     pub fn report_ended(&self) -> Notified<'_> {
         self.report_ended.notified()
     }
 
-    /// Starts to hand over a file's locks to the cluster, which manages them once it knows them.
+    /// Starts to report a file's locks to the cluster. Once the report is complete, the cluster manages the locks.
     pub fn begin_report(self: &Arc<Self>, inode: InodeId) -> ToReport {
         let mut files = self.files.lock();
         let Some(file) = files.get_mut(&inode) else { return ToReport::Nothing };
@@ -106,7 +108,7 @@ impl LockTable {
     }
 
     /// Stops managing a file's locks locally, before the exclusive lease is released voluntarily. Returns false if the
-    /// lease must be kept because it still covers locks.
+    /// lease must be kept because locally granted locks still depend on it.
     pub fn end_keeping(&self, inode: InodeId) -> bool {
         let mut files = self.files.lock();
         match files.get(&inode) {
@@ -166,9 +168,9 @@ impl FileLocks {
 }
 
 impl Using {
-    /// Returns whether the caller should query if other clients hold locks on the file. It should if no other local
-    /// owner holds or requests a lock, because the response then concerns only other clients. After a result of true,
-    /// the caller must call [`Self::asked`].
+    /// Returns whether the caller should ask the cluster if other clients hold locks on the file. The query is useful
+    /// only if no other local owner holds or requests a lock, because the response then concerns only other clients.
+    /// After a result of true, the caller must call [`Self::asked`].
     pub fn begin_asking(&self) -> bool {
         let mut files = self.table.files.lock();
         let Some(file) = files.get_mut(&self.inode) else { return false };
@@ -181,8 +183,8 @@ impl Using {
         is_first
     }
 
-    /// Records the result of that query. If the file has no locks (`is_alone`), this client manages them from now on,
-    /// unless the lease was recalled in the meantime.
+    /// Records the result of the query that [`Self::begin_asking`] started. If the file has no locks (`is_alone`), this
+    /// client manages the file's locks from now on, unless the lease was recalled in the meantime.
     pub fn asked(&self, is_alone: bool) {
         let mut files = self.table.files.lock();
         if let Some(file) = files.get_mut(&self.inode).filter(|file| file.keeper == Keeper::Asked) {

@@ -1,7 +1,7 @@
-//! Tracks the locks that applications hold through this client. With this table, a close or an unlock that releases
-//! nothing needs no request, and the client knows which locks a close must release. Either the cluster or this client
-//! ([`kept`]) grants the locks. The changes of one owner are made sequentially, so the table matches the cluster's
-//! state.
+//! Tracks the locks that applications hold through this client. With this table, the client knows which locks a close
+//! must release, and needs no request for a close or an unlock that releases nothing. A lock is granted either by the
+//! cluster or by this client ([`kept`]). The lock changes of one owner are made sequentially, so the table matches the
+//! cluster's state.
 
 mod kept;
 
@@ -25,8 +25,8 @@ pub use self::kept::{Decision, LockReport, ToReport};
 pub struct LockTable {
     files: Mutex<HashMap<InodeId, FileLocks>>,
     tickets: AtomicU64,
-    /// The number of locked ranges in all files, plus those that in-flight changes may add. It is never less than the
-    /// server's count would be if the server knew all locally granted locks.
+    /// The number of locked ranges in all files, plus the ranges that in-flight changes may add. This number is at
+    /// least as high as the count that the server would have if it knew all locally granted locks.
     spans: AtomicUsize,
     report_ended: Notify,
 }
@@ -55,8 +55,8 @@ struct Held {
     users: usize,
 }
 
-/// A reference to an owner's locks for the duration of a call. The entry is removed when no call uses it and it holds
-/// no locks.
+/// A reference to an owner's locks for the duration of a call. The owner's entry is removed when no call uses the entry
+/// and the owner holds no locks.
 #[derive(Debug)]
 pub struct Using {
     table: Arc<LockTable>,
@@ -65,8 +65,8 @@ pub struct Using {
     locks: Arc<OwnedLocks>,
 }
 
-/// Capacity within the session's limit for the ranges that one change adds. It is held until the change has been
-/// recorded.
+/// Reserves part of the session's limit on locked ranges for the ranges that one change adds. The reservation is held
+/// until the change has been recorded.
 #[derive(Debug)]
 pub struct Reservation<'b> {
     table: &'b LockTable,
@@ -88,7 +88,7 @@ impl LockTable {
         Using { table: self.clone(), inode, owner, locks }
     }
 
-    /// Returns an owner's locks if the owner holds or is requesting any.
+    /// Returns an owner's locks, if the owner holds or is requesting a lock on the file.
     pub fn find(self: &Arc<Self>, inode: InodeId, owner: LockOwner) -> Option<Using> {
         let files = self.files.lock();
         let locks = files.get(&inode)?.owners.get(&owner)?.clone();
@@ -126,7 +126,8 @@ impl LockTable {
         gone.map(|(owner, _)| *owner).collect()
     }
 
-    /// Returns the open files that own locks on a file: all of them, or those whose locks conflict with `wanted`.
+    /// Returns the open files that own locks on a file. If `wanted` is given, returns only the open files whose locks
+    /// conflict with it.
     pub fn locking_handles(&self, inode: InodeId, wanted: Option<&LockRequest>) -> Vec<u64> {
         let files = self.files.lock();
         let Some(file) = files.get(&inode) else { return Vec::new() };
@@ -194,18 +195,19 @@ impl Using {
         held.spans.iter().filter(|span| span.range.overlaps(range)).map(cut).collect()
     }
 
-    /// Returns the number of ranges that the owner gains by locking a range, or by unlocking it if `set` is `None`.
+    /// Returns the number of additional locked ranges that the owner has after locking a range, or after unlocking the
+    /// range if `set` is `None`.
     fn growth(&self, range: LockRange, set: Option<(bool, u32)>) -> usize {
         let held = self.locks.held.lock();
         lock_spans::replace(&held.spans, range, set).len().saturating_sub(held.spans.len())
     }
 
-    /// Reserves capacity for locking or unlocking a range. The client enforces the session's limit because the server
-    /// does not count locally granted locks. The server would give their capacity to other locks, and then reject them
-    /// when the client reports them.
+    /// Reserves capacity for locking or unlocking a range. The client enforces the session's limit on locked ranges,
+    /// because the server does not count locally granted locks. Otherwise the server could use up the limit for other
+    /// locks, and then reject the locally granted locks when the client reports them.
     ///
     /// # Errors
-    /// `NoLocks` if the change would exceed the limit.
+    /// Returns `NoLocks` if the change would exceed the limit.
     pub fn reserve(&self, range: LockRange, set: Option<(bool, u32)>) -> Result<Reservation<'_>, FsError> {
         let spans = self.growth(range, set);
         let add = |count: usize| {
@@ -283,8 +285,8 @@ mod tests {
         assert!(!table.concerns(FILE) && table.find(FILE, owner(1)).is_none());
     }
 
-    /// The kernel reports the release of an open file late. Locks acquired since then through another open file must
-    /// remain.
+    /// The kernel reports the release of an open file some time after the close. Locks that were acquired through
+    /// another open file in the meantime must remain.
     #[test]
     fn what_was_taken_through_another_open_file_stays() {
         let table = Arc::new(LockTable::default());

@@ -1,12 +1,13 @@
 //! The data of one file that has been written but not committed. The map tracks individual bytes and never sends a byte
 //! that this client did not write. Two clients that write different bytes of one page therefore do not overwrite each
-//! other. Segments never cross a multiple of the block size, and the range between two such multiples is called a
-//! window. Every byte is charged to the client's space reservation, either here or by its upload. This module uses no
-//! I/O, clock or tasks.
+//! other. The data is kept in segments that never cross a multiple of the block size. The range between two such
+//! multiples is called a window. A segment is open while it can still be changed, and frozen once it belongs to an
+//! upload. Every byte is charged to the client's space reservation, either by the map or by the byte's upload. This
+//! module uses no I/O, clock or tasks.
 //!
-//! The map orders bytes by offset, but a crash must preserve a prefix of the writes in time order (P3). The map
-//! therefore never holds more than one commit can carry ([`DirtyMap::has_room`]), and a file is committed in parts only
-//! if it was written in ascending order ([`DirtyMap::is_ascending`]).
+//! The map orders bytes by offset, but a crash must preserve a prefix of the writes in time order (guarantee P3 in
+//! `docs/guarantees.md`). The map therefore never holds more than one commit can carry ([`DirtyMap::has_room`]), and a
+//! file is committed in parts only if it was written in ascending order ([`DirtyMap::is_ascending`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,8 +24,8 @@ use crate::blocks::upload::{Upload, inline_extent};
 /// whole buffer is allocated at once.
 const LIKELY_FULL_BYTES: usize = 128 << 10;
 
-/// The charge for a segment in addition to its bytes. It approximates the size of a record on disk and of its index
-/// entry.
+/// The number of bytes that each segment is charged in addition to its data. This overhead approximates the size of a
+/// record on disk and of the record's index entry.
 const SEGMENT_COST: u64 = 512;
 
 /// The dirty bytes of a file. The most recent write of each byte wins.
@@ -34,10 +35,10 @@ pub struct DirtyMap {
     bytes: u64,
     /// The number of dirty bytes that are already on stable storage.
     synced_bytes: u64,
-    /// The number of segments that are not frozen. `open_bytes` is their total length.
+    /// The number of segments that do not belong to an upload yet. `open_bytes` is their total length.
     open_segments: u64,
     open_bytes: u64,
-    /// The charge for the segments that are not frozen. Uploads have their own charges.
+    /// The reserved space for the segments that do not belong to an upload yet. Each upload has its own charge.
     charge: Charge,
     /// Whether the order of the offsets may differ from the order of the writes.
     is_reordered: bool,
@@ -48,7 +49,7 @@ enum Segment {
     /// Bytes that can still be extended or overwritten.
     Open(BytesMut),
     /// Bytes that are being stored, or are already stored, inline in the metadata because an application synced them.
-    /// One write may be split over many inline extents, so the next flush turns these bytes into blocks.
+    /// Such data may be split over many inline extents, so the next flush turns these bytes into blocks.
     Synced { bytes: BytesMut, is_stored: bool },
     /// A slice of an upload. `is_synced` means that the bytes were previously `Synced`.
     Frozen { bytes: Bytes, block_offset: u32, upload: Arc<Upload>, is_synced: bool },
@@ -78,7 +79,8 @@ pub struct Committing {
 }
 
 impl Committing {
-    /// Returns the extent for the commit and the generation of its replicas, or `None` while its block is not durable.
+    /// Returns the extent for the commit and the generation of the block's replicas. Returns `None` while the block is
+    /// not durable.
     pub fn extent(&self) -> Option<(NewExtent, Generation)> {
         self.upload.extent(self.offset, self.block_offset, self.length)
     }
@@ -146,7 +148,8 @@ impl DirtyMap {
         self.segments.last_key_value().map(|(start, segment)| start + segment.len())
     }
 
-    /// Returns whether everything is frozen except for one segment at the start of the last window.
+    /// Returns whether all dirty data belongs to uploads, except for one segment at the start of the last block-sized
+    /// window.
     pub fn is_frozen_but_for_last_window(&self) -> bool {
         let last = self.segments.last_key_value();
         self.open_segments == 1
@@ -155,21 +158,21 @@ impl DirtyMap {
             })
     }
 
-    /// Returns the amount that must be charged before a write of `bytes` bytes at any offset. The part that turns out
-    /// to be unnecessary is released afterwards.
+    /// Returns the amount that must be charged to the space reservation before a write of `bytes` bytes at any offset.
+    /// Any part of the charge that the write does not need is released afterwards.
     pub fn cost(bytes: usize) -> u64 {
         let bytes = bytes as u64;
         bytes + (bytes / tunables().block_bytes + 2) * SEGMENT_COST
     }
 
-    /// Returns whether everything still fits into one commit after a write of this length. The write may add a segment
-    /// in each block that it touches, and may split an older segment in two.
+    /// Returns whether all dirty data would still fit into one commit after a write of this length. The write may add a
+    /// segment in each block that it touches, and may split an older segment in two.
     pub fn has_room(&self, bytes: usize) -> bool {
         let added = (bytes as u64).div_ceil(tunables().block_bytes) as usize + 2;
         self.is_empty() || self.segments.len() + added <= tunables().extents_per_message
     }
 
-    /// Returns whether a flush should begin now, so that the application does not have to wait for a full map later.
+    /// Returns whether a flush should begin now, so that the map does not fill up and make the application wait.
     pub fn is_half_full(&self) -> bool {
         self.segments.len() > tunables().extents_per_message / 2
     }
@@ -179,8 +182,8 @@ impl DirtyMap {
         !self.is_reordered
     }
 
-    /// Records that a failed flush has left its frozen bytes in the map. Their order relative to later writes is
-    /// unknown.
+    /// Records that a failed flush has left the bytes of its uploads in the map. The order of those bytes relative to
+    /// later writes is unknown.
     pub fn flush_failed(&mut self) {
         self.is_reordered = true;
     }
@@ -293,7 +296,7 @@ impl DirtyMap {
             .collect()
     }
 
-    /// Turns the window at `offset` into an upload if it is full and still open.
+    /// Turns the block-sized window at `offset` into an upload, if the window is full and is not part of an upload yet.
     pub fn freeze_full_window(&mut self, offset: u64) -> Option<Arc<Upload>> {
         let start = offset / tunables().block_bytes * tunables().block_bytes;
         let is_full = matches!(self.segments.get(&start), Some(Segment::Open(bytes)) if bytes.len() == tunables().block_bytes as usize);
@@ -303,9 +306,9 @@ impl DirtyMap {
         Some(upload)
     }
 
-    /// Returns inline extents for all bytes that are not on stable storage. Returns `None` if there are too many, or if
-    /// some are already part of an upload. The bytes stay in the map. The caller must call [`Self::synced`] after the
-    /// commit, and only one such commit may be in flight.
+    /// Returns inline extents for all bytes that are not on stable storage. Returns `None` if there are too many such
+    /// bytes, or if some of them are already part of an upload. The bytes stay in the map. The caller must call
+    /// [`Self::synced`] after the commit, and only one such commit may be in flight.
     pub fn sync_inline(&mut self) -> Option<Vec<(NewExtent, Generation)>> {
         let owed: Vec<(&u64, &Segment)> = self.segments.iter().filter(|(_, segment)| !segment.is_synced()).collect();
         let pieces: u64 = owed.iter().map(|(_, segment)| segment.len().div_ceil(tunables().inline_bytes as u64)).sum();
@@ -336,8 +339,8 @@ impl DirtyMap {
         }
     }
 
-    /// Turns all segments that are not frozen into uploads. Each run becomes one upload, except that short runs are
-    /// packed together into one block.
+    /// Turns all remaining segments into uploads. Each run of contiguous bytes becomes one upload, except that short
+    /// runs are packed together into one block.
     pub fn freeze_all(&mut self, inline: bool) {
         self.is_reordered = false;
         let mut pack: Vec<Run> = Vec::new();
@@ -389,7 +392,7 @@ impl DirtyMap {
         upload
     }
 
-    /// Creates an upload from bytes that were open, and moves their charge to it.
+    /// Creates an upload from the bytes of open segments, and moves the charge for those bytes to the upload.
     fn upload(&mut self, bytes: Bytes, inline: bool) -> Arc<Upload> {
         let charge = self.charge.split(bytes.len() as u64 + SEGMENT_COST);
         Upload::new(bytes, inline, charge)
@@ -442,8 +445,8 @@ impl DirtyMap {
         })
     }
 
-    /// Returns up to `limit` extents that can be committed now. These are the stored runs from the first dirty byte on,
-    /// so that a new file size never becomes visible before the data below it (P3).
+    /// Returns up to `limit` extents that can be committed now. The extents are the stored runs that begin at the first
+    /// dirty byte, so that a new file size never becomes visible before the data that it covers (guarantee P3).
     pub fn committable(&self, limit: usize) -> (Vec<NewExtent>, Vec<Committing>) {
         self.stored_prefix()
             .take(limit)
@@ -454,8 +457,9 @@ impl DirtyMap {
             .unzip()
     }
 
-    /// Returns all frozen ranges, whether or not they are stored. A flush must commit all of them, even those that are
-    /// overwritten before the commit, because the newer bytes become durable only later.
+    /// Returns all ranges that belong to uploads, whether or not the uploads are complete. A flush must commit all of
+    /// these ranges, even those that are overwritten before the commit, because the newer bytes become durable only
+    /// later.
     pub fn frozen(&self) -> Vec<Committing> {
         let part = |(start, segment): (&u64, &Segment)| match segment {
             Segment::Frozen { bytes, block_offset, upload, .. } => Some(Committing {
@@ -528,7 +532,8 @@ mod tests {
             offset: u64,
         },
         Freeze,
-        /// Syncs a small amount of data inline while `meanwhile` is written. `works` says whether the commit succeeds.
+        /// Syncs a small amount of data inline, and writes `meanwhile` during the sync. `works` says whether the commit
+        /// succeeds.
         Sync {
             meanwhile: (u64, usize, u8),
             works: bool,
@@ -573,7 +578,7 @@ mod tests {
         fn dirty_bytes_are_the_newest_and_leave_only_when_committed(steps in prop::collection::vec(step(), 1..40)) {
             let mut map = DirtyMap::default();
             let mut dirty = vec![0u8; MODEL_BYTES];
-            // A zero byte is either not dirty or not on stable storage.
+            // In `synced`, a zero marks a byte that is either not dirty or not on stable storage.
             let mut synced = vec![0u8; MODEL_BYTES];
             let mut has_joined = false;
             for step in steps {
@@ -699,7 +704,8 @@ mod tests {
         assert!(!map.is_ascending());
     }
 
-    /// fsync must store the data that was written before it, regardless of what is written while it waits.
+    /// An fsync must store the data that was written before the call, regardless of what is written while the call
+    /// waits.
     #[test]
     fn a_flush_owes_what_is_written_again_meanwhile() {
         let mut map = DirtyMap::default();

@@ -1,5 +1,5 @@
-//! Caches the extents of a file that have been queried so far. They all belong to one data version, and lookups for any
-//! other version miss. This module is pure.
+//! Caches the extents of a file that have been queried so far. All cached extents belong to one data version, and a
+//! lookup for any other version finds nothing. This module performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ impl ExtentMap {
         Some(parts.filter_map(|(_, extent)| extent.slice(from, to)).collect())
     }
 
-    /// Returns all extents of the file, if all are known for `version` and there are at most `most`.
+    /// Returns all extents of the file, if all extents are known for `version` and their number does not exceed `most`.
     pub fn all(&self, version: DataVersion, most: usize) -> Option<AllExtents> {
         if self.extents.len() > most { None } else { self.lookup(version, 0, u64::MAX).map(AllExtents::complete) }
     }
@@ -58,16 +58,16 @@ impl ExtentMap {
         if version > self.version || self.extents.len() + extents.len() > tunables().open_file_extents {
             *self = Self { version, ..Self::default() };
         }
-        // An extent that spans the boundary between two responses appears in both. Each response supplies only its own
-        // part.
+        // An extent that spans the boundary between two responses appears in both responses. Each response supplies
+        // only its own part of the extent.
         self.cut(from, to);
         let parts = extents.iter().filter_map(|extent| extent.slice(from, to));
         self.extents.extend(parts.map(|extent| (extent.offset, extent)));
         self.cover(from, to);
     }
 
-    /// Applies a commit by this client that wrote these extents. It must be the only change between the versions
-    /// `before` and `after`.
+    /// Applies a commit by this client that wrote these extents. The commit must be the only change between the
+    /// versions `before` and `after`.
     pub fn committed(&mut self, before: DataVersion, after: DataVersion, extents: impl IntoIterator<Item = Extent>) {
         if self.version != before {
             return;

@@ -1,5 +1,6 @@
-//! The guard for the lock on a file's state. The mutex has no poisoning, so a state that a panic left half updated
-//! would still be used. The guard therefore marks the state as interrupted, and applications receive an error.
+//! The guard for the lock on a file's state. The mutex does not support poisoning, so the client would continue to use
+//! a state that was only partly updated before a panic. After a panic, the guard therefore marks the state as
+//! interrupted, and applications receive an error.
 
 use std::ops::{Deref, DerefMut};
 

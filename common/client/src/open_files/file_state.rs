@@ -23,9 +23,10 @@ use crate::open_files::extent_map::ExtentMap;
 /// The way in which an access time that a read has updated reaches the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessIsSent {
-    /// It replaces an access time that an application has set and that is still buffered.
+    /// The new access time replaces a buffered access time that an application has set, and is sent with the other
+    /// buffered attribute changes.
     WithPendingChanges,
-    /// It is sent in a batch with the access times of other reads.
+    /// The new access time is sent in a batch with the access times of other reads.
     ByItself,
 }
 
@@ -34,9 +35,9 @@ pub enum AccessIsSent {
 pub struct FileState {
     /// The file's inode.
     pub inode: InodeId,
-    /// Orders an application's changes to the size or the data. It is held until the outcome of a change is definite,
-    /// and is taken before `changing`. It is not held for a flush that another client waits for, because two clients
-    /// that truncate one file would then deadlock.
+    /// Orders an application's changes to the size or the data. This lock is held until the outcome of a change is
+    /// definite, and is taken before `changing`. The lock is not held for a flush that another client waits for,
+    /// because two clients that truncate the same file would then deadlock.
     pub ordering: tokio::sync::Mutex<()>,
     /// Held while buffered bytes are committed, until the outcome is definite, so that only one commit runs at a time.
     /// A recall waits for this lock, so its holder must not wait for another client or for an unreserved request slot.
@@ -45,21 +46,22 @@ pub struct FileState {
     pub registering: Arc<tokio::sync::Mutex<()>>,
     /// Notified when the exclusive lease has been released, so that waiting writes can continue.
     pub exclusive_ended: Notify,
-    /// The pool for new blocks, and the time at which the leader reported it. The lock is held during that query.
+    /// The pool for new blocks, and the time at which the leader reported that pool. The lock is held while the client
+    /// asks the leader for the pool.
     pub pool: tokio::sync::Mutex<Option<(PoolId, Instant)>>,
     inner: Mutex<FileInner>,
 }
 
-/// The mutable part of a file's state. No code waits while it holds this lock, but it may take the lock of the lease
-/// cache.
+/// The mutable part of a file's state. No code waits while holding the lock on this state. Code that holds this lock
+/// may also take the lock of the lease cache.
 #[derive(Debug)]
 pub struct FileInner {
     /// The newest attributes that the client has seen. All fields come from one response.
     pub known: Option<Attributes>,
-    /// The data version and file length, if the client has seen data that is newer than `known` without the matching
-    /// attributes.
+    /// The newest data version and file length. This is set if the client has seen data that is newer than `known`, but
+    /// has not seen the attributes for that data.
     newer_bytes: Option<(DataVersion, u64)>,
-    /// Whether a mutation by this client has changed the attributes without returning the new ones.
+    /// Whether a mutation by this client has changed the attributes without returning the new attributes.
     stale: bool,
     /// The number of times that the attributes have been marked stale.
     stale_marks: u64,
@@ -72,19 +74,21 @@ pub struct FileInner {
     pub pending: Option<PendingChanges>,
     /// The exclusive lease, which decides whether writes may be buffered and requests may be served from this state.
     pub exclusive_lease: ExclusiveLease,
-    /// The time of the last read that updated the access time, which older attributes do not reflect.
+    /// The time of the last read that updated the access time. Attributes that were fetched before that read do not
+    /// reflect it.
     accessed: Option<Timestamp>,
     /// The time of the oldest buffered change.
     pub dirty_since: Option<Instant>,
-    /// The time at which the last dirty block was started, if the file has only been appended to since.
+    /// The time at which the last dirty block was started, provided that all writes since that time were appends.
     pub last_block_since: Option<Instant>,
-    /// The time of the newest buffered write, as applications see it. It is `None` if an application has set the
-    /// modification time since that write and the cluster has stored it.
+    /// The modification time that applications see as a result of the newest buffered write. The field is reset to
+    /// `None` when an application sets the modification time explicitly after that write and the cluster has stored the
+    /// explicit time.
     pub local_mtime: Option<Timestamp>,
-    /// Whether some of `dirty` was written by a caller whose writes clear the setuid and setgid bits. It has no meaning
-    /// while `dirty` is empty.
+    /// Whether some of the dirty data was written by a caller whose writes clear the setuid and setgid bits. This flag
+    /// has no meaning while `dirty` is empty.
     pub clear_suid_sgid: bool,
-    /// The directory in which this client created the file, if it did.
+    /// The directory in which the file was created, if this client created it.
     pub made_in: Option<InodeId>,
     /// The known extents of one data version.
     pub extents: ExtentMap,
@@ -95,11 +99,11 @@ pub struct FileInner {
     pub is_writing_directly: bool,
     /// The number of failures that lost data. Each handle reports the failures that it has not reported yet.
     pub failures: u64,
-    /// The most recent of those failures.
+    /// The most recent failure that lost data.
     pub last_failure: Option<ClientError>,
-    /// Whether `security.capability` is known not to exist. This is valid while the exclusive lease is held, because
-    /// another client must recall the lease to set the attribute. The kernel requests it before the first write after
-    /// it has received attributes.
+    /// Whether the extended attribute `security.capability` is known not to exist. This flag is valid while the
+    /// exclusive lease is held, because another client cannot set that attribute without a recall of the lease. The
+    /// kernel asks for `security.capability` before the first write that follows each update of the file's attributes.
     pub no_capability: bool,
     /// The number of times that `no_capability` has been marked stale.
     pub capability_epoch: u64,
@@ -112,7 +116,7 @@ pub struct FileInner {
 pub struct Registration {
     /// Whether the cluster has recorded the file as open in this mode.
     pub registered: bool,
-    /// The number of handles and opens in progress that use the registration.
+    /// The number of users of the registration, which are the file's handles and the opens that are in progress.
     pub references: u32,
     /// Whether the registration is on the list of the task that releases idle registrations.
     pub queued: bool,
@@ -177,8 +181,9 @@ impl FileState {
         inner.shown(fresh)
     }
 
-    /// Like [`Self::observe`], for the response to a query. `stale_marks` is the value of that counter when the query
-    /// was sent. If it is unchanged, the attributes are no longer stale.
+    /// Works like [`Self::observe`], for the response to a query. `stale_marks` is the value that
+    /// `FileInner::stale_marks` returned when the query was sent. If that value is unchanged, the attributes are no
+    /// longer stale.
     pub fn observe_answer(&self, fresh: Attributes, stale_marks: u64) -> Attributes {
         let mut inner = self.lock();
         inner.merge(fresh);
@@ -215,19 +220,20 @@ impl FileState {
 }
 
 impl FileInner {
-    /// Keeps the newer of the known attributes and `fresh`, because a commit may have overtaken a response.
+    /// Keeps either the known attributes or `fresh`, whichever is newer. `fresh` can be older, because a commit may
+    /// have completed while the response with `fresh` was in flight.
     pub fn merge(&mut self, fresh: Attributes) {
         let order = |attributes: &Attributes| (attributes.data_version, attributes.ctime);
         let known = self.known.as_ref().map(order);
         if known.is_none_or(|known| known <= order(&fresh)) {
-            // The attributes stay stale. This request may have been executed before the mutation that made them stale,
-            // even though its response arrived later.
+            // The attributes stay marked as stale. The request for `fresh` may have been executed before the mutation
+            // that made the attributes stale, even though the response arrived later.
             self.known = Some(fresh);
             self.newer_bytes = self.newer_bytes.filter(|(version, _)| *version > fresh.data_version);
         }
     }
 
-    /// Records that a mutation by this client has changed the attributes without returning the new ones.
+    /// Records that a mutation by this client has changed the attributes without returning the new attributes.
     pub fn mark_stale(&mut self) {
         self.stale = true;
         self.stale_marks += 1;
@@ -284,9 +290,9 @@ impl FileInner {
         if self.exclusive_lease.owns_memory() { self.size() } else { self.remote_size() }
     }
 
-    /// Returns the dirty bytes that applications see within `[from, to)`. Without the exclusive lease they see none. An
-    /// uncommitted write must then stay invisible, or an application on this client could see it while a later read on
-    /// another client does not.
+    /// Returns the dirty bytes that applications see within `[from, to)`. Without the exclusive lease, applications see
+    /// no dirty bytes. Otherwise an application on this client could see an uncommitted write that a later read on
+    /// another client does not see.
     pub fn shown_bytes(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
         if self.exclusive_lease.owns_memory() { self.dirty.snapshot(from, to) } else { Vec::new() }
     }
@@ -345,7 +351,7 @@ impl FileInner {
         }
     }
 
-    /// Discards the access time from earlier reads, because an application has set it explicitly.
+    /// Discards the access time from earlier reads, because an application has set the access time explicitly.
     pub fn access_time_is_set(&mut self) {
         self.accessed = None;
     }

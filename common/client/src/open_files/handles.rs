@@ -19,13 +19,14 @@ use crate::open_files::read_pattern::ReadPattern;
 pub enum KernelPages {
     /// The cached pages are valid, and the kernel keeps them.
     Keep,
-    /// The kernel drops the cached pages and then caches new ones.
+    /// The kernel drops the cached pages, and then caches pages again as they are read or written.
     Renew,
     /// Every read and write goes to the client, and only memory mappings use the page cache. This mode is used when
-    /// another client is also using the file, which shows as a missing or recently recalled lease at the open.
+    /// another client is also using the file. The client assumes that if, at the open, the file has no lease or its
+    /// lease was recently recalled.
     ///
     /// The page cache would cause two problems for such a file. The kernel requests the file's length before a cached
-    /// read, and discards that reply if the attributes are invalidated in the meantime. In addition, a WRITE that waits
+    /// read, and discards the reply if the attributes are invalidated in the meantime. In addition, a WRITE that waits
     /// for the other client would lock pages that the other client is waiting for.
     Bypass,
 }
@@ -37,12 +38,13 @@ pub struct FileHandle {
     opened_to_append: bool,
     /// The way in which this handle uses the kernel's page cache.
     pub pages: KernelPages,
-    /// Whether the file was opened for writing, in which case closing it may flush.
+    /// Whether the file was opened for writing, in which case a close may flush the file.
     pub writable: bool,
-    /// Whether reads through this handle update the access time. They do unless it was opened with O_NOATIME.
+    /// Whether reads through this handle update the access time. This is true unless the file was opened with
+    /// O_NOATIME.
     pub counts_accesses: bool,
-    /// Whether writes through this handle must be on stable storage when they return. The client ensures this where
-    /// Linux does not, which is for copies and for writes that bypass the page cache.
+    /// Whether writes through this handle must be on stable storage when they return. Linux does not ensure this for
+    /// `copy_file_range` or for writes that bypass the page cache, so the client syncs in those cases.
     pub synchronous: bool,
     /// The handle's recent reads, which control read-ahead.
     pub pattern: Mutex<ReadPattern>,
@@ -65,7 +67,7 @@ impl FileHandle {
         }
     }
 
-    /// Creates the handle that replaces `of` in a new core, after the old session has ended.
+    /// Creates the handle that replaces the handle `of` in a new session, after the old session has ended.
     pub fn inherited(reference: OpenReference, of: &Self) -> Self {
         let options = OpenOptions {
             write: of.writable,
@@ -129,7 +131,7 @@ impl<T> HandleTable<T> {
         self.handles.read().get(&number).cloned().ok_or(ClientError::Fs(FsError::Stale))
     }
 
-    /// Adds a handle under the number that another table assigned to it.
+    /// Adds a handle under the number that the handle had in another table.
     pub fn insert_as(&self, number: u64, handle: Arc<T>) {
         self.next.fetch_max(number + 1, Ordering::Relaxed);
         self.handles.write().insert(number, handle);

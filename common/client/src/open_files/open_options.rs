@@ -5,17 +5,17 @@ use cairn_proto::protocol::metadata::OpenMode;
 /// The flags of open(2) that affect the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenOptions {
-    /// O_WRONLY or O_RDWR.
+    /// Whether O_WRONLY or O_RDWR is set.
     pub write: bool,
-    /// O_APPEND together with writing.
+    /// Whether O_APPEND is set and the file is opened for writing.
     pub append: bool,
-    /// O_EXCL together with O_CREAT.
+    /// Whether O_EXCL and O_CREAT are both set.
     pub exclusive: bool,
-    /// O_TRUNC together with O_CREAT. For other opens, Linux sends a separate request to truncate the file.
+    /// Whether O_TRUNC and O_CREAT are both set. Without O_CREAT, Linux sends a separate request to truncate the file.
     pub truncate: bool,
-    /// O_NOATIME.
+    /// Whether O_NOATIME is set.
     pub no_atime: bool,
-    /// O_SYNC or O_DSYNC.
+    /// Whether O_SYNC or O_DSYNC is set.
     pub synchronous: bool,
 }
 

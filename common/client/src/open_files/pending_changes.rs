@@ -22,9 +22,10 @@ pub struct PendingChanges {
 
 impl PendingChanges {
     /// Returns whether these changes may be buffered for a file that has the attributes `known` in the cluster. Data
-    /// that is written later reaches the cluster first, and the client may crash in between. A buffered change
-    /// therefore must not revoke any user's access, or change the owner or the privileges of a setuid or setgid file. A
-    /// new size, and a mode that also changes an access control list, are not buffered either.
+    /// that is written after a buffered change reaches the cluster before that change, and the client may crash in
+    /// between. A buffered change therefore must not revoke any user's access, or change the owner or the privileges of
+    /// a setuid or setgid file. A new size is not buffered either, nor is a mode that also changes an access control
+    /// list.
     pub fn may_wait(changes: &AttributeChanges, known: &Attributes) -> bool {
         let AttributeChanges { mode, uid, gid, size, atime: _, mtime: _, clear_suid_sgid, ctime: _ } = *changes;
         let only_gives = |mode: u32| known.mode & 0o7777 & !mode == 0 && !known.xattrs.access_acl;
@@ -37,7 +38,7 @@ impl PendingChanges {
     }
 
     /// Adds changes that were made at `now`. Applications have already seen the ctime `before`, and the clock may have
-    /// been set back since. Like the cluster, the client gives each change a later ctime than the previous one.
+    /// been set back since then. Like the cluster, the client gives each change a later ctime than the previous change.
     pub fn add(&mut self, changes: &AttributeChanges, now: Timestamp, before: Timestamp) {
         let AttributeChanges { mode, uid, gid, size: _, atime, mtime, clear_suid_sgid, ctime: _ } = changes;
         self.mode = mode.or(self.mode);
@@ -51,8 +52,8 @@ impl PendingChanges {
         self.ctime = now.max(before.plus(TICK));
     }
 
-    /// Records a write that follows these changes. Its data reaches the cluster first, so the cluster will give the
-    /// changes a later ctime than the write.
+    /// Records a write that follows these attribute changes. The written data reaches the cluster first, so the cluster
+    /// will give the attribute changes a later ctime than the write.
     pub fn written(&mut self, at: Timestamp, keeps_suid_sgid: bool) {
         self.mtime = None;
         self.ctime = self.ctime.max(at.plus(TICK));
@@ -88,8 +89,8 @@ impl PendingChanges {
             size: None,
             atime: self.atime.map(TimeChange::At),
             mtime: self.mtime.map(TimeChange::At),
-            // The bits have already been cleared from a buffered mode. A change that clears them from the stored mode
-            // is never buffered.
+            // The setuid and setgid bits have already been cleared from a buffered mode. A change that clears those
+            // bits from the mode in the cluster is never buffered.
             clear_suid_sgid: false,
             ctime: Some(self.ctime),
         }

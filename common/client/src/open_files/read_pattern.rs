@@ -1,7 +1,7 @@
-//! Detects sequential reads. This module is pure.
+//! Detects sequential reads. This module performs no I/O.
 
-/// The distance in bytes within which a read still counts as sequential. The kernel's reads arrive slightly out of
-/// order.
+/// The maximum distance from the expected offset, in bytes, at which a read still counts as sequential. The tolerance
+/// is needed because the kernel's reads arrive slightly out of order.
 const TOLERANCE: u64 = 2 << 20;
 
 /// A summary of a handle's recent reads.

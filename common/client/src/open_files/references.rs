@@ -1,5 +1,6 @@
-//! Tracks which files are in use. An [`OpenReference`] keeps a file's state and its registration alive. When the last
-//! reference in one mode is dropped, a background task may release the registration.
+//! Tracks which files are in use. An [`OpenReference`] keeps a file's state and the file's registration with the
+//! cluster alive. When the last reference for reading or for writing is dropped, a background task may release the
+//! corresponding registration.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub struct OpenFiles {
     dirty: Mutex<HashMap<InodeId, Arc<FileState>>>,
 }
 
-/// Keeps a file in use in one mode.
+/// Keeps a file in use, either for reading or for writing.
 #[derive(Debug)]
 pub struct OpenReference {
     files: Arc<OpenFiles>,
@@ -35,7 +36,7 @@ impl OpenFiles {
         Self { leases, files: Mutex::default(), idle: Mutex::default(), dirty: Mutex::default() }
     }
 
-    /// Returns a reference to a file, which keeps the file in use until it is dropped.
+    /// Returns a reference to a file. The file stays in use until the reference is dropped.
     pub fn reference(self: &Arc<Self>, inode: InodeId, mode: OpenMode) -> OpenReference {
         let mut files = self.files.lock();
         let file = files.entry(inode).or_insert_with(|| Arc::new(FileState::new(inode))).clone();
@@ -49,8 +50,9 @@ impl OpenFiles {
         OpenReference { files: self.clone(), file, mode }
     }
 
-    /// Returns a reference to a file if applications have it open for reading. The `registered` flag is ignored,
-    /// because the client sets it after a recall for the removal of the last name, even if that removal then fails.
+    /// Returns a reference to a file if applications have the file open for reading. The `registered` flag is ignored
+    /// because it can be wrong: the client sets the flag after a recall for the removal of the file's last name, even
+    /// if that removal then fails.
     pub fn reference_reader(self: &Arc<Self>, inode: InodeId) -> Option<OpenReference> {
         let is_one = |file: Arc<FileState>| file.lock().registration(OpenMode::Read).references > 0;
         // The file may have been closed by now. In that case the reference has no lasting effect.
@@ -79,7 +81,8 @@ impl OpenFiles {
     /// Drops the state of a file if it is idle.
     pub fn forget_if_idle(&self, file: &Arc<FileState>) {
         let mut files = self.files.lock();
-        // The caller may hold a state that was dropped earlier and has since been replaced by a new one.
+        // The caller may hold an old state of the file, which was removed from the table and has been replaced by a new
+        // state.
         let is_current = files.get(&file.inode).is_some_and(|current| Arc::ptr_eq(current, file));
         if is_current && file.lock().is_idle() {
             files.remove(&file.inode);
@@ -175,7 +178,7 @@ mod tests {
     use super::*;
     use crate::settings::MountSettings;
 
-    /// If one file had two states, neither would see the other's dirty bytes.
+    /// If one file had two state objects, neither object would see the dirty bytes of the other.
     #[test]
     fn a_state_that_was_forgotten_does_not_take_its_successor_with_it() {
         let clock = Arc::new(LeaseClock::new(Arc::new(SystemClock)));

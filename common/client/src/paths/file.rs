@@ -12,7 +12,8 @@ use crate::filesystem::{Caller, Filesystem};
 use crate::on_behalf_of::on_behalf_of;
 use crate::serving::Serving;
 
-/// The size of the pieces in which a large read or write is performed. It is the largest request that a kernel sends.
+/// The size of the pieces into which a large read or write is split. It equals the size of the largest request that a
+/// kernel sends.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Runs calls on the current session, as one user and within the timeout.
@@ -27,7 +28,8 @@ impl Calls {
         Self { serving, owner }
     }
 
-    /// Runs a call to completion. A result that arrives after the timeout is dropped, which closes a late handle.
+    /// Runs a call to completion. A result that arrives after the timeout is dropped. If that result is a handle,
+    /// dropping it closes the handle.
     pub(super) async fn run<T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send>(
         &self,
         operation: &'static str,
@@ -53,8 +55,8 @@ impl Drop for OpenDirectory {
     }
 }
 
-/// An open file. It stays readable if it is removed or replaced. Dropping it closes it, and buffered writes are then
-/// stored in the background, so call [`Self::sync`] to learn whether they succeeded.
+/// An open file. The file stays readable if it is removed or replaced. Dropping this value closes the file, and
+/// buffered writes are then stored in the background. Call [`Self::sync`] first to learn whether the writes succeeded.
 pub struct File {
     calls: Calls,
     handle: u64,
@@ -82,7 +84,7 @@ impl File {
         Ok(data)
     }
 
-    /// Writes all of `data`. After an error, a prefix of it may have been written.
+    /// Writes all of `data`. After an error, a prefix of `data` may have been written.
     pub async fn write_at(&self, mut offset: u64, mut data: Bytes) -> Result<(), ClientError> {
         let handle = self.handle;
         while !data.is_empty() {

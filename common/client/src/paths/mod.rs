@@ -1,7 +1,7 @@
-//! The file system by path, for programs that use a cluster without mounting it.
+//! Provides access to the file system by path, for programs that use a cluster without mounting it.
 //!
-//! A [`Client`] has the same caches, leases and guarantees as a mount. It differs from one where a mount relies on the
-//! kernel:
+//! A [`Client`] has the same caches, leases and guarantees as a mounted file system. It differs in the tasks that the
+//! kernel performs for a mounted file system:
 //!
 //! - It does not check permission bits or access control lists. The servers still enforce the certificate's grant.
 //! - It does not follow symbolic links, and it rejects `..`, so a path cannot leave the client's root directory.
@@ -32,7 +32,7 @@ use crate::serving::Serving;
 use crate::settings::MountSettings;
 use crate::startup::{Connector, StartError};
 
-/// A connection to a cluster. Call [`Self::close`] before dropping it, or buffered changes may be lost.
+/// A connection to a cluster. Call [`Self::close`] before dropping the client, or buffered changes may be lost.
 pub struct Client {
     calls: Calls,
     /// The task that opens a new session whenever the current one has ended.
@@ -198,7 +198,7 @@ async fn resolve_directory(core: &Filesystem, caller: Caller, names: Vec<Name>) 
     Ok(directory)
 }
 
-/// Returns some of the entries that follow the cookie `after`, and the cookie of the last one.
+/// Returns some of the entries that follow the cookie `after`, and the cookie of the last returned entry.
 async fn next_entries(
     core: Arc<Filesystem>,
     caller: Caller,

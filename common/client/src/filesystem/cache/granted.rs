@@ -1,5 +1,5 @@
-//! Decides which calls the client may serve from memory under its grant. A call that the rules do not clearly allow
-//! goes to the metadata server, so that the application gets any refusal from that same call.
+//! Decides which calls the client may serve from memory under its grant (access rule). A call that the grant does not
+//! clearly allow goes to the metadata server, so that a denial reaches the application as the result of that call.
 
 use cairn_proto::grant_rules::{InodeFacts, Need, limit_changes, need_to_change};
 use cairn_proto::ids::InodeId;
@@ -9,7 +9,8 @@ use super::MetadataCache;
 
 impl MetadataCache {
     /// Returns whether a lease alone suffices to open a file for reading. Another client can move a file out of the
-    /// granted directory at any time, and the server then serves it only to the sessions that have registered it.
+    /// granted directory at any time. The server then serves the file only to the sessions that have registered it as
+    /// open.
     pub(super) fn may_read_unregistered(&self, file: &Attributes) -> bool {
         let known = &self.shared.settings.grant;
         !known.is_subdirectory && InodeFacts::of(*file).allow(&known.grant, Need::Read)
@@ -22,8 +23,8 @@ impl MetadataCache {
         facts.allow(grant, need_to_change(changes)) && limit_changes(grant, file, *changes) == Ok(*changes)
     }
 
-    /// Returns whether the grant is known to allow listing a directory. If not, `Directories::check_listing` asks the
-    /// server.
+    /// Returns whether the client's grant is known to allow listing a directory. If that is not known,
+    /// `Directories::check_listing` asks the server.
     pub fn may_list(&self, directory: InodeId) -> bool {
         let grant = &self.shared.settings.grant.grant;
         let allows = |known| InodeFacts::of(known).allow(grant, Need::Read);

@@ -40,12 +40,12 @@ pub struct CachedName {
 
 /// Confirms that a file may be opened without a request to the cluster.
 pub(crate) struct OpensFromMemory {
-    /// The file's attributes, if they were read for that decision.
+    /// The file's attributes, if the client had to read them to decide that the file may be opened.
     pub(crate) attributes: Option<Attributes>,
 }
 
-/// The client's view of inodes and directory entries, which combines the lease cache with the state of open files. It
-/// never sends a request.
+/// The client's view of inodes and directory entries, which combines the lease cache with the state of open files. This
+/// component never sends a request.
 pub struct MetadataCache {
     shared: Arc<Shared>,
     pages: Arc<PageCache>,
@@ -63,7 +63,7 @@ impl MetadataCache {
         })
     }
 
-    /// Returns the client's knowledge of the kernel's pages.
+    /// Returns the client's record of the kernel's cached pages.
     pub(super) fn pages(&self) -> &Arc<PageCache> {
         &self.pages
     }
@@ -103,7 +103,7 @@ impl MetadataCache {
             let shown = self.try_attributes(inode)?;
             return Some((shown, self.attribute_ttl_of(&shown)));
         }
-        // If an application opens the file from now on, the kernel itself sees what that application does.
+        // If an application opens the file after this point, the kernel itself tracks that application's changes.
         let (attributes, ttl) = self.shared.leases.read_cached(|cache, time| {
             let attributes = cache.attributes(inode, time)?;
             Some((attributes, cache.attribute_ttl(inode, time)))
@@ -133,7 +133,7 @@ impl MetadataCache {
         Some(attributes)
     }
 
-    /// Like [`Self::try_attributes`], for a file that is in use.
+    /// Works like [`Self::try_attributes`], for a file that is in use.
     pub(super) fn try_attributes_of(&self, file: &FileState) -> Option<Attributes> {
         let mut inner = file.lock();
         let known = match inner.certain().filter(|_| self.may_answer_exclusively(file.inode, &inner)) {
@@ -148,8 +148,9 @@ impl MetadataCache {
         Some(inner.shown(known))
     }
 
-    /// Returns whether the exclusive lease allows requests to be served from a file's known state. It does not while a
-    /// mutation of the file is in flight, because other clients see its effects as soon as the leader has applied it.
+    /// Returns whether the exclusive lease allows requests to be served from a file's cached state. That is not allowed
+    /// while a mutation of the file is in flight, because other clients see the mutation as soon as the leader applies
+    /// it.
     pub(super) fn may_answer_exclusively(&self, inode: InodeId, inner: &FileInner) -> bool {
         inner.exclusive_lease.may_answer(&self.shared.leases.time())
             && !self.shared.leases.lock().has_unpredicted_mutation(inode)
@@ -162,7 +163,7 @@ impl MetadataCache {
         Some(target)
     }
 
-    /// Returns an extended attribute, or the error that explains why there is none.
+    /// Returns an extended attribute, or the error for the application if the attribute does not exist.
     pub fn try_xattr(&self, inode: InodeId, name: &[u8]) -> Option<Result<Bytes, ClientError>> {
         if let Err(error) = check_name(name) {
             return Some(Err(error.into()));
@@ -189,8 +190,9 @@ impl MetadataCache {
             .unwrap_or(false)
     }
 
-    /// Returns the TTL for attributes that the kernel receives now. It is zero if they are not leased, or are being
-    /// changed or recalled. The TTL counts from this call, so a reply that is sent much later must be invalidated.
+    /// Returns the TTL for attributes that the kernel receives now. The TTL is zero if the attributes are not leased,
+    /// or are being changed or recalled. The TTL counts from this call, so a reply that is sent much later must be
+    /// invalidated.
     pub fn attribute_ttl(&self, inode: InodeId) -> Duration {
         if let Some(file) = self.shared.files.get(inode) {
             let time = self.shared.leases.time();
@@ -206,22 +208,24 @@ impl MetadataCache {
     }
 
     /// Returns `ttl`, or zero while the kernel has pages of the file that no lease covers. Must be called after the
-    /// leases have been read, so that the lease covers all later READs.
+    /// state of the leases has been read, so that the file's lease covers all READs that arrive after this call.
     fn unless_unleased(&self, inode: InodeId, ttl: Duration) -> Duration {
         if ttl.is_zero() || self.pages.has_unleased_pages(inode) { Duration::ZERO } else { ttl }
     }
 
-    /// Returns the TTL for attributes that were read earlier. It is zero unless they are still current.
+    /// Returns the TTL for attributes that were read before this call. The TTL is zero unless the attributes are still
+    /// current.
     pub fn attribute_ttl_of(&self, shown: &Attributes) -> Duration {
-        // The TTL is computed before the comparison. If the attributes have changed since they were read, a later
-        // recall would not apply to these ones. This order also ensures that the lease covers all later READs.
+        // The TTL is computed before `shown` is compared with the current attributes. If the attributes have changed
+        // since `shown` was read, a later recall would not apply to `shown`. This order also ensures that the lease
+        // covers all later READs.
         let ttl = self.attribute_ttl(shown.inode);
         let current = !ttl.is_zero() && self.try_attributes(shown.inode).as_ref() == Some(shown);
         if current { ttl } else { Duration::ZERO }
     }
 
-    /// Returns, for a range of directory entries, each entry's cached attributes and the kernel's TTL for its name and
-    /// attributes.
+    /// Returns two values for each directory entry in a range: the cached attributes, and the TTL for which the kernel
+    /// may cache the entry and its attributes.
     pub(super) fn cached_entries(
         &self,
         directory: InodeId,
@@ -230,7 +234,7 @@ impl MetadataCache {
     ) -> Vec<(Option<Attributes>, Duration)> {
         let wanted = &entries[places.clone()];
         // Files in use have newer state than the lease cache. Files that are opened after this point need no check,
-        // because the kernel itself sees what the application does with them.
+        // because the kernel itself tracks the application's changes to those files.
         let in_use = self.shared.files.which_are_in_use(wanted.iter().map(|entry| entry.inode));
         let cached = self.shared.leases.read_cached(|cache, time| Some(cache.listed(directory, entries, places, time)));
         let mut cached = cached.unwrap_or_default();
@@ -257,12 +261,13 @@ impl MetadataCache {
             .unwrap_or_default()
     }
 
-    /// Records that the kernel has dropped an inode. This is only a hint, because the kernel may already have looked it
-    /// up again.
+    /// Records that the kernel has dropped an inode. This is only a hint, because the kernel may already have looked up
+    /// the inode again.
     pub fn kernel_forgot(&self, inode: InodeId) {
         self.unlinked.forget(inode);
         if self.shared.leases.lock().unused(inode) {
-            // If the kernel has cached the access control lists again, no recall would invalidate them from now on.
+            // The kernel may have cached the access control lists again. They are invalidated here, because no later
+            // recall would invalidate them.
             let kernel = self.shared.kernel();
             self.shared.runtime.spawn(async move { kernel.invalidate_acls(inode) });
         }
@@ -275,10 +280,10 @@ impl MetadataCache {
         let time = self.shared.leases.time();
         let file = reference.file();
         let registered = match file.registering.try_lock() {
-            // The lock prevents a concurrent release, and any later release sees the reference.
+            // The lock prevents a concurrent release of the registration, and any later release sees the reference.
             Ok(_guard) => file.lock().registration(reference.mode()).registered,
-            // The registration may be in the process of being released. Until that completes, it hides a new reader
-            // from an unlink.
+            // The client may be releasing the registration. Until the release completes, an unlink would not detect a
+            // new reader.
             Err(_) if file.lock().registration(reference.mode()).registered => return None,
             Err(_) => false,
         };
@@ -303,8 +308,8 @@ impl MetadataCache {
         }
     }
 
-    /// Updates the files in use whose attributes a mutation by this client has changed. Under the exclusive lease,
-    /// requests are served from that state.
+    /// Updates the state of the files in use after a mutation by this client has changed their attributes. Under a
+    /// file's exclusive lease, requests are served from that state.
     pub(super) fn update_open_files(&self, effects: &ChangeEffects) {
         for inode in &effects.changed {
             let Some(file) = self.shared.files.get(*inode) else { continue };
@@ -317,7 +322,7 @@ impl MetadataCache {
         }
     }
 
-    /// Records that the file's capability attribute may be set from now on.
+    /// Records that the file may have a capability attribute from now on.
     pub(super) fn mark_capability_stale(&self, inode: InodeId) {
         if let Some(file) = self.shared.files.get(inode) {
             file.lock().mark_capability_stale();
@@ -349,8 +354,8 @@ impl MetadataCache {
         for (inode, _) in cached.iter().filter(|(_, cached)| cached.acls && !cached.attributes) {
             kernel.invalidate_acls(*inode);
         }
-        // These run concurrently. The notification for an inode that the kernel has dropped is retried after delays,
-        // and `rm -r` leaves thousands of such inodes.
+        // The invalidations run concurrently. If the kernel has dropped an inode, the notification for that inode is
+        // retried after delays, and `rm -r` leaves thousands of such inodes.
         let with_attributes = cached.iter().filter(|(_, cached)| cached.attributes);
         let invalidations: Vec<_> = with_attributes.map(|(inode, _)| kernel.invalidate_attributes(*inode)).collect();
         join_all(invalidations).await;

@@ -1,6 +1,6 @@
 //! Tracks whether the kernel's cached pages of a file are valid. The kernel fills pages with READs and WRITEs, and then
-//! serves applications from them without a request. The client therefore records which pages no lease covers, and makes
-//! the kernel drop those before an application can read them.
+//! serves applications from those pages without a request to the client. The client therefore records which pages are
+//! not covered by a lease (unleased pages), and makes the kernel drop those pages before an application can read them.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use tokio::time::Instant;
 
 use crate::filesystem::shared::Shared;
 
-/// The time after a READ for which the pages that it filled count as possibly new.
+/// The time for which a READ counts as recent, which means that the kernel may have new pages of the file.
 const RECENT_READ: Duration = Duration::from_secs(60);
 /// The number of tracked files at which expired entries are removed from `read_at`.
 const FILES_READ: usize = 1024;
 /// The time for which a write that bypasses the page cache waits for the affected pages to be dropped.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The client's knowledge of the kernel's pages, per file.
+/// The client's record of the kernel's cached pages, per file.
 pub(crate) struct PageCache {
     shared: Arc<Shared>,
     /// The files for which the kernel may have pages that no lease covers.
@@ -32,14 +32,15 @@ pub(crate) struct PageCache {
     writes: Arc<Mutex<HashMap<InodeId, u32>>>,
     /// The files for which the kernel has pages from an earlier session.
     inherited: Mutex<HashSet<InodeId>>,
-    /// The open files whose pages were recalled and that have had no page filled under a lease since.
+    /// The open files whose pages were invalidated by a recall. A file is removed when the kernel fills one of its
+    /// pages under a lease again.
     recalled: Mutex<HashMap<InodeId, PageRecall>>,
 }
 
 /// The state of the latest recall of a file's pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PageRecall {
-    /// The recall is running. The number distinguishes it from earlier recalls that are still running.
+    /// The recall is running. The number distinguishes this recall from earlier recalls that are still running.
     Running(u64),
     Done,
 }
@@ -98,19 +99,20 @@ impl PageCache {
     }
 
     /// Records that a file has pages that were filled without a lease or have lost their lease. The kernel sends a
-    /// GETATTR before it serves data from them, and the reply makes it drop them. Until then, the file's attributes get
-    /// no TTL.
+    /// GETATTR before it serves data from those pages, and the reply to that GETATTR makes the kernel drop the pages.
+    /// Until the pages are dropped, the file's attributes get no TTL.
     pub(crate) fn fills_unleased(&self, inode: InodeId) {
         let newest = self.fills.fetch_add(1, Ordering::Relaxed);
         self.unleased.lock().insert(inode, Unleased { newest, is_notified: false });
     }
 
-    /// Returns the number of the request that filled the most recent unleased page, if there are any.
+    /// Returns the number of the request that filled the file's most recent unleased page, or `None` if the file has no
+    /// unleased pages.
     fn newest_unleased(&self, inode: InodeId) -> Option<u64> {
         self.unleased.lock().get(&inode).map(|pages| pages.newest)
     }
 
-    /// Records that the kernel has dropped the unleased pages that requests up to `newest` had filled.
+    /// Records that the kernel has dropped the unleased pages that were filled by requests numbered up to `newest`.
     fn dropped_unleased(&self, inode: InodeId, newest: u64) {
         let mut unleased = self.unleased.lock();
         // The entry is removed only if no pages have been filled in the meantime.
@@ -177,7 +179,7 @@ impl PageCache {
         }
     }
 
-    /// Returns whether the kernel may have pages of a file that it filled under a lease.
+    /// Returns whether the kernel may have pages of a file that were filled under a lease.
     pub(crate) fn may_have_leased_pages(&self, inode: InodeId) -> bool {
         self.recalled.lock().get(&inode) != Some(&PageRecall::Done)
     }
@@ -193,20 +195,20 @@ impl PageCache {
         let mut unleased = self.unleased.lock();
         let Some(pages) = unleased.get_mut(&inode) else { return false };
         if std::mem::replace(&mut pages.is_notified, true) {
-            // The kernel discards at most one such reply, so the second one is enough.
+            // The kernel discards at most one of these replies, so the second reply is certain to drop the pages.
             unleased.remove(&inode);
         }
         true
     }
 
-    /// Makes the kernel drop the unleased pages at the end of a WRITE, because memory mappings expose them without a
-    /// request. The invalidation starts before the reply to the WRITE. The application's next call may be the first to
-    /// request a length that another client has changed, and a later notification would make the kernel discard that
-    /// reply.
+    /// Makes the kernel drop the unleased pages at the end of a WRITE, because applications can read those pages
+    /// through memory mappings without a request. The invalidation starts before the reply to the WRITE. The
+    /// application's next call may be the first to fetch a file length that another client has changed. If the
+    /// invalidation started later, it would make the kernel discard the reply with that length.
     pub(crate) async fn drop_pages_after_write(self: &Arc<Self>, inode: InodeId) {
         let Some(newest) = self.newest_unleased(inode) else { return };
-        // The invalidation would block on the pages of other WRITEs that are waiting for the cluster, so the last WRITE
-        // starts it.
+        // The invalidation would block on the pages of other WRITEs that are waiting for the cluster, so only the last
+        // WRITE to finish starts the invalidation.
         if !self.writes.lock().contains_key(&inode) {
             let pages = self.clone();
             let gone = Box::new(move || pages.dropped_unleased(inode, newest));
@@ -214,8 +216,8 @@ impl PageCache {
         }
     }
 
-    /// Checks whether the kernel has dropped an inode together with its pages. If the kernel still has the inode, its
-    /// unleased pages are dropped when it is next used.
+    /// Checks whether the kernel has dropped an inode together with its pages. If the kernel still has the inode, the
+    /// unleased pages are dropped the next time that the inode is used.
     pub(crate) fn forgot_pages(self: &Arc<Self>, inode: InodeId) {
         self.recalled.lock().remove(&inode);
         let Some(newest) = self.newest_unleased(inode) else { return };
@@ -235,9 +237,9 @@ impl PageCache {
             self.recalled.lock().insert(inode, running);
         }
         if self.writes.lock().contains_key(&inode) {
-            // The kernel locks the pages of a WRITE until the reply, and that WRITE may be waiting for the client that
-            // is waiting for this recall. The pages are instead dropped before the kernel serves them to an
-            // application.
+            // The kernel keeps the pages of a WRITE locked until the reply. That WRITE may be waiting for another
+            // client, which is in turn waiting for this recall. To avoid a deadlock, the pages are dropped later,
+            // before the kernel serves them to an application.
             self.fills_unleased(inode);
             self.shared.kernel().invalidate_attributes(inode).await;
         } else {
@@ -248,9 +250,10 @@ impl PageCache {
         }
     }
 
-    /// Drops the cached pages in a range that a write has changed while bypassing the page cache, before the write is
-    /// acknowledged. Linux drops them before it sends the write, but does so again afterwards only if the application
-    /// waits for the write. Pages that were read during an asynchronous write would otherwise stay cached.
+    /// Drops the cached pages in a range that was changed by a write that bypassed the page cache. This happens before
+    /// the write is acknowledged. Linux drops those pages before it sends the write. It drops them again after the
+    /// write only if the application waits for the write. Without this function, pages that were read during an
+    /// asynchronous write would stay cached.
     pub(crate) async fn written_past_pages(&self, inode: InodeId, (offset, length): (u64, u64)) {
         // Any read that starts from now on returns the new data.
         if !self.was_read_recently(inode) {
@@ -259,7 +262,7 @@ impl PageCache {
         let kernel = self.shared.kernel();
         let dropped = tokio::time::timeout(INVALIDATION_TIMEOUT, kernel.invalidate_range(inode, offset, length)).await;
         if dropped != Ok(true) {
-            // The pages are instead dropped before the kernel serves them to an application.
+            // The pages could not be dropped now, so they are dropped before the kernel serves them to an application.
             self.fills_unleased(inode);
         }
     }

@@ -1,4 +1,5 @@
-//! Tracks the inodes whose leases were recalled recently, which indicates that another client is also using them.
+//! Tracks the inodes whose leases were recalled recently. A recent recall indicates that another client is also using
+//! the inode.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 
 /// The time for which a recall counts as recent.
 const RECENT: Duration = Duration::from_secs(3);
-/// The number of entries at which expired entries are removed.
+/// Expired entries are removed when the table reaches this number of entries.
 const PRUNE_AT: usize = 1024;
 
 /// The time of each inode's last recall, on the lease clock.

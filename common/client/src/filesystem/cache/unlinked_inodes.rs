@@ -1,7 +1,7 @@
 //! Keeps the attributes of unlinked inodes that the local kernel still references. These are open directories and
-//! special files, working directories, and files whose data was never committed. The cluster has either deleted them or
-//! has other attributes than applications saw. The client therefore serves their attributes until the kernel forgets
-//! the inodes. This state ends with the mount.
+//! special files, working directories, and files whose data was never committed. In the cluster, such an inode either
+//! no longer exists or has different attributes from those that applications saw. The client therefore serves the
+//! attributes until the kernel forgets the inode. This state does not outlive the mount.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) struct UnlinkedInodes {
 
 impl MetadataCache {
     /// Keeps the attributes of an inode that another client is about to change or remove, until the kernel forgets the
-    /// inode. Regular files are skipped, because the cluster keeps them while they are open.
+    /// inode. Regular files are skipped, because the cluster keeps a regular file for as long as it is open.
     pub(crate) fn remember_recalled(self: &Arc<Self>, attributes: Attributes) {
         if attributes.kind == NodeKind::File {
             return;
@@ -34,7 +34,8 @@ impl MetadataCache {
         if recalled.insert(inode, attributes).is_some() || recalled.len() <= tunables().recalled_inodes {
             return;
         }
-        // The kernel sends no FORGET for an inode that it does not have, so such entries would accumulate.
+        // The kernel sends no FORGET for an inode that is not in its cache. Without this check, the entries for such
+        // inodes would accumulate.
         let cache = self.clone();
         tokio::spawn(async move {
             if !cache.shared.kernel().knows(inode).await {

@@ -12,12 +12,13 @@ use cairn_runtime::persistent;
 use super::DelegationPolicy;
 use crate::cluster::ClientError;
 
-/// The interval at which the age of the log is checked.
+/// The interval at which the age of the operation log is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// The delay before a retry after the cluster has refused to reserve inode numbers. An upgrade may add that feature.
+/// The delay before a retry after the cluster has refused to reserve inode numbers. The client retries because an
+/// upgrade of the cluster may add support for such reservations.
 const RESERVE_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// Stores the log in the background until the file system is dropped.
+/// Stores the operation log in the background until the file system is dropped.
 pub(crate) async fn run(policy: Weak<DelegationPolicy>) {
     persistent::run("the operation log", || store_periodically(policy.clone())).await;
 }
@@ -34,8 +35,8 @@ async fn store_periodically(policy: Weak<DelegationPolicy>) {
     }
 }
 
-/// Reserves inode numbers whenever few are left. This starts when the client could first use a delegation or grant a
-/// lock locally.
+/// Reserves inode numbers whenever few are left. The first reservation is made when the client first has an opportunity
+/// to use a delegation or to grant a lock locally.
 pub(crate) async fn reserve_numbers(policy: Weak<DelegationPolicy>) {
     persistent::run("reserving inode numbers", || replenish_numbers(policy.clone())).await;
 }

@@ -1,6 +1,6 @@
 //! Acquires exclusive leases on existing files and directories. An application that removes or renames several entries
-//! usually continues with the others, as `rm -r` and `mv *` do. The client then leases the inodes that a tree walk
-//! would visit next, all in one mutation, and changes their names locally.
+//! of a directory usually continues with the remaining entries, as `rm -r` and `mv *` do. The client then uses one
+//! mutation to lease all the inodes that a tree walk would visit next, and removes or renames those inodes locally.
 
 use std::time::Duration;
 
@@ -16,15 +16,17 @@ use crate::cluster::ClientError;
 use crate::filesystem::access_pattern::AccessPattern;
 use crate::lease::{DelegatedInodes, ListingEntry};
 
-/// If an attempt succeeded within this time, the client makes the next one immediately and may request more leases.
+/// If a request for leases succeeded within this time, the client makes the next request without waiting for a new
+/// burst, and may request more leases.
 const RECENT_SUCCESS: Duration = Duration::from_secs(1);
-/// The number of inodes in the first request. It is small because other clients may need them, and grows to a full
-/// batch.
+/// The number of inodes in the first request for leases. The number is small because other clients may need those
+/// inodes. Later requests grow to a full batch.
 const HELD_AT_FIRST: usize = 64;
-/// The number of leases that each removal or rename pays for. An application that does not follow the order of the
-/// listing uses few of the leases, and without this budget it would wait for a whole batch in every call.
+/// The number of leases that each removal or rename adds to the budget for requesting leases. An application that does
+/// not follow the order of the listing uses few of the requested leases. Without this budget, every call of such an
+/// application would wait for a whole batch of leases.
 const HELD_PER_CHANGE: usize = 4;
-/// The number of listed entries that cost about as much as one lease.
+/// The number of directory entries that can be listed for about the cost of acquiring one lease.
 const LISTED_PER_HELD: usize = 8;
 
 /// Tracks this client's recent removals and renames, to decide when to request leases.
@@ -34,9 +36,10 @@ pub(super) struct ChangedNames(Mutex<Changes>);
 #[derive(Debug, Default)]
 struct Changes {
     directories: AccessPattern,
-    /// The time of the last successful request, and the number of leases that it asked for.
+    /// The time of the last successful request for leases, and the number of leases that were requested.
     held: Option<(Instant, usize)>,
-    /// The cost of earlier attempts, measured in leases, that removals and renames have not yet paid for.
+    /// The amount by which the budget is overdrawn, measured in leases. Each request for leases increases this debt,
+    /// and each removal or rename reduces it.
     debt: usize,
 }
 
@@ -44,9 +47,9 @@ struct Changes {
 #[derive(Debug, Default)]
 struct Candidates {
     directories: Vec<InodeId>,
-    /// The non-directories, each with the directory that contains it.
+    /// The inodes that are not directories, each with the directory that contains it.
     others: Vec<(InodeId, InodeId)>,
-    /// The number of entries that were listed to find them.
+    /// The number of directory entries that were listed to find the candidates.
     listed: usize,
 }
 
@@ -59,8 +62,8 @@ struct Level {
 }
 
 impl Level {
-    /// Skips to the matching entry. If it is not in this page, it is far away in a large directory, and all entries are
-    /// skipped.
+    /// Skips to the matching entry. If the current page has no match, the entry is far away in a large directory, and
+    /// all entries are skipped.
     fn skip_to(&mut self, is_it: impl Fn(&ListingEntry) -> bool) {
         match self.entries.as_slice().iter().position(is_it) {
             Some(0) => {}
@@ -84,19 +87,19 @@ impl ChangedNames {
         self.0.lock().debt += wanted.count() + wanted.listed / LISTED_PER_HELD;
     }
 
-    /// Counts a removal or rename in a directory, which `is_held` says is already delegated. Returns how many leases to
-    /// request, or `None` to request none.
+    /// Counts a removal or rename in a directory. `is_held` says whether the directory is already delegated to this
+    /// client. Returns the number of leases to request, or `None` if no request should be made.
     fn add(&self, directory: InodeId, is_held: bool) -> Option<usize> {
         let mut changes = self.0.lock();
-        // The allowance lets the client lease a directory without interruption, in any order, if all of its entries can
-        // be held at once.
+        // Some debt is allowed, so that the client can keep requesting leases in a directory whose entries can all be
+        // leased at once, in whatever order the application visits the entries.
         if changes.debt > 2 * tunables().held_inodes {
             return None;
         }
         let recent = changes.held.filter(|(at, _)| at.elapsed() < RECENT_SUCCESS);
         if let Some((_, count)) = recent {
-            // The application may have left the tree that it was removing. The request then stays small, so that it
-            // does not take unrelated inodes from other clients.
+            // The application may have left the tree that it was removing. The request then stays small, so that the
+            // client does not take leases on unrelated inodes from other clients.
             return Some(if is_held { (count * 4).min(tunables().operations_per_batch) } else { HELD_AT_FIRST });
         }
         changes.directories.record(directory)?.is_attempt_due().then_some(HELD_AT_FIRST)
@@ -113,7 +116,7 @@ impl Candidates {
         self.directories.len() + self.others.len()
     }
 
-    /// Adds an inode unless the client already holds it.
+    /// Adds an inode unless the client already holds its exclusive lease.
     fn add(&mut self, held: &DelegatedInodes, inode: InodeId, directory: Option<InodeId>) {
         match directory {
             Some(directory) if !held.is_unseen(inode, directory) => self.others.push((inode, directory)),
@@ -136,8 +139,9 @@ impl DelegationPolicy {
         self.router.route(request, &mutation, expected_dentries, self.acquire_existing(request, &mutation)).await
     }
 
-    /// Considers acquiring leases before a removal or rename is sent to the cluster, so that the client can perform it
-    /// locally instead. Returns whether the caller should try that again.
+    /// Decides whether to acquire leases before a removal or rename is sent to the cluster, so that the client can
+    /// perform the operation locally instead. Returns whether the caller should try again to perform the operation
+    /// locally.
     async fn acquire_existing(&self, request: RequestId, mutation: &Mutation) -> bool {
         let (parent, name, to) = match mutation {
             Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => (*parent, name, None),
@@ -177,7 +181,8 @@ impl DelegationPolicy {
         let now = self.shared.leases.time().now;
         let is_wanted_elsewhere = self.cache.recent_recalls().contains(parent, now)
             || to.is_some_and(|(to, _)| self.cache.recent_recalls().contains(to, now));
-        // If the client already holds all of these inodes, something else prevents the local change.
+        // If the client already holds the leases on all of these inodes, missing leases are not what prevents the local
+        // change.
         let is_eager = self.shared.settings.holds_eagerly;
         if wanted.count() == 0 || (is_wanted_elsewhere && !is_eager) {
             return false;
@@ -214,7 +219,7 @@ impl DelegationPolicy {
         let place = self.shared.leases.read_cached(|cache, time| cache.place_of(directory, name, time));
         let mut levels = vec![self.level(request, directory, place.map_or(0, |(after, _)| after), found).await?];
         levels[0].skip_to(|entry| entry.name == *name);
-        // The number of steps is limited, because visiting inodes that are already held also takes time.
+        // The number of steps is limited, because visiting inodes that are already leased also takes time.
         let mut left = 2 * most;
         while left > 0 && found.count() < most {
             left -= 1;
@@ -260,7 +265,8 @@ impl DelegationPolicy {
     /// Requests the exclusive leases. Returns whether any were obtained.
     async fn hold(&self, request: RequestId, mut wanted: Candidates) -> bool {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
-        // The lease on a file in use is managed by its opens. An open that starts from now on sees this request.
+        // The lease on a file in use is managed by the code that opens the file. An open that starts after this point
+        // can see that this request is in flight.
         wanted.others.retain(|(inode, _)| self.shared.files.get(*inode).is_none());
         let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode));
         let inodes = inodes.take(tunables().operations_per_batch).collect();
@@ -297,7 +303,8 @@ mod tests {
         assert_eq!(add(4), [None, None, Some(64), None], "others use them");
     }
 
-    /// Removes 20,000 names and returns the number of attempts. `used` gives how many of an attempt's leases are used.
+    /// Removes 20,000 names and returns the number of requests for leases. `used` returns how many of the leases from
+    /// one request are used.
     fn attempts(used: impl Fn(usize) -> usize) -> usize {
         let (changed, parent) = (ChangedNames::default(), InodeId(7));
         let unlink = Mutation::Unlink { parent, name: Name::new(&b"name"[..]).unwrap() };

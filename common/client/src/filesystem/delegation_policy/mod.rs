@@ -1,6 +1,6 @@
 //! Decides when the client acquires and releases delegations. The client gets a delegation for each directory that it
-//! creates. It requests one for an existing directory when it creates several entries there and no other client is
-//! using the directory.
+//! creates. It requests a delegation for an existing directory after creating several entries there, provided that no
+//! other client is using the directory.
 
 pub(super) mod background;
 mod existing_names;

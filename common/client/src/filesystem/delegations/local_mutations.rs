@@ -1,4 +1,4 @@
-//! Performs mutations locally in delegated directories, and appends them to the operation log.
+//! Performs mutations locally in delegated directories, and appends those mutations to the operation log.
 
 use cairn_proto::protocol::metadata::{ChangeEffects, LoggedOperation, Mutation, MutationResult, OpenMode, TakenFor};
 
@@ -8,7 +8,8 @@ use crate::cluster::ClientError;
 use crate::lease::{Circumstances, InUse, MutationScope};
 use crate::on_behalf_of::user;
 
-/// The response to a flush of an affected file is being applied. The caller can retry shortly.
+/// Indicates that the client is still applying the response to a flush of a file that the mutation affects. The caller
+/// can retry shortly.
 struct Unsettled;
 
 impl Delegations {
@@ -36,7 +37,7 @@ impl Delegations {
         };
         let Some((result, effects)) = made else { return Ok(None) };
         self.cache.update_open_files(&effects);
-        // An older reply may still be on its way to the kernel. The notification makes the kernel discard it.
+        // An older reply may still be on its way to the kernel. The notification makes the kernel discard that reply.
         let cached = self.shared.leases.lock().kernel_cached_among(&effects.changed, self.shared.leases.time().now);
         let kernel = self.shared.kernel();
         for inode in cached {
@@ -55,14 +56,14 @@ impl Delegations {
         let mut cache = self.shared.leases.lock();
         let time = self.shared.leases.time();
         let mut log = self.log.lock();
-        // The files were read without these locks, so a flush may have completed since.
+        // The state of the files was read before these locks were taken, so a flush may have completed in between.
         let is_outdated = !in_use.is_empty() && log.settlements() != settlements;
         if is_outdated || log.is_unsettled(|| MutationScope::of(mutation, &cache).inodes) {
             return Err(Unsettled);
         }
         let now = self.shared.leases.clock().time_of_day();
         let (touches, result, effects, made) = match mutation {
-            // A release cannot fail, and other clients cannot observe when it happens.
+            // The release of an open file cannot fail, and other clients cannot observe when the release happens.
             Mutation::Release { opens } => {
                 let touches = opens.iter().map(|(inode, _)| *inode).collect();
                 (touches, MutationResult::Done, ChangeEffects::default(), None)
@@ -80,7 +81,7 @@ impl Delegations {
         let user = user().filter(|_| mutation.is_audited());
         let operation = LoggedOperation { time: now, inode: made, user, mutation: mutation.clone() };
         let (_, first) = log.append(Waiting { operation, touches, answer_to: None });
-        // Pin the inodes, so that changes that the cluster does not have yet are not evicted.
+        // Pin the inodes, so that the cache does not evict changes that the cluster has not stored yet.
         first.into_iter().for_each(|inode| cache.pin(inode));
         Ok(Some((result, effects)))
     }

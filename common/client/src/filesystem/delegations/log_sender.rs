@@ -1,6 +1,6 @@
 //! Sends the operation log to the cluster. The log is stored after one second, or earlier if the delay would otherwise
 //! be observable. A request to the cluster, or an fsync of a file, waits for the logged operations that could affect
-//! its result. A recall of an exclusive lease and an fsync of a directory wait for all of them.
+//! its result. A recall of an exclusive lease and an fsync of a directory wait for all logged operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,20 +20,20 @@ use crate::cluster::{Changed, ClientError, NoCache};
 use crate::on_behalf_of::user;
 
 tokio::task_local! {
-    /// Notified when the current flush has put a file's data into the log.
+    /// Notified when the current flush has put a file's data into the operation log.
     static LOGGED: Mutex<Option<oneshot::Sender<()>>>;
 }
 
 /// The timeout for closing a session that has become unusable.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a flush, and signals `logged` as soon as the flush has put the file's data into the log.
+/// Runs a flush, and signals `logged` as soon as the flush has put the file's data into the operation log.
 pub(crate) fn signal_when_logged<F: Future>(logged: oneshot::Sender<()>, flush: F) -> impl Future<Output = F::Output> {
     LOGGED.scope(Mutex::new(Some(logged)), flush)
 }
 
 impl Delegations {
-    /// Appends a mutation to the log, after all waiting operations, and waits for its result.
+    /// Appends a mutation to the end of the operation log, and waits for the mutation's result.
     pub(crate) async fn send_with_log(&self, inode: InodeId, mutation: Mutation) -> Result<Changed, ClientError> {
         let (answer_to, answer) = oneshot::channel();
         let is_certain = !refers_to_blocks(&mutation);
@@ -72,7 +72,7 @@ impl Delegations {
         }
     }
 
-    /// Stores the log if it has many operations or if the oldest has waited for the flush interval.
+    /// Stores the operation log if it has many operations or if the oldest operation has waited for the flush interval.
     pub(crate) async fn store_log_if_due(&self) -> Result<(), ClientError> {
         let (is_due, newest) = {
             let log = self.log.lock();
@@ -101,9 +101,9 @@ impl Delegations {
         }
     }
 
-    /// Removes from a listing the attributes of inodes that have unsent changes. A response that consists only of such
-    /// attributes is useless. In that case this returns the operation up to which the log must be stored before the
-    /// query is repeated.
+    /// Removes the attributes of inodes that have unsent changes from a listing. A response that consists only of such
+    /// attributes is useless. In that case, returns the number of the operation up to which the operation log must be
+    /// stored before the query is repeated.
     pub(crate) fn strip_unsent(&self, answer: &mut Result<QueryResult, FsError>) -> Option<u64> {
         let log = self.log.lock();
         match answer {
@@ -166,7 +166,8 @@ impl Delegations {
                 let MutationResult::Attributes(mut attributes) = result else { return result };
                 let shown = cache.remembered(attributes.inode);
                 if let Some(shown) = shown.filter(|_| !is_newest) {
-                    // The response does not reflect links that were added or removed later in the log.
+                    // The response does not reflect hard links that later operations in the operation log have added or
+                    // removed.
                     (attributes.links, attributes.ctime) = (shown.links, shown.ctime.max(attributes.ctime));
                 }
                 if !effects.changed.contains(&attributes.inode) && (is_newest || shown.is_some()) {
@@ -186,8 +187,9 @@ impl Delegations {
         Ok(())
     }
 
-    /// Closes the session because the state that applications have seen differs from the cluster's. Only a new session
-    /// can repair that, and the client opens one when the cluster has ended this one.
+    /// Closes the session because the state that applications have seen differs from the state in the cluster. Only a
+    /// new session can remove that difference, and the client opens a new session once the cluster has ended the old
+    /// session.
     async fn log_is_lost(&self, error: ClientError) -> ClientError {
         if !matches!(error, ClientError::SessionFenced { .. }) {
             tracing::error!(
@@ -203,8 +205,8 @@ impl Delegations {
     }
 }
 
-/// Returns whether the server may reject a commit until its blocks are uploaded again. No namespace operation may be
-/// logged after such a commit until it has succeeded.
+/// Returns whether the mutation is a commit that the server may reject until the blocks are uploaded again. No
+/// namespace operation may be logged after such a commit until the commit has succeeded.
 fn refers_to_blocks(mutation: &Mutation) -> bool {
     let Mutation::CommitStored { extents, .. } = mutation else { return false };
     extents.iter().any(|new| matches!(new.extent.content, ExtentContent::Block(_)))

@@ -1,6 +1,6 @@
-//! Keeps the directory delegations and the operation log. A delegation is an exclusive lease on a directory, under
-//! which the client performs namespace operations locally and commits them later through the log. Only this module and
-//! its submodules take the lock of the log.
+//! Keeps the directory delegations and the operation log. A delegation is an exclusive lease on a directory. Under a
+//! delegation, the client performs namespace operations locally and commits them later through the operation log. Only
+//! this module and its submodules take the lock of the operation log.
 
 mod local_mutations;
 mod log_sender;
@@ -22,7 +22,7 @@ use crate::lease_manager::LeaseRelease;
 pub(super) use log_sender::signal_when_logged;
 pub use operation_log::LogPosition;
 
-/// The delegations that this client holds, and the operations under them that the cluster has not stored yet.
+/// The delegations that this client holds, and the locally performed operations that the cluster has not stored yet.
 pub struct Delegations {
     shared: Arc<Shared>,
     cache: Arc<MetadataCache>,
@@ -49,8 +49,8 @@ impl Delegations {
         self.log.lock().unsent()
     }
 
-    /// Returns whether the cluster is known to support delegations. The first call makes the client find this out in
-    /// the background.
+    /// Returns whether the cluster is known to support delegations. The first call starts a background check for that
+    /// support.
     pub(super) fn is_offered(&self) -> bool {
         self.log.lock().is_offered()
     }
@@ -61,7 +61,7 @@ impl Delegations {
         !log.held.holds(directory) && log.is_offered()
     }
 
-    /// Runs `read` on the delegated inodes. It must not take any lock.
+    /// Runs `read` on the delegated inodes. `read` must not take any lock.
     pub(super) fn inspect<T>(&self, read: impl FnOnce(&DelegatedInodes) -> T) -> T {
         read(&self.log.lock().held)
     }
@@ -112,7 +112,8 @@ impl Delegations {
         let mut cache = self.shared.leases.lock();
         let mut log = self.log.lock();
         for inode in held {
-            // If the inode was recalled or opened in the meantime, that code path releases the lease.
+            // If the inode was recalled or opened in the meantime, the code that handles the recall or the open
+            // releases the lease.
             if !cache.was_recalled(&in_flight, *inode) {
                 match places.get(inode) {
                     Some(directory) => log.held.take_leased(*inode, *directory),
@@ -128,8 +129,8 @@ impl Delegations {
         self.log.lock().held.seen(inode);
     }
 
-    /// Marks inodes as visible to other clients if the cluster is renaming or linking them, because the new name may be
-    /// in a shared directory.
+    /// Marks inodes as visible to other clients if the mutation renames or links them in the cluster, because the new
+    /// name may be in a directory that other clients use.
     pub(super) fn mark_moved_as_seen(&self, mutation: &Mutation, inodes: &[InodeId]) {
         if matches!(mutation, Mutation::Rename { .. } | Mutation::Link { .. }) {
             let mut log = self.log.lock();
@@ -137,16 +138,16 @@ impl Delegations {
         }
     }
 
-    /// Hands a lease over to a file that an application is opening. This applies to a lease that was acquired, or is
-    /// being requested, in order to remove or rename the file.
+    /// Transfers responsibility for an exclusive lease to the state of a file that an application is opening. This
+    /// applies to a lease that was acquired, or is being requested, in order to remove or rename the file.
     pub(super) fn leave_lease_to_file(&self, inode: InodeId) {
         let (mut cache, mut log) = (self.shared.leases.lock(), self.log.lock());
         log.held.open_leased(inode);
         cache.gave_up(inode);
     }
 
-    /// Starts to release all delegations if the recalled inode is one of them, because a client that accesses one inode
-    /// is likely to access those near it. From then on, this client makes no changes under those delegations.
+    /// Starts to release all delegations if the recalled inode is delegated, because another client that accesses one
+    /// inode is likely to access nearby inodes too. From then on, this client makes no changes under those delegations.
     pub(super) fn stop_logged_mutations(&self, recalled: InodeId) -> LeaseRelease<'_> {
         self.shared.leases.begin_lease_release(|| {
             let mut log = self.log.lock();
@@ -160,7 +161,7 @@ impl Delegations {
         })
     }
 
-    /// Starts to release the delegation of a directory, if the client holds it.
+    /// Starts to release the delegation of a directory, if the directory is delegated to this client.
     pub(super) fn begin_release(&self, directory: InodeId) -> LeaseRelease<'_> {
         self.shared
             .leases

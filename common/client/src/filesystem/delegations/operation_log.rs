@@ -1,6 +1,6 @@
-//! The operation log holds the changes that this client has made locally and the cluster has not stored yet, in the
-//! order in which applications saw them. The client sends them in batches, one batch at a time, so the changes that
-//! survive a client crash are a prefix of those that it made.
+//! The operation log holds the changes that this client has made locally and that the cluster has not stored yet, in
+//! the order in which applications saw them. The client sends the changes in batches, one batch at a time. The changes
+//! that survive a client crash are therefore a prefix of the changes that the client made.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -19,11 +19,12 @@ use crate::lease::DelegatedInodes;
 /// The size of an operation in bytes, excluding file names and file data.
 const OPERATION_BYTES: usize = 96;
 
-/// The time for which an operation that no application waits for is held back, so that others can join its batch. A
-/// call that changes the same file must wait for that operation, and therefore [ends the delay](OperationLog::hurry).
+/// The time for which an operation is held back if no application is waiting for it, so that other operations can join
+/// the same batch. A call that changes the same file must wait for the held operation, and therefore [ends the
+/// delay](OperationLog::hurry).
 const GATHER: Duration = Duration::from_millis(40);
 
-/// The channel that delivers an operation's result to the task that waits for it to be stored.
+/// The channel that delivers an operation's result to the task that is waiting for the operation to be stored.
 pub(super) type AnswerTo = oneshot::Sender<Result<Changed, ClientError>>;
 
 /// An operation in the log.
@@ -33,11 +34,11 @@ pub(super) struct Waiting {
     pub(super) operation: LoggedOperation,
     /// The inodes whose state in the cluster is outdated until this operation is stored.
     pub(super) touches: Vec<InodeId>,
-    /// The receiver of the result, or `None` if the outcome is certain.
+    /// The channel for the result, or `None` if the operation's outcome is known in advance.
     pub(super) answer_to: Option<AnswerTo>,
 }
 
-/// The progress of storing the log.
+/// The progress of storing the operation log in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     /// Operations up to this number are stored.
@@ -69,7 +70,7 @@ pub(super) enum Next<'l> {
     Send(Sending<'l>),
 }
 
-/// The client's operation log. Its lock may be taken while the lock of the `LeaseManager` is held.
+/// The client's operation log. The lock of this log may be taken while the lock of the `LeaseManager` is held.
 #[derive(Debug)]
 pub(super) struct OperationLog {
     state: Mutex<LogState>,
@@ -82,11 +83,12 @@ pub(super) struct OperationLog {
 pub(super) struct LogState {
     /// The delegations under which this client may make changes locally.
     pub(super) held: DelegatedInodes,
-    /// The inode numbers that are reserved for this client, as ranges from the next free number to an exclusive end.
+    /// The inode numbers that are reserved for this client. Each pair is a range: the next free number and the
+    /// exclusive end.
     pub(super) numbers: VecDeque<(u64, u64)>,
     /// Whether the cluster's feature level supports the operation log and the features that were introduced with it.
     is_offered: bool,
-    /// Whether a caller has asked for `is_offered`, so that the client needs to find it out.
+    /// Whether a caller has asked for `is_offered`, in which case the client must determine its value.
     is_wanted: bool,
     waiting: VecDeque<(Instant, Waiting)>,
     /// The number of the newest operation.
@@ -109,7 +111,8 @@ pub(crate) struct Settling<'l> {
     inode: InodeId,
 }
 
-/// A batch in flight. If it is dropped before it is [stored](Self::stored), all unstored operations are lost.
+/// A batch of operations that is in flight. If this value is dropped before the batch is [stored](Self::stored), all
+/// unstored operations are lost.
 pub(super) struct Sending<'l> {
     log: &'l OperationLog,
     /// The operations.
@@ -129,19 +132,19 @@ impl OperationLog {
         self.state.lock()
     }
 
-    /// Returns a receiver that is notified whenever a batch is stored or the log is lost.
+    /// Returns a receiver that is notified whenever a batch is stored or the unstored operations are lost.
     pub(super) fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
     }
 
-    /// Returns a guard for a flush of this file that is about to enter the log. The caller keeps the guard until it has
-    /// applied the response.
+    /// Returns a guard for a flush of this file that is about to enter the operation log. The caller keeps the guard
+    /// until the response to the flush has been applied.
     pub(super) fn settling(&self, inode: InodeId) -> Settling<'_> {
         Settling { log: self, inode }
     }
 
-    /// Waits briefly for other operations to join this one in a batch. Returns early if another task stores or needs
-    /// the operation.
+    /// Waits briefly so that other operations can join the same batch as the operation `number`. Returns early if
+    /// another task stores or needs that operation.
     pub(super) async fn gather(&self, number: u64) {
         let mut progress = self.progress();
         tokio::select! {
@@ -151,8 +154,8 @@ impl OperationLog {
         }
     }
 
-    /// Acquires a lock that orders a file's changes. If its holder is waiting in [`Self::gather`], that wait ends, and
-    /// the holder's operation is stored immediately.
+    /// Acquires the lock that orders a file's changes. If the task that holds the lock is waiting in [`Self::gather`],
+    /// that wait ends, and the task's operation is stored immediately.
     pub(super) async fn hurry<'f>(&self, lock: &'f tokio::sync::Mutex<()>) -> tokio::sync::MutexGuard<'f, ()> {
         match lock.try_lock() {
             Ok(guard) => guard,
@@ -188,7 +191,8 @@ impl OperationLog {
 }
 
 impl LogState {
-    /// Returns whether changes may be made locally, which requires reserved inode numbers and a log that was not lost.
+    /// Returns whether changes may be made locally. That requires reserved inode numbers, and no logged operation may
+    /// have been lost.
     pub(super) fn is_on(&self) -> bool {
         !self.progress.is_lost && !self.numbers.is_empty()
     }
@@ -198,8 +202,8 @@ impl LogState {
         self.waiting.len() >= tunables().log_operations
     }
 
-    /// Records that the response to a flush has arrived with the current state of these files. They must not be changed
-    /// locally until the response has been applied, because it would overwrite the change.
+    /// Records that the response to a flush has arrived with the current state of these files. The files must not be
+    /// changed locally until the response has been applied, because applying the response would overwrite the change.
     pub(super) fn answered(&mut self, files: &[InodeId]) {
         self.unsettled.extend(files);
     }
@@ -220,8 +224,8 @@ impl LogState {
         !self.unsettled.is_empty() && inodes().iter().any(|inode| self.unsettled.contains(inode))
     }
 
-    /// Returns whether operations should be stored although no caller needs them, because there are many or the oldest
-    /// has reached `age`.
+    /// Returns whether operations should be stored although no caller needs them. That is the case if there are many
+    /// operations or if the oldest operation has reached `age`.
     pub(super) fn is_due(&self, age: Duration) -> bool {
         let is_old = self.waiting.front().is_some_and(|(since, _)| since.elapsed() >= age);
         is_old || self.waiting.len() >= tunables().log_operations_due
@@ -255,7 +259,7 @@ impl LogState {
     }
 
     /// Returns whether the cluster's feature level is known to support the operation log and the features that were
-    /// introduced with it. The first call makes the client find this out in the background.
+    /// introduced with it. The first call starts a background check for that support.
     pub(super) fn is_offered(&mut self) -> bool {
         self.is_wanted = true;
         self.is_offered
@@ -292,7 +296,8 @@ impl LogState {
         self.numbers.iter().map(|(next, end)| end - next).sum()
     }
 
-    /// Appends an operation. Returns its number, and those of its inodes that no earlier unstored operation affects.
+    /// Appends an operation. Returns the operation's number, and the inodes for which it is the first unstored
+    /// operation.
     pub(super) fn append(&mut self, waiting: Waiting) -> (u64, Vec<InodeId>) {
         self.newest += 1;
         let number = self.newest;
@@ -322,7 +327,7 @@ impl Sending<'_> {
         (state.progress.stored + 1..).zip(&self.batch).map(is_newest).collect()
     }
 
-    /// Records that the cluster has stored the batch. Returns the inodes that no unstored operation affects any longer.
+    /// Records that the cluster has stored the batch. Returns the inodes that no longer have unstored operations.
     pub(super) fn stored(&mut self) -> Vec<InodeId> {
         self.is_stored = true;
         let mut state = self.log.lock();

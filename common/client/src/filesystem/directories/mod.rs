@@ -1,5 +1,6 @@
-//! Lists directories. A listing is a stream of pages, each of which continues after a cookie. A directory of any size
-//! can therefore be listed while other clients change it, and an entry that exists throughout appears exactly once.
+//! Lists directories. A listing is a stream of pages, each of which continues after a cookie (a position in the
+//! directory). A directory of any size can therefore be listed while other clients change it. An entry that exists
+//! during the whole listing appears exactly once.
 
 mod offset;
 
@@ -40,24 +41,27 @@ pub struct DirectoryHandle {
 struct Stream {
     /// The entries in cookie order: either one page from the server or the whole directory.
     entries: ListingEntries,
-    /// The attributes that arrived with the entries, by index. Some may be missing.
+    /// The attributes that arrived with the entries, at the same indexes as the entries. Some entries may have no
+    /// attributes.
     page_attributes: Vec<Option<Attributes>>,
     /// The index of the first entry that has not been returned yet.
     next: usize,
     /// Whether the entries are the whole directory and their cookies are name hashes.
     is_by_hash: bool,
-    /// The server's cookie of the last entry that was returned. A listing by name hash does not use it.
+    /// The server's cookie of the last entry that was returned. A listing that is ordered by name hash does not use
+    /// this field.
     position: u64,
     /// Whether these are the last entries.
     end: bool,
-    /// The largest cookie in the listing, which excludes entries that were created after the listing began.
+    /// The largest cookie in the listing. This limit excludes entries that were created after the listing began.
     up_to: u64,
     parent: Option<InodeId>,
     /// Whether attributes were requested for entries of this page. If so, the next page is fetched with attributes.
     wants_attributes: bool,
 }
 
-/// A part of a directory, in the server's order and with its cookies. A complete directory is a [`WholeListing`].
+/// A part of a directory, in the server's order and with the server's cookies. A complete directory is a
+/// [`WholeListing`].
 pub(super) struct Page {
     entries: ListingEntries,
     page_attributes: Vec<Option<Attributes>>,
@@ -105,7 +109,7 @@ trait Detail: Sync {
         entries: &ListingEntries,
         places: Range<usize>,
     ) -> Vec<EntryReply>;
-    /// Signals that none of the replies was used.
+    /// Signals that none of the results of `replies` was used.
     fn counted_nothing(&self) {}
 }
 
@@ -242,9 +246,9 @@ impl Directories {
         self.handles.insert(DirectoryHandle { inode, stream: tokio::sync::Mutex::default() }).0
     }
 
-    /// Passes the entries that follow the cookie `after` to `take` until it rejects one. The next call returns the
-    /// rejected entry again. A cookie of 0 starts a new listing of the current contents. If `plus` is set, the entries
-    /// include their attributes.
+    /// Passes the entries that follow the cookie `after` to `take`, until `take` rejects an entry. The next call
+    /// returns the rejected entry again. A cookie of 0 starts a new listing of the current contents. If `plus` is set,
+    /// the entries include their attributes.
     pub async fn list(
         &self,
         caller: Caller,
@@ -260,8 +264,8 @@ impl Directories {
         }
     }
 
-    /// Like [`Self::list`], with attributes and with TTLs for the names and attributes. `counting` is called with true
-    /// before TTLs are computed, and with false if none of them was returned.
+    /// Works like [`Self::list`], but includes attributes, and TTLs for the names and attributes. `counting` is called
+    /// with true before TTLs are computed. It is called with false if none of those TTLs was returned.
     pub async fn list_for_kernel(
         &self,
         caller: Caller,
@@ -303,8 +307,8 @@ impl Directories {
             }
         }
         self.seek_listing(caller.request, inode, &mut stream, DirectoryOffset::decode(after)).await?;
-        // The kernel always asks for attributes in the first request of a listing. In later requests it asks only if
-        // the application has accessed entries.
+        // The kernel always asks for attributes in the first request of a listing. In later requests, it asks for
+        // attributes only if the application has accessed some of the listed files.
         stream.wants_attributes |= D::ATTRIBUTES && after > 0;
         loop {
             while stream.next < stream.entries.len() {
@@ -375,9 +379,9 @@ impl Directories {
         Ok(())
     }
 
-    /// Returns the entries for an offset that comes from another listing by name hash. No two names in that listing had
-    /// the same hash. If two entries collide now, the one with the larger cookie is newer than the offset and may be
-    /// omitted.
+    /// Returns the entries for an offset that comes from an earlier listing in the order of name hashes. No two names
+    /// in that listing had the same hash. If two entries have the same hash now, the entry with the larger cookie was
+    /// created after the offset was issued and may be omitted.
     async fn all_by_name_hash(&self, request: RequestId, inode: InodeId) -> Result<ListingEntries, ClientError> {
         if let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode) {
             return Ok(entries);
@@ -393,8 +397,8 @@ impl Directories {
         Ok(Arc::new(all))
     }
 
-    /// Fetches the attributes of the next entry, which no lease covers. `fresh` means that they were also missing from
-    /// the page that was just fetched, because another client holds the exclusive lease.
+    /// Fetches the attributes of the next entry, which are not covered by a lease. `fresh` means that the attributes
+    /// were also missing from the page that was just fetched, because another client holds the exclusive lease.
     async fn fetch_attributes(
         &self,
         request: RequestId,
@@ -499,8 +503,8 @@ impl Directories {
         self.fetch_page(request, inode, after, up_to, limit, plus).await
     }
 
-    /// Returns the entries that follow `after`, and the cookie at which to continue unless they are the last. Entries
-    /// that are fetched from the server are fetched with their attributes.
+    /// Returns the entries that follow `after`. If more entries remain, also returns the cookie at which to continue.
+    /// When the entries come from the server, their attributes are fetched too.
     pub(super) async fn entries_after(
         &self,
         request: RequestId,
@@ -545,7 +549,8 @@ impl Directories {
         self.handles.remove(handle);
     }
 
-    /// Fails if the server does not let this client list a directory. Other errors are left to the listing.
+    /// Fails if the server does not allow this client to list a directory. Other errors are ignored here, because the
+    /// listing itself reports them.
     pub async fn check_listing(&self, request: RequestId, directory: InodeId) -> Result<(), ClientError> {
         match self.fetch_page(request, directory, 0, u64::MAX, 1, false).await {
             Ok(_) | Err(ClientError::Fs(_)) => Ok(()),

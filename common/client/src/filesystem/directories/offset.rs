@@ -1,5 +1,6 @@
-//! The offsets that applications get from `telldir` and pass to `seekdir`. A listing has one of two orders, and each
-//! offset identifies its order. An offset can therefore be used with any descriptor of the directory at any later time.
+//! The offsets that applications get from `telldir` and pass to `seekdir`. A listing is ordered either by the server's
+//! cookies or by name hashes, and each offset identifies the order that it belongs to. An offset can therefore be used
+//! with any descriptor of the directory at any later time.
 
 use std::ops::Range;
 

@@ -16,15 +16,15 @@ use crate::lock_table::{Decision, ToReport, Using};
 /// The timeout for closing the session after the server has refused locally granted locks.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The way in which a lock is requested.
+/// The kind of attempt to acquire a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attempt {
     /// The application does not wait.
     Once,
-    /// The application will wait under this ticket if the lock is refused.
+    /// If the lock is refused, the application will wait in the leader's queue under this ticket.
     BeforeWait(u64),
-    /// The ticket has reached its turn in the leader's queue. The request must go to the server, because that ends the
-    /// turn.
+    /// This ticket has reached its turn in the leader's queue. The lock request must go to the server, because only a
+    /// request to the server ends the turn.
     InTurn(u64),
 }
 
@@ -50,12 +50,14 @@ impl Locks {
         attempt: Attempt,
     ) -> Result<Option<bool>, ClientError> {
         if matches!(attempt, Attempt::InTurn(_)) {
-            // Local granting cannot resume in the meantime, because it starts only while no other owner uses the file.
+            // The client cannot resume granting locks locally in the meantime, because it starts to do so only while no
+            // other lock owner uses the file.
             self.report_locks(request, lock.inode).await?;
             return Ok(None);
         }
         if self.may_keep_locks(lock.inode) && owned.begin_asking() {
-            // The lease must be held before the query is sent, or the response would prove nothing.
+            // The client must hold the exclusive lease before it sends the query. Otherwise the response would not
+            // prove that the file is unlocked.
             let is_alone = self.may_keep_locks(lock.inode) && self.is_unlocked(request, lock.inode).await?;
             owned.asked(is_alone);
         }
@@ -92,8 +94,8 @@ impl Locks {
         }
     }
 
-    /// Returns whether this client may grant locks locally. That requires that no other client can lock the file
-    /// without a recall.
+    /// Returns whether this client may grant locks on a file locally. It may do so only if no other client can lock the
+    /// file without a recall.
     fn may_keep_locks(&self, inode: InodeId) -> bool {
         let holds = || {
             let file = self.shared.files.get(inode);
@@ -103,7 +105,7 @@ impl Locks {
     }
 
     /// Returns whether the cluster has no locks on a file. The caller ensures that no application on this client holds
-    /// any.
+    /// a lock on the file.
     async fn is_unlocked(&self, request: RequestId, inode: InodeId) -> Result<bool, ClientError> {
         let owner = LockOwner { kind: LockKind::Unseen, id: u64::MAX };
         let lock = LockRequest { inode, owner, range: LockRange::WHOLE, write: true, pid: 0 };
@@ -151,8 +153,8 @@ impl Locks {
         Ok(())
     }
 
-    /// Reports a file's locks before its exclusive lease is released. Retries until that succeeds or the session has
-    /// ended, which also ends all locks.
+    /// Reports a file's locks to the cluster before the file's exclusive lease is released. Retries until the report
+    /// succeeds or the session ends. The end of the session also releases all locks.
     pub(crate) async fn report_locks_until_done(&self, request: RequestId, inode: InodeId) {
         while let Err(error @ ClientError::TimedOut { .. }) = self.report_locks(request, inode).await {
             tracing::warn!(

@@ -1,5 +1,6 @@
-//! Implements flock(2) and fcntl(2) locks. The cluster grants them, except that this client does while it holds the
-//! file's exclusive lease (`kept_locks`). A waiting request joins the leader's queue and retries when its turn comes.
+//! Implements flock(2) and fcntl(2) locks. Normally the cluster grants locks. While this client holds a file's
+//! exclusive lease, the client grants locks on that file itself (`kept_locks`). A waiting request joins the leader's
+//! queue and retries when its turn comes.
 
 mod kept_locks;
 
@@ -36,10 +37,11 @@ pub enum Locked {
     Interrupted,
 }
 
-/// A lock that has just been granted. While this value exists, its owner cannot change any lock on the file.
+/// A lock that has just been granted. While this value exists, the lock's owner cannot change any of its locks on the
+/// file.
 struct GivenLock {
     owned: Using,
-    /// The locks that the owner held in the range before.
+    /// The locks that the owner held in the range before this lock was granted.
     replaced: Vec<LockSpan>,
     _changing: OwnedMutexGuard<()>,
 }
@@ -146,7 +148,8 @@ impl Locks {
         lock: LockRequest,
         attempt: Attempt,
     ) -> Result<Option<GivenLock>, ClientError> {
-        // A waiting request need not do this, because the release wakes it.
+        // A request that waits does not need to finish pending releases first, because each release wakes the waiting
+        // requests.
         if attempt == Attempt::Once {
             self.finish_releases(request, lock.inode, Some(&lock)).await;
         }
@@ -185,8 +188,8 @@ impl Locks {
         }
     }
 
-    /// Undoes a lock whose call has timed out. It restores the locks that the application held in the range before,
-    /// because the application still relies on them.
+    /// Undoes a lock that was granted after the application's call had timed out. Restores the locks that the
+    /// application previously held in the range, because the application still relies on them.
     async fn undo_lock(&self, request: RequestId, given: GivenLock, handle: u64, lock: &LockRequest) {
         tracing::warn!(%request, inode = %lock.inode, "a lock was acquired after its call had timed out; releasing it");
         let mut added = vec![LockSpan { range: lock.range, write: lock.write, pid: lock.pid }];
@@ -242,7 +245,7 @@ impl Locks {
         result.map(|_| ())
     }
 
-    /// Returns a lock that conflicts with `lock`, and whether an application on this client holds it.
+    /// Returns a lock that conflicts with `lock`, and whether an application on this client holds the conflicting lock.
     pub async fn lock_in_the_way(
         &self,
         request: RequestId,
@@ -267,8 +270,8 @@ impl Locks {
         self.shared.locks.has(inode, LockOwner { kind: LockKind::Posix, id: process })
     }
 
-    /// Releases the POSIX locks of a process that has closed a descriptor of the file. This includes locks that it
-    /// acquired through other descriptors.
+    /// Releases the POSIX locks of a process that has closed a descriptor of the file. This includes locks that the
+    /// process acquired through other descriptors.
     pub async fn close_locks(&self, request: RequestId, inode: InodeId, process: u64) {
         let owner = LockOwner { kind: LockKind::Posix, id: process };
         if let Err(error) = self.unlock(request, inode, owner, LockRange::WHOLE).await {
@@ -290,24 +293,24 @@ impl Locks {
         }
     }
 
-    /// Waits until the locks of open files that were closed before this call have been released. It waits for all such
-    /// locks on the file, or at least for those that conflict with `wanted`.
+    /// Waits until the locks of open files that were closed before this call have been released. If `wanted` is given,
+    /// the wait covers at least the locks that conflict with it. Otherwise the wait covers all such locks on the file.
     async fn finish_releases(&self, request: RequestId, inode: InodeId, wanted: Option<&LockRequest>) {
         let handles = self.shared.locks.locking_handles(inode, wanted);
         if handles.is_empty() {
             return;
         }
         self.shared.kernel().await_releases(&handles).await;
-        // An owner's changes are made in order, so this waits for the unlock that is in flight, or makes it
-        // unnecessary.
+        // An owner's lock changes are made in order. This unlock therefore either waits for the unlock that is already
+        // in flight, or makes that unlock unnecessary.
         join_all(
             self.shared.locks.closed_owners(inode).into_iter().map(|owner| self.unlock_closed(request, inode, owner)),
         )
         .await;
     }
 
-    /// Completes pending releases of a file's locks, because the leader is about to refuse another client's request
-    /// over one of them (`RELEASE_CHECK`).
+    /// Completes the pending releases of a file's locks. The leader asks for this (`RELEASE_CHECK`) before it refuses
+    /// another client's request because of a conflict with one of this client's locks.
     pub(super) async fn handle_release_check(self: Arc<Self>, inode: InodeId, ticket: u64) {
         let request = RequestId::random();
         self.finish_releases(request, inode, None).await;

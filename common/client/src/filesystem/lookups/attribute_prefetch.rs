@@ -1,6 +1,6 @@
-//! Prefetches attributes. An application that looks up several names in a directory usually continues with the others,
-//! as `ls -l` of a large directory, `find` and `git status` do. One request then fetches the attributes of a page of
-//! entries, with leases, and the following lookups are served from memory.
+//! Prefetches attributes. An application that looks up several names in a directory usually continues with the
+//! remaining names, as `find`, `git status` and `ls -l` of a large directory do. One request then fetches the
+//! attributes and leases for a page of entries, and the following lookups are served from memory.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ pub(super) struct AttributePrefetch(Mutex<AccessPattern<Pages>>);
 /// The state of the prefetching in one directory.
 #[derive(Debug, Default)]
 struct Pages {
-    /// Held while a page is being fetched, so that other lookups wait for it instead of fetching the same page.
+    /// Held while a page is being fetched, so that other lookups wait for that page instead of fetching it again.
     fetching: Arc<tokio::sync::Mutex<()>>,
-    /// The cookie range of the page that was fetched last. Attributes that were missing from it belong to inodes that
-    /// another client holds exclusively.
+    /// The cookie range of the page that was fetched last. If an entry of that page came without attributes, another
+    /// client holds the inode's exclusive lease.
     fetched: Range<u64>,
 }
 
@@ -40,12 +40,12 @@ impl AttributePrefetch {
         self.0.lock().get(directory).is_some_and(|misses| misses.state.fetched.contains(&cookie))
     }
 
-    /// Records a fetched page. `is_found` means that the name for which it was fetched is now cached.
+    /// Records a fetched page. `is_found` means that the name whose lookup caused the fetch is now cached.
     fn fetched(&self, directory: InodeId, cookies: Range<u64>, is_found: bool) {
         if let Some(misses) = self.0.lock().get(directory) {
             misses.state.fetched = cookies;
             if !is_found {
-                // An application that looks up a few names in a large directory must not cause all of it to be read.
+                // A few lookups in a large directory must not cause the whole directory to be read.
                 misses.restart();
             }
         }
@@ -53,7 +53,8 @@ impl AttributePrefetch {
 }
 
 impl Lookups {
-    /// Prefetches a missing entry and the entries that follow it, if the directory has had enough recent misses.
+    /// Prefetches an uncached directory entry and the entries that follow it, if the directory has had enough recent
+    /// cache misses.
     pub(super) async fn prefetch_attributes(&self, request: RequestId, directory: InodeId, name: &Name) {
         // If other clients are changing the directory, the prefetched leases would be recalled one by one.
         if self.cache.recent_recalls().contains(directory, self.shared.leases.time().now) {

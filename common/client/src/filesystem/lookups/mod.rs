@@ -1,5 +1,5 @@
-//! Looks up directory entries, attributes, symlink targets and extended attributes. Whatever leases cover is served
-//! from memory, and everything else is one linearizable query.
+//! Looks up directory entries, attributes, symlink targets and extended attributes. Metadata that is covered by a lease
+//! is served from memory. Any other lookup takes one linearizable query.
 
 mod attribute_prefetch;
 
@@ -67,7 +67,8 @@ impl Lookups {
         if let Some(attributes) = self.cache.try_attributes(inode) {
             return Ok(attributes);
         }
-        // The counter is read before the query, so that a commit that overtakes the response is detected.
+        // The counter is read before the query, so that the client can detect a commit that completes before the
+        // query's response arrives.
         let file = self.shared.files.get(inode).map(|file| {
             let stale_marks = file.lock().stale_marks();
             (file, stale_marks)
@@ -126,8 +127,8 @@ impl Lookups {
         }
     }
 
-    /// Returns all attribute names, each followed by a NUL. Names in `trusted.` are included only if `shows_trusted` is
-    /// set.
+    /// Returns the names of all extended attributes, each followed by a NUL. Names in the `trusted.` namespace are
+    /// included only if `shows_trusted` is set.
     pub async fn xattr_names(&self, caller: Caller, inode: InodeId, shows_trusted: bool) -> Result<Bytes, ClientError> {
         let remembered = self.shared.leases.read_cached(|cache, time| cache.xattr_names(inode, time));
         let names = match remembered {

@@ -1,5 +1,5 @@
-//! Handles reads of blocks that the leader has converted to another pool. The conversion recalls no lease, because a
-//! block's contents are the same in every pool.
+//! Handles reads of blocks that the leader has converted, that is, moved to another pool. Moving a block recalls no
+//! lease, because the block's contents are the same in every pool.
 
 use std::collections::HashSet;
 use std::pin::pin;
@@ -17,13 +17,13 @@ use crate::extent_page::ExtentPage;
 use crate::open_files::FileState;
 use crate::open_files::extent_map::ExtentMap;
 
-/// The time after which a read is suspected of waiting for a former owner that is down, or for a pool that no longer
-/// exists.
+/// When a read takes longer than this, the client suspects that the block has moved, and that the read is waiting for a
+/// former owner that is down or for a pool that no longer exists.
 const SLOW_READ: Duration = Duration::from_millis(500);
 
 impl Reader {
-    /// Waits for a read of these extents. Returns `None`, and drops the cached extents, if their data has moved to
-    /// other blocks.
+    /// Waits for a read of these extents. If the data has moved to other blocks, drops the cached extents and returns
+    /// `None`.
     pub(super) async fn unless_converted(
         &self,
         request: RequestId,
@@ -68,7 +68,8 @@ impl Reader {
         let (mut now, mut from) = (HashSet::new(), first.offset);
         while from < last.end() {
             let query = Query::Extents { inode: file.inode, from, to: last.end() };
-            // `Router::query` is not used here, because it may store the operation log and must not be cancelled.
+            // `Router::query` is not used here, because that function may store the operation log and therefore must
+            // not be cancelled.
             let Ok(result) = self.shared.backend.query(request, query.clone(), false).await?.result else {
                 return Ok(false);
             };

@@ -1,5 +1,5 @@
-//! Reads files. A read resolves the extents of the newest known version, fetches their blocks, and overlays this
-//! client's dirty bytes.
+//! Reads files. A read resolves the extents of the newest known data version, fetches their blocks, and overlays this
+//! client's dirty bytes on the result.
 
 mod converted_blocks;
 mod seek;
@@ -68,7 +68,7 @@ impl Reader {
         })
     }
 
-    /// Reads up to `length` bytes. Returns fewer only at the end of the file.
+    /// Reads up to `length` bytes. Returns fewer bytes only at the end of the file.
     pub async fn read(
         &self,
         request: RequestId,
@@ -79,7 +79,8 @@ impl Reader {
         let file = handle.file();
         self.access_times.handle_accessed(handle);
         let (view, mut buffer, sequential) = loop {
-            // This ensures that the known version is the newest, either through a lease or by asking the leader.
+            // Getting the attributes ensures that the known data version is the newest, either through a lease or by a
+            // query to the leader.
             self.lookups.attributes(request, file.inode).await?;
             let view = view(file, offset, u64::from(length));
             if offset >= view.end {
@@ -99,8 +100,8 @@ impl Reader {
                 let reading = self.read_extents(request, &extents, offset, target, sequential);
                 let Some(read) = self.unless_converted(request, file, &extents, reading).await else { continue };
                 match read {
-                    // The block may have been deleted because the file changed during the read and no longer references
-                    // it.
+                    // The file may have changed during the read, and the block may have been deleted because the file
+                    // no longer references it.
                     Err(ClientError::NoReplica { .. }) if self.has_changed(request, file, view.version).await? => {
                         continue;
                     }
@@ -159,7 +160,8 @@ impl Reader {
         try_join_all(fetches).await.map(|_| ())
     }
 
-    /// Returns the extents within `[from, to)`, clipped to that range, of `version` or a newer version.
+    /// Returns the extents within `[from, to)`, clipped to that range. The extents belong to `version` or to a newer
+    /// data version.
     async fn extents(
         &self,
         request: RequestId,
@@ -176,8 +178,8 @@ impl Reader {
         Ok(found)
     }
 
-    /// Returns the first extents of a range, as many as fit into one response. Also returns the offset up to which they
-    /// are complete, which is greater than `from` and at most `to`.
+    /// Returns the first extents of a range, as many as fit into one response. Also returns the offset up to which the
+    /// list of extents is complete. That offset is greater than `from` and at most `to`.
     async fn extents_page(
         &self,
         request: RequestId,

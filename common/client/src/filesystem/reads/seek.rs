@@ -10,8 +10,8 @@ use crate::cluster::ClientError;
 use crate::open_files::FileHandle;
 
 impl Reader {
-    /// Returns the first offset at or after `offset` that contains data, or a hole if `data` is false. The end of the
-    /// file counts as a hole.
+    /// Returns the first offset at or after `offset` that contains data. If `data` is false, returns the first such
+    /// offset that is in a hole instead. The end of the file counts as a hole.
     pub async fn seek(
         &self,
         request: RequestId,

@@ -5,8 +5,8 @@
 //! 3. It flushes the dirty data, reports its locks to the cluster, and releases the exclusive lease.
 //! 4. It acknowledges the recall.
 //!
-//! Each recall runs in its own task, and no recall waits for another. A shared recall depends on no other request, and
-//! an exclusive recall depends only on commits, which do not wait for other clients.
+//! Each recall runs in its own task, and no recall waits for another recall. The recall of a shared lease depends on no
+//! other request. The recall of an exclusive lease depends only on commits, which do not wait for other clients.
 
 mod orphaned_registrations;
 pub(super) mod session_events;
@@ -35,7 +35,7 @@ use crate::open_files::FileState;
 /// The interval at which the client reports upload progress to the leader while another client is waiting for the data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Marks a recall as being handled. If the handling stops halfway, the leader's next retransmission starts it again.
+/// Marks a recall as being handled. If the handler stops halfway, it runs again when the leader resends the recall.
 struct HandlingRecall<'a> {
     recalls: &'a Mutex<BTreeSet<u64>>,
     ticket: u64,
@@ -56,7 +56,8 @@ impl Drop for HandlingRecall<'_> {
     }
 }
 
-/// Responds when the leader takes back one lease, or all shared leases with a new lease epoch.
+/// Handles the leader's recall of a single lease, and the start of a new lease epoch, which invalidates all shared
+/// leases.
 pub(crate) struct Recalls {
     shared: Arc<Shared>,
     cache: Arc<MetadataCache>,
@@ -110,7 +111,8 @@ impl Recalls {
             let mut leases = self.shared.leases.lock();
             (leases.remembered(inode), leases.recall(inode, exclusive, now))
         };
-        // This follows the recall above, so that it includes delegations that arrived in the meantime.
+        // This step comes after the recall is recorded in the cache, so that it also covers delegations that arrived in
+        // the meantime.
         let held =
             exclusive.then(|| self.delegations.stop_logged_mutations(inode)).filter(|held| !held.inodes().is_empty());
         self.delegations.mark_seen(inode);
@@ -139,9 +141,10 @@ impl Recalls {
 
     /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.
     async fn flush_and_release(&self, request: RequestId, inode: InodeId) {
-        // This runs even if the client does not know about the lease, because the response that includes it may be in
-        // flight. The reference creates the file's state if there is none. A concurrent open must see there that the
-        // lease is ending, because the cluster may process the release after it has given that open a new lease.
+        // The lease is released even if the client does not know about it, because the response that contains the lease
+        // may be in flight. Taking a reference creates the file's state if that state does not exist. A concurrent open
+        // must see in that state that the lease is ending, because the cluster may process the release after giving a
+        // new lease to that open.
         let reference = self.shared.files.reference(inode, OpenMode::Read);
         let file = reference.file();
         file.lock().exclusive_lease.recalled();
@@ -157,8 +160,8 @@ impl Recalls {
         self.registrations.send_lease_release(request, file).await;
     }
 
-    /// Reports progress to the leader while file data is being transferred, so that a slow client is not considered
-    /// dead.
+    /// Reports progress to the leader while file data is being transferred, so that the leader does not consider a slow
+    /// client dead.
     async fn report_progress(&self) -> Infallible {
         let Some(transport) = self.shared.backend.transport() else { return std::future::pending().await };
         let mut moved = transport.moving(None);
@@ -173,8 +176,8 @@ impl Recalls {
         }
     }
 
-    /// Flushes a file, and retries after timeouts, until it is clean or the flush fails with another error. The flush
-    /// itself reports any lost data.
+    /// Flushes a file, and retries after timeouts until the file is clean or the flush fails with another error. The
+    /// flush itself reports any lost data.
     async fn flush_until_done(&self, request: RequestId, file: &Arc<FileState>) {
         while file.is_dirty() {
             match self.writeback.flush_for_other(request, file).await {

@@ -1,8 +1,8 @@
-//! Releases orphaned registrations, by which the cluster keeps a file open for this client without the client's
-//! knowledge. They arise when another client removes a file's last name while this client is unresponsive. The leader
-//! cannot ask whether the file is open here, so it registers this client as a reader to protect the file. When the
-//! client is reachable again, it adopts these registrations and releases those that no application uses. Otherwise the
-//! files would remain until the session ends.
+//! Releases orphaned registrations. A registration is the cluster's record that a client has a file open, and it is
+//! orphaned if the client does not know about it. Orphaned registrations arise when another client removes a file's
+//! last name while this client is unresponsive. The leader cannot ask whether the file is open here, so the leader
+//! registers this client as a reader to protect the file. When this client is reachable again, it adopts these
+//! registrations and releases those that no application uses. Otherwise the files would remain until the session ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,19 +20,19 @@ use crate::open_files::OpenReference;
 /// The interval at which the client checks whether the leader has renewed its leases.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// One page of the files that the cluster keeps open for this client's readers. The server may return fewer than were
-/// requested, so only an empty response shows that there are no more.
+/// One page of the list of files that this client is registered as reading. The server may return fewer files than were
+/// requested, so only an empty response marks the end of the list.
 struct RegistrationPage {
     inodes: Vec<InodeId>,
-    /// The page says nothing about inodes with a larger number.
+    /// The largest inode number that the page covers.
     complete_to: InodeId,
 }
 
 impl Recalls {
     /// Adopts the registrations that the leader made while this client was unresponsive.
     pub(super) async fn take_over_orphaned_registrations(self: Arc<Self>, generation: LeaseGeneration) {
-        // Valid leases show that the leader has heard from this client. From then on it sends recalls instead of
-        // registering the client automatically.
+        // Valid leases show that the leader is in contact with this client again. From then on, the leader sends
+        // recalls instead of registering the client automatically.
         while !self.shared.leases.time().shared_valid() {
             if *self.newest_epoch.borrow() != generation || self.shared.backend.is_fenced() {
                 return;
@@ -70,7 +70,7 @@ impl Recalls {
                     reference.file().lock().registration(OpenMode::Read).registered = true;
                     count += 1;
                 }
-                // New registrations may have pushed some of them to the next page.
+                // New registrations may have pushed some of the locked registrations to the next page.
                 complete_to = complete_to.min(still.complete_to);
             }
             after = complete_to;
@@ -86,7 +86,7 @@ impl Recalls {
         (!is_known).then_some((reference, registering))
     }
 
-    /// Returns the page that follows `after`, or `None` if there are no more.
+    /// Returns the page of registrations that follows `after`, or `None` if there are no more registrations.
     async fn open_registrations(&self, after: InodeId) -> Result<Option<RegistrationPage>, ClientError> {
         let query = Query::KeptForReaders {
             session: self.shared.backend.session(),

@@ -1,6 +1,6 @@
 //! Handles the events of a session, which are recalls and new lease epochs. To switch to a new epoch, the client drops
-//! its cache, invalidates the kernel's caches, reclaims the leases on open files, and checks in, in that order. The
-//! leader may not change anything before that.
+//! its cache, invalidates the kernel's caches, reclaims the leases on open files, and confirms the new epoch to the
+//! leader (checks in), in that order. The leader must not apply any mutation before the client has checked in.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ pub(crate) async fn run(recalls: Weak<Recalls>, mut events: UnboundedReceiver<Cl
             })),
             ClientEvent::NewGeneration(generation) => {
                 recalls.newest_epoch.send_replace(generation);
-                // The task is restarted after a panic, because the client gets no leases unless it completes.
+                // The task is restarted after a panic, because the client gets no leases until the task completes.
                 tokio::spawn(persistent::run("reclaiming leases in a new lease epoch", move || {
                     let recalls = recalls.clone();
                     async move { recalls.switch_epoch(generation).await }
@@ -47,9 +47,9 @@ pub(crate) async fn run(recalls: Weak<Recalls>, mut events: UnboundedReceiver<Cl
 }
 
 impl Recalls {
-    /// Fetches new attributes after a shared recall of a file that this client holds exclusively. The leader sends such
-    /// a recall when it has changed the file itself: the allocated size falls as it collects the extents of a large
-    /// truncation.
+    /// Fetches new attributes after the leader has sent a shared recall for a file whose exclusive lease this client
+    /// holds. The leader sends such a recall when it has changed the file itself. This happens after a large
+    /// truncation, when the allocated size decreases as the leader removes the truncated extents.
     async fn refresh_held_attributes(&self, inode: InodeId) {
         if !self.shared.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.is_held()) {
             return;
@@ -97,8 +97,9 @@ impl Recalls {
             let exclusive = file.lock().exclusive_lease.is_held();
             // The data has not changed, and cannot change until this client has acknowledged a recall.
             let is_unchanged = exclusive || (leased.is_some() && leased == before);
-            // An unnecessary notification is harmful. The kernel would discard the size that a read has been waiting
-            // for during the election, and would end that read at the old size.
+            // An unnecessary invalidation is harmful. A read may have been waiting for the file's size during the
+            // leader election. The kernel would discard the reply with that size, and would end the read at the old
+            // size.
             if !is_unchanged && self.cache.pages().may_have_leased_pages(file.inode) {
                 self.cache.pages().recall_pages(file.inode).await;
             }
@@ -107,7 +108,8 @@ impl Recalls {
         if !is_first {
             tokio::spawn(self.clone().take_over_orphaned_registrations(generation));
         }
-        // The duration is logged because every mutation in the cluster waits for the check-in.
+        // The duration is logged because every mutation in the cluster waits until this client has confirmed the new
+        // lease epoch.
         let (files, took) = (open.len(), begun.elapsed());
         tracing::info!(
             %generation, files, ?invalidated, ?reclaimed, ?took,

@@ -1,5 +1,5 @@
-//! Registers open files with the cluster, which keeps them from being deleted, and acquires and releases their
-//! exclusive leases.
+//! Registers open files with the cluster, so that the cluster does not delete them. Also acquires and releases the
+//! exclusive leases on open files.
 
 pub(super) mod release_idle;
 
@@ -54,7 +54,7 @@ impl Registrations {
     }
 
     /// Ensures, through a lease or a registration, that a file is not deleted while the reference exists. Returns the
-    /// file's attributes if they were read for that purpose.
+    /// file's attributes if this function had to read them.
     pub(super) async fn keep_open(
         self: &Arc<Self>,
         request: RequestId,
@@ -64,7 +64,7 @@ impl Registrations {
             return Ok(known.attributes);
         }
         if reference.mode() == OpenMode::Read {
-            // The attributes usually come with a lease, which the reference then pins.
+            // The attributes usually come with a lease. The reference then protects that lease from eviction.
             self.lookups.attributes(request, reference.file().inode).await?;
             if let Some(known) = self.cache.opens_from_memory(reference) {
                 return Ok(known.attributes);
@@ -180,7 +180,8 @@ impl Registrations {
         if mode == OpenMode::Write {
             let now = self.shared.leases.time().now;
             if !inner.exclusive_lease.is_held() {
-                // While the lease was not held, another client may have set a capability without causing a recall.
+                // While this client did not hold the lease, another client may have set a file capability without
+                // causing a recall.
                 inner.mark_capability_stale();
             }
             if inner.exclusive_lease.answered(opened.exclusive, recalled, now) == LeaseOutcome::GiveUp {

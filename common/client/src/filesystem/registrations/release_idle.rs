@@ -1,6 +1,7 @@
-//! Releases unused registrations in batches. The release is delayed after the last close, so that reopening a file
-//! needs no request. A registration for writing is released only after the file has been flushed, and the exclusive
-//! lease ends with it. This module also returns the shared leases of inodes that the cache has evicted.
+//! Releases unused registrations of open files in batches. The release is delayed after the last close, so that
+//! reopening a file needs no request. A registration for writing is released only after the file has been flushed, and
+//! releasing it also ends the exclusive lease. This module also returns the shared leases of inodes that the cache has
+//! evicted.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -110,8 +111,9 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
     }
 }
 
-/// Returns whether the file is open for reading with neither a registration nor a shared lease. A file can be opened
-/// that way under the exclusive lease. Only the registration for writing then keeps another client from deleting it.
+/// Returns whether the file is open for reading with neither a registration for reading nor a shared lease. Such an
+/// open is possible under the exclusive lease. In that case, only the registration for writing prevents another client
+/// from deleting the file.
 fn has_unknown_reader(registrations: &Registrations, inode: InodeId, inner: &mut FileInner) -> bool {
     let reading = inner.registration(OpenMode::Read);
     reading.references > 0 && !reading.registered && registrations.shared.leases.lock().remembered(inode).is_none()
@@ -123,8 +125,9 @@ async fn release(registrations: &Registrations, mut batch: Vec<Candidate>) {
     let opens: Vec<(InodeId, OpenMode)> = batch.iter().map(|(file, mode, _)| (file.inode, *mode)).collect();
     let count = opens.len();
     let mut released = registrations.router.submit(RequestId::random(), Mutation::Release { opens }).await.map(drop);
-    // An unlink does not register a reader that is already registered. The release of a reader therefore must not wait
-    // in the log while the file is reopened, because it would end the registration that the new reader depends on.
+    // An unlink does not register a client as a reader if the client is already registered. The release of a
+    // registration for reading therefore must not stay in the operation log while the file is reopened. The release
+    // would later end the registration that the new reader depends on.
     if released.is_ok() && batch.iter().any(|(_, mode, _)| *mode == OpenMode::Read) {
         released = registrations.delegations.store_whole_log().await;
     }
@@ -148,8 +151,8 @@ async fn release(registrations: &Registrations, mut batch: Vec<Candidate>) {
     }
 }
 
-/// Returns evicted shared leases to the leader in the background. After an error, these inodes are not cached again in
-/// this lease epoch, because the leader may still process the request.
+/// Returns the shared leases of evicted inodes to the leader in the background. After an error, those inodes are not
+/// cached again in the current lease epoch, because the leader may still process the request.
 fn return_surplus(registrations: &Arc<Registrations>) {
     let cached = registrations.shared.leases.lock().surplus_acls(tunables().leases_per_message);
     if !cached.is_empty() {

@@ -1,5 +1,5 @@
-//! Sends the queries and mutations of the other components. The router orders them relative to the operation log,
-//! requests leases, and caches the responses.
+//! Sends the queries and mutations of the other components. The router orders these requests relative to the operation
+//! log, requests leases, and caches the responses.
 
 mod mutation_properties;
 mod suspended_entries;
@@ -33,14 +33,15 @@ impl Router {
         Arc::new(Self { shared: shared.clone(), cache: cache.clone(), delegations: delegations.clone() })
     }
 
-    /// Performs a linearizable read, and caches the parts of the response that come with leases.
+    /// Performs a linearizable read, and caches the parts of the response that are covered by leases.
     pub(super) async fn query(&self, request: RequestId, query: Query) -> Result<QueryResult, ClientError> {
         let lease = !matches!(query, Query::Statfs | Query::LockInTheWay { .. } | Query::KeptForReaders { .. });
         loop {
             self.delegations.store_log_for(&query).await?;
             let in_flight = self.shared.leases.begin_query();
             let mut answer = self.shared.backend.query(request, query.clone(), lease).await?;
-            // The response may include inodes other than the queried one, and those may have unsent changes.
+            // The response may include inodes other than the queried inode, and the client may have unsent changes to
+            // those inodes.
             match self.delegations.strip_unsent(&mut answer.result) {
                 Some(newest) => self.delegations.store_log(newest).await?,
                 None => {
@@ -51,24 +52,26 @@ impl Router {
         }
     }
 
-    /// Submits a mutation that justifies no new delegations; see [`Self::route`].
+    /// Submits a mutation without trying to acquire new directory delegations for it. See [`Self::route`].
     pub(super) async fn submit(&self, request: RequestId, mutation: Mutation) -> Result<MutationResult, ClientError> {
         self.route(request, &mutation, Vec::new(), std::future::ready(false)).await
     }
 
-    /// Carries a mutation out by the first of these routes that is possible:
+    /// Carries out a mutation by the first of these routes that is possible:
     ///
-    /// 1. The client performs it locally, under the delegations that it holds.
-    /// 2. The client performs it locally, after `acquire` has obtained more delegations and has returned true.
-    /// 3. The cluster performs it as part of a batch from the operation log.
-    /// 4. The cluster performs it in a request of its own, after the logged operations that must precede it.
+    /// 1. The client performs the mutation locally, under the delegations that the client holds.
+    /// 2. The client performs the mutation locally, after `acquire` has obtained more delegations and has returned
+    ///    true.
+    /// 3. The cluster performs the mutation as part of a batch from the operation log.
+    /// 4. The mutation is sent in a separate request, after the logged operations that must precede it.
     ///
-    /// This waits for a definite outcome, however long that takes, and must be polled to completion
-    /// ([`crate::detached_call`]). While the cluster has the mutation, the cache entries that it affects are suspended.
-    /// `TimedOut` means that the mutation was not sent.
+    /// This function waits for a definite outcome, however long that takes, and must be polled to completion
+    /// ([`crate::detached_call`]). While the mutation is in flight, the client does not use the cache entries that the
+    /// mutation affects. `TimedOut` means that the mutation was not sent.
     ///
-    /// `expected_dentries` are the directories that the kernel expects the names to refer to. If a name now refers to
-    /// something else, the mutation changes nothing and fails with `Stale`. The kernel then looks the names up again.
+    /// `expected_dentries` are the directories that the mutation's file names refer to in the kernel's cache. If a name
+    /// now refers to a different inode, the mutation changes nothing and fails with `Stale`. The kernel then looks up
+    /// the names again.
     pub(super) async fn route(
         &self,
         request: RequestId,
@@ -124,7 +127,8 @@ impl Router {
             },
         };
         if let Ok(changed) = &outcome {
-            // This happens while the entries are still suspended, so no caller can get the old attributes.
+            // The open files are updated while the cache entries are still suspended, so no caller can get the old
+            // attributes.
             self.cache.update_open_files(&changed.effects);
             self.delegations.mark_moved_as_seen(mutation, &changed.effects.changed);
         }
@@ -133,7 +137,7 @@ impl Router {
         }
         drop(settling);
         if let Ok(changed) = &outcome {
-            // The names may have referred to other inodes in the cluster than in this client's cache.
+            // In the cluster, the names may have referred to different inodes than they did in this client's cache.
             let mut others = changed.effects.changed.clone();
             let known = suspended.inodes();
             others.retain(|inode| !known.contains(inode));
@@ -152,7 +156,8 @@ impl Router {
     }
 
     /// Returns whether a file has data or attributes that were buffered under its exclusive lease. Unbuffered writes do
-    /// not count, because the file is clean while they are in flight, so the lease may be released before they arrive.
+    /// not count. The file is clean while such writes are in flight, so the lease may be released before they reach the
+    /// leader.
     fn has_buffered_changes(&self, inode: InodeId) -> bool {
         self.shared.files.get(inode).is_some_and(|file| {
             let inner = file.lock();
@@ -171,8 +176,8 @@ impl Router {
     }
 
     /// Stops local changes in a delegated directory that the cluster is about to remove. Otherwise an application could
-    /// create an entry there and lose it. Returns the delegation, which the caller must still release if the removal
-    /// fails.
+    /// create an entry in the directory, and that entry would be lost. Returns the delegation, which the caller must
+    /// still release if the removal fails.
     async fn stop_changes_in_removed(
         &self,
         request: RequestId,
@@ -205,8 +210,8 @@ impl Router {
         Some(self.delegations.begin_release(removed))
     }
 
-    /// Returns whether a name is known to refer to a non-directory, which cannot replace a directory. Most renames move
-    /// files, and this check saves them a query.
+    /// Returns whether a name is known to refer to an inode that is not a directory. Such an inode cannot replace a
+    /// directory. Most renames move files, and this check saves a query for those renames.
     fn is_known_file(&self, parent: InodeId, name: &Name) -> bool {
         let cache = self.shared.leases.lock();
         let known = cache.guess(parent, name).and_then(|inode| cache.remembered(inode));
@@ -234,8 +239,8 @@ fn settle(
     let mut cache = leases.lock();
     match outcome {
         Ok(Changed { result: Ok(result), effects }) => {
-            // A rename onto another name of the same inode changes nothing. Both names remain, regardless of what the
-            // cache had for them.
+            // A rename onto another name of the same inode changes nothing. Both names remain, regardless of what was
+            // cached for those names.
             let before = if effects.changed.is_empty() { (None, None) } else { before };
             cache.mutation_made(change, effects, NameEffect::of(mutation, result, before));
         }

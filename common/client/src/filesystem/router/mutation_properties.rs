@@ -3,7 +3,7 @@
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Mutation;
 
-/// One row of the table.
+/// The routing properties of one kind of mutation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MutationProperties {
     pub(super) shortcut: Shortcut,
@@ -13,47 +13,50 @@ pub(super) struct MutationProperties {
     pub(super) after_timeout: AfterTimeout,
 }
 
-/// The way in which a mutation may avoid a request of its own.
+/// The way in which a mutation can avoid being sent in a separate request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shortcut {
-    /// It always needs its own request.
+    /// The mutation always needs a separate request.
     None,
-    /// The client can perform it locally if it holds the necessary delegations.
+    /// The client can perform the mutation locally while it holds the necessary delegations.
     Local,
-    /// The cluster decides its outcome. If the client holds this file exclusively, the mutation is sent through the
-    /// operation log, so that many such mutations share one message.
+    /// The cluster decides the mutation's outcome. If the client holds this file's exclusive lease, the mutation is
+    /// sent through the operation log, so that many such mutations share one message.
     Log(InodeId),
 }
 
-/// The logged operations that must be stored before a mutation is sent in a request of its own. This ensures that the
-/// changes that survive a crash are a prefix of those that applications made.
+/// The logged operations that must be stored before a mutation is sent in a separate request. This order ensures that
+/// the changes that survive a crash are a prefix of the changes that applications made.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Follows {
-    /// None of them.
+    /// No logged operation has to be stored first.
     Nothing,
-    /// All except flushes and releases. A shared directory almost always has one of those pending for an earlier file.
+    /// All logged operations except flushes and releases of files must be stored first. In a directory that other
+    /// clients also use, a flush or release of an earlier file is almost always pending.
     LocalChanges,
-    /// Those that affect this inode.
+    /// The logged operations that affect this inode must be stored first.
     Inode(InodeId),
-    /// All of them.
+    /// All logged operations must be stored first.
     Everything,
 }
 
 /// The time at which other clients can see a mutation's effects.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Visible {
-    /// As soon as the leader has applied it.
+    /// The effects are visible as soon as the leader has applied the mutation.
     AtOnce,
-    /// As soon as the leader has applied it and this client does not hold the file's exclusive lease.
+    /// The effects are visible once the leader has applied the mutation and this client does not hold the file's
+    /// exclusive lease.
     UnlessLeased(InodeId),
-    /// Never, as for registrations.
+    /// Other clients never see the effects. An example is the registration of an open file.
     Never,
 }
 
-/// The state that a mutation may be storing after it was buffered under a file's exclusive lease.
+/// The kind of buffered state that a mutation may be writing back. Such state was buffered under a file's exclusive
+/// lease.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum WritesBack {
-    /// No buffered state.
+    /// The mutation writes back no buffered state.
     Nothing,
     /// The data or attributes of this file.
     Changes(InodeId),
@@ -64,20 +67,20 @@ pub(super) enum WritesBack {
 /// The handling of a mutation that has not been sent when the application's call times out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AfterTimeout {
-    /// It is not sent.
+    /// The mutation is not sent.
     Abandon,
-    /// It is still sent, because it stores what the application did earlier or releases a resource.
+    /// The mutation is still sent, because it stores the application's earlier changes or releases a resource.
     Send,
 }
 
 impl MutationProperties {
-    /// Returns the row for a mutation.
+    /// Returns the routing properties of a mutation.
     pub(super) fn of(mutation: &Mutation) -> Self {
         use AfterTimeout::Send;
         use Shortcut::{Local, Log};
         use Visible::{AtOnce, UnlessLeased};
 
-        // Each row lists its differences from these values.
+        // These are the default properties. Each kind of mutation below lists only the properties that differ.
         let base = Self {
             shortcut: Shortcut::None,
             follows: Follows::Everything,

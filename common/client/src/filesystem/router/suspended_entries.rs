@@ -1,5 +1,6 @@
-//! Suspends the cache entries of the inodes that a mutation affects, from before it is sent until its response arrives.
-//! This is necessary because other clients see the mutation as soon as the leader has applied it.
+//! Suspends (temporarily stops using) the cache entries of the inodes that a mutation affects, from before the mutation
+//! is sent until its response arrives. This is necessary because other clients see the mutation as soon as the leader
+//! has applied it.
 
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ pub(super) struct SuspendedEntries {
     inner: Mutex<Inner>,
 }
 
-/// The cached lookup results for the old and the new name of a rename, at the time when it is sent.
+/// The cached lookup results for the old and the new name of a rename, at the time when the rename is sent.
 pub(super) type Before = (Option<KnownName>, Option<KnownName>);
 
 struct Inner {
@@ -78,8 +79,8 @@ impl SuspendedEntries {
         suspended
     }
 
-    /// Records suspended inodes and their current readers. Any later open goes to the cluster, because the entry is
-    /// already suspended.
+    /// Records suspended inodes and their current readers. Any later open of these inodes goes to the cluster, because
+    /// their cache entries are already suspended.
     fn add(&self, inodes: &[InodeId]) {
         let mut inner = self.inner.lock();
         for inode in inodes {
@@ -110,7 +111,8 @@ impl SuspendedEntries {
         self.inner.lock().change.take()
     }
 
-    /// Records that the leader keeps a file for this client, if the mutation removed its last name while it was open.
+    /// Records that the leader keeps a file for this client. The leader does so if the mutation removed the last name
+    /// of a file that was open.
     pub(super) async fn register_readers(&self, backend: &dyn Backend, outcome: &Result<Changed, ClientError>) {
         let readers = std::mem::take(&mut self.inner.lock().readers);
         let Ok(Changed { result: Ok(_), effects }) = outcome else { return };
@@ -168,8 +170,9 @@ fn names_before(mutation: &Mutation, cache: &mut LeaseCache, time: &LeaseTime) -
     }
 }
 
-/// Returns whether a file still has a name or has been deleted entirely. If the query fails, the file counts as having
-/// no name. That is safe because the server ignores the release of a registration that does not exist.
+/// Returns true if a file still has a name or has been deleted entirely. If the query fails, the file counts as
+/// existing without a name. That assumption is safe because the server ignores the release of a registration that does
+/// not exist.
 async fn has_name(backend: &dyn Backend, inode: InodeId) -> bool {
     match backend.query(RequestId::random(), Query::Attributes { inode }, false).await.map(|answer| answer.result) {
         Ok(Ok(QueryResult::Attributes(attributes))) => attributes.links > 0,

@@ -1,5 +1,5 @@
 //! Changes the attributes and extended attributes of inodes, and truncates files. A change that conflicts with buffered
-//! writes is ordered after them.
+//! writes is applied after those writes.
 
 mod permissions;
 mod ranges;
@@ -60,8 +60,8 @@ impl Updates {
     }
 
     /// Changes attributes. The file's dirty bytes are committed first, because a later commit would change the mtime,
-    /// mode and size again. This includes bytes beyond a new size, because another client may read them until the
-    /// cluster has truncated the file.
+    /// mode and size again. Even the dirty bytes beyond a new, smaller size are committed, because another client may
+    /// read them until the cluster has truncated the file.
     pub async fn set_attributes(
         &self,
         caller: Caller,
@@ -116,8 +116,8 @@ impl Updates {
         let _ordering = self.delegations.hurry(&file.ordering).await;
         {
             let _changing = file.changing.lock().await;
-            // fsync or close reports data that is permanently lost. This call continues, because it may free the
-            // missing space.
+            // Permanently lost data is reported by fsync or close instead of here. This call continues after a failed
+            // flush, because it may free the space that the flush lacked.
             let flushed = self.writeback.flush_locked(request, file).await;
             if let Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) = flushed {
                 return Err(error);
@@ -135,8 +135,8 @@ impl Updates {
         Ok(result)
     }
 
-    /// Buffers attribute changes under the exclusive lease until the next flush. Returns `None` if they cannot be
-    /// buffered, which is always the case for a change of the length.
+    /// Buffers attribute changes under the exclusive lease until the next flush. Returns `None` if the changes cannot
+    /// be buffered. A change of the file's length is never buffered.
     fn set_in_memory(&self, inode: InodeId, changes: &AttributeChanges) -> Option<Attributes> {
         let file = self.shared.files.get(inode)?;
         let shown = {
@@ -173,7 +173,7 @@ impl Updates {
             return Err(FsError::TooBig.into());
         }
         if name == CAPABILITY_XATTR {
-            // Earlier writes would remove the capability if they were committed after it.
+            // Earlier writes are flushed first, because committing them later would remove the new file capability.
             self.writeback.flush_inode(caller.request, inode).await?;
         }
         self.cache.mark_capability_stale(inode);
@@ -188,9 +188,9 @@ impl Updates {
         self.router.submit(caller.request, Mutation::RemoveXattr { inode, name }).await.map(|_| ())
     }
 
-    /// Removes a file's capabilities, which must happen before a write may be buffered. Linux does this itself for
-    /// writes through the page cache, but it queries the capabilities only once, and another client may have set them
-    /// since.
+    /// Removes a file's capabilities, which must happen before a write may be buffered. Linux itself removes
+    /// capabilities for writes through the page cache. However, Linux queries the capabilities only once, and another
+    /// client may have set capabilities after that query.
     pub(super) async fn remove_capability(&self, caller: Caller, file: &FileState) -> Result<(), ClientError> {
         let generation = {
             let mut inner = file.lock();

@@ -1,9 +1,9 @@
-//! Changes access control lists (ACLs) and the setgid bit, both of which depend on the caller's groups. ACLs are read
-//! as extended attributes, and the kernel enforces them.
+//! Changes access control lists (ACLs) and the setgid bit. Both kinds of change depend on the caller's groups. ACLs are
+//! read as extended attributes, and the kernel enforces them.
 //!
-//! Linux clears the setgid bit when a user outside the group changes the file's data or owner. The metadata server does
-//! not know a user's groups, and clears the bit only on executable files ([`cairn_proto::mode::after_write`]). The
-//! client handles the other case with a separate change of mode.
+//! Linux clears the setgid bit when a user outside the file's group changes the file's data or owner. The metadata
+//! server does not know a user's groups, and clears the bit only on executable files
+//! ([`cairn_proto::mode::after_write`]). For other files, the client clears the bit with a separate change of mode.
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
@@ -42,7 +42,8 @@ impl Updates {
         if acl.is_none() && has_none {
             return Ok(());
         }
-        // `cp -p` sets such a minimal ACL on every file, so it is handled as a change of mode.
+        // `cp -p` sets an ACL that is equivalent to plain permission bits on every file, so such an ACL is handled as a
+        // change of mode.
         if kind == AclKind::Access
             && has_none
             && let Some(mode) = acl.as_ref().and_then(|acl| self.mode_by(inode, acl, clear_sgid))
@@ -63,8 +64,8 @@ impl Updates {
         Some(self.cache.try_attributes(inode)?.mode & !(0o777 | taken) | list.permission_bits())
     }
 
-    /// Returns whether a change to an open file may clear the bit, according to the last known attributes. Those are
-    /// current under the exclusive lease, and just after a change that went to the server.
+    /// Returns whether a change to an open file may clear the setgid bit, according to the last known attributes. Those
+    /// attributes are current under the exclusive lease, and just after a change that was sent to the server.
     pub fn may_lose_setgid(&self, caller: Caller, inode: InodeId) -> bool {
         if caller.keeps_suid_sgid {
             return false;
@@ -89,7 +90,8 @@ impl Updates {
         }
     }
 
-    /// Clears the bit unless the caller may keep it. `groups` is awaited only if the decision depends on it.
+    /// Clears the setgid bit unless the caller may keep it. `groups` is awaited only if the decision depends on the
+    /// caller's groups.
     pub async fn clear_setgid(
         &self,
         caller: Caller,
@@ -109,15 +111,15 @@ impl Updates {
         }
         let changes = AttributeChanges { mode: Some(after_write(file.mode) & !SETGID), ..AttributeChanges::default() };
         match self.change_attributes(caller.request, inode, Mutation::SetAttributes { inode, changes }).await {
-            // The client's grant may allow it to write a file but not to change its mode. The bit gives no rights, so
-            // the operation continues. An inode that is gone has no bit to clear.
+            // The client's grant may allow writing a file but not changing the file's mode. The setgid bit gives no
+            // rights here, so the operation continues. An inode that no longer exists has no bit to clear.
             Ok(_) | Err(ClientError::Refused { .. } | ClientError::Fs(FsError::Stale)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 }
 
-/// Returns whether the bit must be cleared unless the caller's supplementary groups or capabilities preserve it.
+/// Returns whether the setgid bit must be cleared unless the caller's supplementary groups or capabilities preserve it.
 fn is_at_stake(caller: Caller, file: &Attributes) -> bool {
     file.kind != NodeKind::Directory && after_write(file.mode) & SETGID != 0 && file.gid != caller.gid
 }

@@ -22,8 +22,8 @@ impl Updates {
     /// allocated beyond its end.
     ///
     /// # Errors
-    /// Returns `FileTooBig` if the range exceeds the maximum file size, and `NoSpace` if it exceeds the cluster's free
-    /// space. No space is reserved, so a later write can still fail with `NoSpace`.
+    /// Returns `FileTooBig` if the range exceeds the maximum file size, and `NoSpace` if the range exceeds the
+    /// cluster's free space. No space is reserved, so a later write can still fail with `NoSpace`.
     pub async fn allocate(
         &self,
         caller: Caller,
@@ -60,7 +60,7 @@ impl Updates {
     }
 
     /// Copies a range to another file, or within one file, without transferring data. Returns the number of bytes
-    /// copied. That is less than requested at the end of the source, or if the range has very many extents.
+    /// copied. Fewer bytes than requested are copied if the source ends first, or if the range has very many extents.
     ///
     /// # Errors
     /// Returns `Invalid` for overlapping ranges of one file, and `FileTooBig` if the result would exceed the maximum
@@ -80,8 +80,9 @@ impl Updates {
         self.change_range(caller.request, file, mutation).await
     }
 
-    /// Returns whether a copy is left to the kernel, which is faster for small files. The kernel has recently used
-    /// pages in its cache, and its writes can be buffered. Identical blocks are still stored only once.
+    /// Returns whether the kernel should copy the data by reading and writing it, which is faster for small files.
+    /// Recently used pages are in the kernel's cache, and the writes can be buffered. Identical blocks are still stored
+    /// only once.
     pub async fn leaves_copy_to_kernel(&self, source: &FileHandle, to: &FileHandle) -> bool {
         let (from, file) = (source.file(), to.file());
         let is_small = self.cache.try_attributes_of(from).is_some_and(|shown| shown.size <= SMALL_BYTES);
@@ -92,8 +93,8 @@ impl Updates {
         leaves
     }
 
-    /// Records a copy as a read of its source. The kernel sends no READ for the copy, or none for cached pages, so it
-    /// does not expect the access time to change.
+    /// Records a copy as a read of the source file. The kernel sends no READ for a copy that the cluster performs or
+    /// for cached pages, so it does not expect the access time to change.
     async fn is_read_by_copy(&self, source: &FileHandle) {
         self.access_times.handle_accessed(source);
         self.shared.kernel().invalidate_attributes(source.file().inode).await;

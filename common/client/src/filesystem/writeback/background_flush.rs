@@ -1,5 +1,6 @@
-//! Commits data that no application flushes: data that is older than the flush interval, and newer data when the space
-//! reservation runs low. Also starts to upload full blocks while the application is still writing.
+//! Commits dirty data that no application flushes. Data is committed when it is older than the flush interval, or
+//! earlier if the space reservation runs low. This module also starts to upload full blocks while the application is
+//! still writing.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

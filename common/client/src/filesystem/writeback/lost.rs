@@ -1,4 +1,4 @@
-//! Describes, for the log, which of a file's acknowledged changes have been lost.
+//! Produces the log messages that describe which of a file's acknowledged changes have been lost.
 
 use std::fmt::Display;
 
@@ -9,11 +9,11 @@ use crate::open_files::FileInner;
 /// The changes to a file that were lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lost {
-    /// Nothing was pending, because another task has already committed or discarded it.
+    /// Nothing was lost, because another task has already committed or discarded the changes.
     Nothing,
-    /// A mode, an owner or times that an application had set.
+    /// A mode, an owner or timestamps that an application had set were lost.
     Attributes,
-    /// This number of written bytes.
+    /// This number of written bytes was lost.
     Bytes(u64),
 }
 

@@ -1,5 +1,6 @@
 //! Flushes one file. A flush freezes the dirty data, makes it durable on a write quorum, and commits it to the metadata
-//! group. When [`Writeback::flush_file`] returns `Ok`, every earlier write is on stable storage in both places (P2).
+//! group. When [`Writeback::flush_file`] returns `Ok`, the data and the metadata of every earlier write are on stable
+//! storage (guarantee P2 in `docs/guarantees.md`).
 
 pub(super) mod background_flush;
 pub(super) mod discard;
@@ -36,8 +37,8 @@ pub use synced_writes::SyncScope;
 /// The time for which the client caches the pool that the leader has chosen for a file's new blocks.
 const POOL_TTL: Duration = Duration::from_secs(2);
 
-/// The largest written block that is added to the read cache. An application that streams data rarely reads it back
-/// soon.
+/// The maximum size of a written block that is added to the read cache. An application that streams large amounts of
+/// data rarely reads that data back soon.
 const REMEMBERED_BLOCK_BYTES: usize = 256 << 10;
 
 /// A commit that this client has made.
@@ -107,8 +108,8 @@ impl Writeback {
         self.flush_sparing(request, file, Duration::ZERO).await
     }
 
-    /// Like [`Self::flush_locked`], but keeps a partly filled last block while it is younger than `spared`. A block
-    /// that is cut off at an arbitrary time could not be deduplicated against another copy of the file.
+    /// Works like [`Self::flush_locked`], but does not flush a partly filled last block that is younger than `spared`.
+    /// A block that is cut off at an arbitrary point could not be deduplicated against another copy of the file.
     async fn flush_sparing(
         &self,
         request: RequestId,
@@ -132,14 +133,14 @@ impl Writeback {
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
         let result = match stored {
-            // Commit everything that was frozen, including bytes that were overwritten during the upload. The newer
-            // bytes are only in memory, and this flush must make the older ones durable.
+            // Commit all data that this flush has frozen, including bytes that were overwritten during the upload. The
+            // newer bytes are only in memory, and this flush must make the older bytes durable.
             Ok(_) => match self.commit_parts(request, file, &owed).await {
                 Ok(()) => self.send_pending(request, file).await,
                 Err(error) => Err(error),
             },
-            // Attribute changes need no chunk server. They must also be stored before another client's changes, which
-            // proceed despite this error.
+            // Attribute changes are still sent, because they need no chunk server. They must also be stored before the
+            // changes of another client, which proceeds despite this error.
             Err(error) => self.send_pending(request, file).await.and(Err(error)),
         };
         if let Err(error) = &result {
@@ -164,8 +165,8 @@ impl Writeback {
         }
     }
 
-    /// Commits the data that is already stored, starting at the file's first dirty byte, and leaves the rest. If that
-    /// would put later writes ahead of earlier ones, it commits everything.
+    /// Commits the data that is already stored on chunk servers, starting at the file's first dirty byte, and keeps the
+    /// remaining data buffered. If that would commit later writes before earlier writes, all dirty data is committed.
     async fn commit_stored(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
         loop {
             let parts = {
@@ -180,8 +181,8 @@ impl Writeback {
         }
     }
 
-    /// Commits ranges whose blocks are durable. One mutation suffices, because the dirty map never holds more than fits
-    /// into one.
+    /// Commits ranges whose blocks are durable. One mutation suffices, because the dirty map never holds more ranges
+    /// than fit into one mutation.
     async fn commit_parts(
         &self,
         request: RequestId,
@@ -226,7 +227,8 @@ impl Writeback {
         let minimum_size = written.last().map_or(0, Extent::end);
         let (base, mtime, clear_suid_sgid) = {
             let inner = file.lock();
-            // The version is read before the commit, because the response updates it before this function resumes.
+            // The data version is read before the commit, because the response updates the version before this function
+            // resumes.
             (inner.version(), inner.local_mtime, inner.clear_suid_sgid)
         };
         let (inode, append) = (file.inode, false);
@@ -248,7 +250,8 @@ impl Writeback {
         attributes: Attributes,
     ) {
         let after = attributes.data_version;
-        // Versions are consecutive, so this shows that no other change came between the known version and the commit.
+        // Data versions are consecutive, so a difference of one shows that no other change came between the known
+        // version and the commit.
         if let Some(base) = base.filter(|base| base.0 + 1 == after.0) {
             inner.extents.committed(base, after, written);
             let all = inner.extents.all(after, tunables().cached_extents);
@@ -257,7 +260,8 @@ impl Writeback {
         inner.merge(attributes);
     }
 
-    /// Sends the buffered attribute changes. They must follow the data, because a commit also sets some attributes.
+    /// Sends the buffered attribute changes. They must be sent after the data, because a commit also sets some
+    /// attributes.
     async fn send_pending(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
         let Some(pending) = file.lock().pending else { return Ok(()) };
         if pending.atime.is_some() {
@@ -272,11 +276,11 @@ impl Writeback {
                     inner.dirty_since.get_or_insert_with(Instant::now);
                 } else {
                     inner.pending = None;
-                    // Any remaining dirty bytes predate the new mode, because a later write would have changed
-                    // `pending`.
+                    // Any remaining dirty bytes were written before the new mode was set, because a later write would
+                    // have changed `pending`.
                     inner.clear_suid_sgid &= !pending.sets_mode();
-                    // Bytes written after this flush began but before the mtime was set are committed later, and must
-                    // not overwrite it.
+                    // Bytes that were written after this flush began but before the mtime was set are committed later.
+                    // That commit must not overwrite the mtime.
                     inner.local_mtime = inner.local_mtime.filter(|_| pending.mtime.is_none());
                 }
             }
@@ -321,8 +325,8 @@ impl Writeback {
         lost.report(file.inode, error);
     }
 
-    /// Returns the pool for new blocks of a file. This needs no lease, because a block in the wrong pool is converted
-    /// or rejected.
+    /// Returns the pool for new blocks of a file. The result needs no lease, because the cluster either moves or
+    /// rejects a block that is in the wrong pool.
     async fn pool_of(&self, request: RequestId, file: &FileState) -> PoolId {
         if !self.shared.backend.has_folder_pools() {
             return PoolId::DEFAULT;
@@ -353,7 +357,8 @@ impl Writeback {
         self.store_log_after(files.iter().map(|file| self.flush_file(request, file))).await
     }
 
-    /// Stores files concurrently, and then stores the whole log even if some of the files failed.
+    /// Stores files concurrently, and then stores the whole operation log even if some of the files could not be
+    /// stored.
     async fn store_log_after(
         &self,
         files: impl Iterator<Item = impl Future<Output = Result<(), ClientError>>>,

@@ -1,7 +1,8 @@
 //! Implements the flushes that applications wait for: close, fsync, and the flush before a rename or link.
 //!
-//! Databases and logs constantly sync small amounts of data. Such data is stored inline in the metadata, which takes
-//! one round trip instead of two. The next flush of the file combines many such writes into a block.
+//! Applications such as databases and loggers frequently sync small amounts of data. Such data is stored inline in the
+//! metadata, which takes one round trip instead of two. The next flush of the file combines many such writes into a
+//! block.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::open_files::{FileHandle, FileState};
 /// The changes that an application needs on stable storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncScope {
-    /// The data and the size that makes it readable, as for fdatasync.
+    /// The data, and the file size that is needed to read the data, as for fdatasync.
     Bytes,
     /// The data and all attributes, including the mode, owner and times, as for fsync.
     Everything,
@@ -27,8 +28,8 @@ pub enum SyncScope {
 
 impl Writeback {
     /// Implements close(2) of one descriptor. Reports earlier failures, and commits the dirty data unless the client
-    /// holds the exclusive lease. In that case no commit is needed, because any other client that reads the file
-    /// recalls the lease.
+    /// holds the exclusive lease. Under that lease no commit is needed, because a read by any other client causes a
+    /// recall, which commits the data.
     pub async fn flush(&self, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
         if !handle.writable {
             return Ok(());
@@ -39,7 +40,7 @@ impl Writeback {
         self.sync(request, handle).await
     }
 
-    /// Implements fsync(2). When it returns, all earlier writes are on stable storage (P2).
+    /// Implements fsync(2). When this returns, all earlier writes are on stable storage (guarantee P2).
     pub async fn sync(&self, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
         self.sync_with_scope(request, handle, SyncScope::Everything).await
     }
@@ -59,14 +60,15 @@ impl Writeback {
         self.delegations.store_log_of(handle.file().inode).await
     }
 
-    /// Implements fsync(2) on a directory. It stores all of this client's pending changes, because the kernel does not
-    /// forward sync(2).
+    /// Implements fsync(2) on a directory. Stores all of this client's pending changes, because the kernel does not
+    /// forward sync(2) to the client.
     pub async fn sync_directory(&self, caller: Caller) -> Result<(), ClientError> {
         self.sync_all(caller.request).await
     }
 
-    /// Flushes a file before a rename or link, so that the new name is never stored ahead of the data. A small amount
-    /// of data only has to be in the log. Blocks must be committed first, because they may have to be uploaded again.
+    /// Flushes a file before a rename or link, so that the new name is never stored before the data. For a small amount
+    /// of data, it is enough that the data is in the operation log. Data in blocks must be committed first, because the
+    /// blocks may have to be uploaded again.
     pub(crate) async fn flush_ahead(
         self: &Arc<Self>,
         request: RequestId,
@@ -85,12 +87,12 @@ impl Writeback {
         let flushing = tokio::spawn(signal_when_logged(logged_to, flush));
         match logged.await {
             Ok(()) => Ok(()),
-            // The flush had nothing to log, or it failed.
+            // The flush failed or had nothing to add to the operation log.
             Err(_) => flushing.await.unwrap_or_else(|_| Err(self.shared.session_is_over())),
         }
     }
 
-    /// Puts all earlier writes to a file on stable storage (P2).
+    /// Puts all earlier writes to a file on stable storage (guarantee P2).
     async fn sync_file(&self, request: RequestId, file: &Arc<FileState>, wanted: SyncScope) -> Result<(), ClientError> {
         {
             let inner = file.lock();

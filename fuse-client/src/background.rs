@@ -1,6 +1,6 @@
-//! Starts the client in the background. The parent process waits until the mount is ready, or receives the reason why
-//! it failed. This module implements both sides. They communicate over the client's standard output, which nothing else
-//! uses.
+//! Starts the client in the background. The parent process waits until the mount is ready, or until the client reports
+//! why mounting failed. This module implements both the parent's side and the client's side. The two processes
+//! communicate over the client's standard output, which nothing else uses.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -16,10 +16,10 @@ const SERVES: &str = "serves\n";
 pub const FLAG: &str = "--in-background";
 
 /// Starts a client that logs to `log`, and waits until the mount is ready. Returns the client's process ID, or the
-/// reason why it failed.
+/// reason why mounting failed.
 pub fn start(mut command: Command, log: OwnedFd, shown_log: &str) -> Result<u32, String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).current_dir("/");
-    // A service manager that waits for this process must not receive the client's notifications.
+    // If a service manager is waiting for this process, it must not receive notifications from the client process.
     command.env_remove("NOTIFY_SOCKET");
     let mut child = command.spawn().map_err(|error| format!("cannot start cairn-mount: {error}"))?;
     let mut said = String::new();
@@ -47,8 +47,8 @@ impl Waiting {
             return Ok(Self(None));
         }
         // If the parent stops waiting and exits, the mount must not appear later. The client stays in the parent's
-        // process group until it has mounted, because the kernel lets only that group reach a mount point of systemd's
-        // automounter.
+        // process group until the file system is mounted, because the kernel lets only that process group access a
+        // mount point of systemd's automounter.
         set_parent_process_death_signal(Some(Signal::TERM))?;
         let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         let nowhere = File::options().write(true).open("/dev/null")?;

@@ -1,6 +1,7 @@
-//! Lets `umount` wait until the client has stored everything, which the kernel does not do. The client holds a lock on
-//! a small status file for as long as it runs. Before it exits, it records in that file whether all data was stored. If
-//! there is no directory in which to create the file, the client still works, but `umount` does not wait.
+//! Lets `umount` wait until the client has stored everything, because the kernel does not wait for that. The client
+//! holds a lock on a small status file for as long as it runs. Before exiting, the client records in the status file
+//! whether all data was stored. If there is no directory in which to create the file, the client still works, but
+//! `umount` does not wait.
 
 use std::fs::{DirBuilder, File, Metadata, remove_file, symlink_metadata};
 use std::io::{self, Write};
@@ -12,14 +13,14 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::process::{Flock, FlockType, fcntl_getlk, geteuid};
 
-/// The text that the client writes when it notices the unmount.
+/// The text that the client writes to the status file when it notices the unmount.
 const ENDS: &str = "ends\n";
-/// The text that follows if everything was stored.
+/// The text that the client appends to the status file if all changes were stored.
 const STORED: &str = "stored";
 /// The interval at which `umount` checks whether the client has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The time within which the client must notice the unmount. Otherwise it is assumed to still serve another mount
-/// point, such as a bind mount or a mount in another namespace.
+/// The time within which the client must notice the unmount. If it does not, `umount` assumes that the client still
+/// serves another mount point, such as a bind mount or a mount in another namespace.
 const SEEN: Duration = Duration::from_secs(2);
 
 /// Returns the directory of a user's status files. User 0 is root.
@@ -35,7 +36,7 @@ fn path(user: u32, device: &str) -> PathBuf {
     folder(user).join(format!("mount-{device}"))
 }
 
-/// The status file, as the client holds it.
+/// The client's handle for its status file.
 #[derive(Debug)]
 pub struct Lifetime {
     file: File,
@@ -78,7 +79,8 @@ impl Lifetime {
     /// Records the outcome just before the client exits. `lost` describes what could not be stored, if anything.
     pub fn end(mut self, lost: Option<&str>) {
         self.say(lost.unwrap_or(STORED));
-        // A waiting process already has the file open. The path may belong to another mount by now.
+        // A waiting process already has the status file open, so the file can be removed. However, the path may belong
+        // to another mount by now.
         let is_own = |metadata: Metadata| self.file.metadata().is_ok_and(|own| own.ino() == metadata.ino());
         if symlink_metadata(&self.path).is_ok_and(is_own) {
             // If the removal fails, the next mount with this device number removes the file.
@@ -116,8 +118,8 @@ impl Server {
         this.lives().then_some(this)
     }
 
-    /// Returns the command line of the process, which is empty while it exits. Clients of release 0.2.0 and those in
-    /// another process namespace cannot be identified.
+    /// Returns the command line of the client process. The command line is empty while the process exits. Clients of
+    /// version 0.2.0 and clients in another PID namespace cannot be identified.
     pub(crate) fn command_line(&self) -> Option<Vec<String>> {
         let pid = fcntl_getlk(&self.0, &Flock::from(FlockType::ReadLock)).ok()??.pid?;
         let line = std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok()?;
@@ -158,7 +160,8 @@ impl Server {
 mod tests {
     use super::*;
 
-    /// Returns both sides of a status file: the holder of the lock, and the side that waits for it.
+    /// Returns two handles for one status file: the client's handle, which holds the lock, and the handle of a process
+    /// that waits for the client.
     fn pair(folder: &tempfile::TempDir) -> (Lifetime, Server) {
         let path = folder.path().join("mount");
         let file = File::create(&path).unwrap();

@@ -1,8 +1,9 @@
-//! `cairn-mount` mounts a cluster on a directory and serves it in the foreground until it is unmounted or receives a
-//! signal to stop. It then flushes its buffered changes, which normally takes seconds.
+//! `cairn-mount` mounts a cluster on a directory and serves the file system in the foreground, until the file system is
+//! unmounted or the process receives a signal to stop. The client then flushes its buffered changes, which normally
+//! takes seconds.
 //!
-//! Exit status 1 means that data was lost, that the client failed to start, or that it stopped because of a fault. The
-//! service manager should then restart it. Exit status 78 means that the configuration is invalid.
+//! Exit status 1 means that data was lost, that the client failed to start, or that the client stopped because of a
+//! fault. The service manager should then restart the client. Exit status 78 means that the configuration is invalid.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -33,7 +34,7 @@ use tokio::signal::unix::{SignalKind, signal};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The time that the kernel may take to unmount. After that, the final flush starts anyway.
+/// The maximum time that the client waits for the kernel to unmount. After this time, the final flush starts anyway.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 fn main() -> ExitCode {
@@ -91,7 +92,7 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns whether every start fails until an administrator corrects something.
+/// Returns whether the error makes every start fail until an administrator corrects its cause.
 fn is_final(error: &anyhow::Error) -> bool {
     error.chain().any(exit_status::is_configuration_error)
         || error.downcast_ref().is_some_and(StartError::is_configuration_error)
@@ -197,7 +198,7 @@ async fn run(
     Ok(stored?)
 }
 
-/// Checks that the file system is still mounted, and that calls do not wait for a session.
+/// Checks that the file system is still mounted, and that calls are not waiting for a new session.
 fn readiness(serving: &Serving, device: Option<&str>) -> Result<(), String> {
     // After `umount -l`, the client runs until the last file is closed.
     if device.is_some_and(|device| mount_table::has(device).is_ok_and(|is_mounted| !is_mounted)) {

@@ -1,4 +1,5 @@
-//! Reads the kernel's mount table as this process sees it. This sends no request to the mounted file systems.
+//! Reads the kernel's mount table as this process sees it. Reading the table sends no request to the mounted file
+//! systems.
 
 use std::io;
 use std::path::Path;
@@ -41,13 +42,13 @@ pub fn has(device: &str) -> io::Result<bool> {
     Ok(table.lines().any(|line| line.split(' ').nth(2) == Some(device)))
 }
 
-/// Returns the topmost mount at a path, which is the one that was mounted last.
+/// Returns the topmost mount at a path, which is the most recent mount there.
 fn find_in(table: &str, path: &Path) -> Option<TableEntry> {
     let lines = table.lines().rev().map(|line| line.split(' ').collect::<Vec<_>>());
     let mut here = lines.filter(|fields| fields.get(4).is_some_and(|at| unescape(at) == path.to_string_lossy()));
     let fields = here.next()?;
-    // A line has the options of this mount and, after the type and the source, the options of its file system. Other
-    // mounts may share the latter.
+    // A line contains the options of the mount and, after the type and the source, the options of the mounted file
+    // system. Other mounts of the same file system share the file system's options.
     let (own, shared) = (fields.get(5)?, fields.last()?);
     let user = shared.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok());
     Some(TableEntry {

@@ -1,7 +1,8 @@
-//! Keeps applications from writing to the local directory under a mount point while the client is not running. Such files
-//! would not reach the cluster, and would block the next mount.
+//! Keeps applications from writing to the local directory under a mount point while the client is not running. Files
+//! that were written there would not reach the cluster, and would block the next mount.
 //!
-//! The directory gets the immutable attribute, which also stops root and lasts across a reboot. It can still be mounted on.
+//! The directory gets the immutable attribute, which also applies to root and lasts across a reboot. A file system can
+//! still be mounted on an immutable directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,8 +16,8 @@ use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount
 use crate::lifetime::Server;
 use crate::mount_table;
 
-/// Creates a mount point, detaches dead Cairn mounts from it, and protects it. A directory that contains files, or on
-/// which something else is mounted, is left unchanged.
+/// Creates a mount point, detaches any dead Cairn mounts from it, and protects the directory against writes. A
+/// directory that contains files, or on which something else is mounted, is left unchanged.
 pub fn prepare(path: &Path) -> io::Result<()> {
     let path = match real_path(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -28,8 +29,8 @@ pub fn prepare(path: &Path) -> io::Result<()> {
         unmount(&path, UnmountFlags::FORCE | UnmountFlags::DETACH)?;
     }
     if is_unused(&path)? && make_immutable(&path).is_err() {
-        // The file system lacks the attribute, or a container lacks the capability. A read-only bind mount protects the
-        // directory instead, until the next boot.
+        // The local file system does not support the immutable attribute, or a container lacks the capability to set
+        // it. A read-only bind mount protects the directory instead, until the next boot.
         mount_bind(&path, &path)?;
         mount_remount(&path, MountFlags::BIND | MountFlags::RDONLY, c"")?;
     }
@@ -37,7 +38,7 @@ pub fn prepare(path: &Path) -> io::Result<()> {
 }
 
 /// Protects a mount point if /etc/fstab lists it as a Cairn mount that root mounts at boot. This function never uses a
-/// bind mount, because systemd would mistake it for the Cairn mount.
+/// bind mount, because systemd would mistake the bind mount for the Cairn mount.
 pub(crate) fn protect_if_in_fstab(path: &Path) -> io::Result<()> {
     let path = real_path(path)?;
     let fstab = fs::read("/etc/fstab").unwrap_or_default();
@@ -69,8 +70,8 @@ fn has_dead_mount(path: &Path) -> io::Result<bool> {
     let Some(mount) = mount_table::find(path)?.filter(|mount| mount.kind == mount_table::CAIRN) else {
         return Ok(false);
     };
-    // A killed client cannot finish exiting while one of its threads waits for a request that it should have answered.
-    // Its mount then hangs until it is unmounted with force.
+    // A killed client cannot finish exiting while one of its threads waits for a request that the client itself should
+    // have answered. The mount then hangs until a forced unmount.
     let command_line = Server::find(mount.user, &mount.device).and_then(|client| client.command_line());
     let is_exiting = command_line.is_some_and(|line| line.is_empty());
     Ok(is_exiting || matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED)))

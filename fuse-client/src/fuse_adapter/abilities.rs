@@ -14,19 +14,20 @@ use cairn_client::open_files::{FileHandle, KernelPages};
 const MAX_WRITE_BYTES: u32 = 1 << 20;
 /// The maximum number of background requests (read-ahead and asynchronous direct I/O) that the kernel keeps in flight.
 pub(super) const MAX_BACKGROUND: u16 = 128;
-/// The environment variable that limits the client to the features of a given Linux release.
+/// The environment variable that limits the client to the features of a given Linux version.
 const PRETEND: &str = "CAIRN_MOUNT_AS_LINUX";
-/// The minor version of the FUSE protocol (7.x) for each Linux release.
+/// The minor version of the FUSE protocol (7.x) for each Linux version.
 const RELEASES: [(&str, u32); 7] =
     [("4.19", 27), ("5.4", 31), ("5.10", 32), ("5.15", 34), ("6.1", 37), ("6.6", 39), ("6.12", 41)];
-/// The oldest supported release.
+/// The oldest supported Linux version.
 const OLDEST: (&str, u32) = RELEASES[1];
 
-/// The capabilities that are required for correct permission checks. With them, the kernel enforces ACLs, and does not
-/// apply the umask itself, so that a directory's default ACL can take precedence.
+/// The FUSE capabilities that are required for correct permission checks. With these capabilities, the kernel enforces
+/// ACLs. The kernel also leaves applying the umask to the client, so that a directory's default ACL can take
+/// precedence.
 const NEEDED: InitFlags = InitFlags::FUSE_POSIX_ACL.union(InitFlags::FUSE_DONT_MASK);
-/// The optional capabilities, which every supported kernel has. The list deliberately omits the writeback cache, any
-/// other caching that a lease cannot limit, and features that fuser does not implement.
+/// The optional FUSE capabilities, which every supported kernel has. The list deliberately omits the writeback cache,
+/// any other caching that a lease cannot limit, and features that the fuser library does not implement.
 const WANTED: [InitFlags; 9] = [
     InitFlags::FUSE_EXPORT_SUPPORT,
     InitFlags::FUSE_POSIX_LOCKS,
@@ -42,12 +43,12 @@ const WANTED: [InitFlags; 9] = [
 /// The features that only newer kernels have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Abilities {
-    /// The kernel reports for every write whether it must clear the setuid and setgid bits (Linux 5.11).
+    /// The kernel reports for every write whether the write must clear the setuid and setgid bits (Linux 5.11).
     pub(super) reports_privileges: bool,
     /// The kernel supports O_TMPFILE (Linux 6.1).
     pub(super) makes_unnamed: bool,
-    /// A notification can make the kernel look up a directory entry again without detaching what is mounted on it
-    /// (Linux 6.2). Without this feature, the kernel must not cache directory entries.
+    /// A notification can make the kernel look up a directory entry again without detaching a file system that is
+    /// mounted on that entry (Linux 6.2). Without this feature, the kernel must not cache directory entries.
     pub(super) expires_names: bool,
     /// A file whose reads and writes bypass the page cache can have shared mappings (Linux 6.6). Without this feature,
     /// files that may be mapped must use the page cache.
@@ -78,7 +79,7 @@ impl Abilities {
         let abilities = Self {
             reports_privileges: minor >= 33 && config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2).is_ok(),
             makes_unnamed: minor >= 37,
-            // This capability does not need to be requested. The kernel either has it or does not.
+            // The client does not need to request this capability, so it only checks whether the kernel has it.
             expires_names: minor >= 38 && config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
             maps_past_pages: minor >= 39 && config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok(),
             requests_birth: minor >= 39,
@@ -89,12 +90,13 @@ impl Abilities {
 
     /// Returns whether reads and writes through this handle bypass the page cache.
     pub(super) fn goes_past_pages(self, handle: &FileHandle) -> bool {
-        // An application that appends needs the correct end of the file more than it needs a mapping.
+        // For an application that appends, writing at the correct end of the file is more important than support for
+        // memory mappings.
         handle.pages == KernelPages::Bypass && (self.maps_past_pages || handle.opened_to_append())
     }
 
     /// Returns the flags that tell the kernel how to treat an open file. FOPEN_NOFLUSH is never set, because closing
-    /// any descriptor releases the POSIX locks of its process, and only FLUSH reports that close.
+    /// any descriptor releases the process's POSIX locks, and FLUSH is the only request that reports such a close.
     pub(super) fn fopen_flags(self, handle: &FileHandle) -> FopenFlags {
         match handle.pages {
             KernelPages::Keep => FopenFlags::FOPEN_KEEP_CACHE,
@@ -116,7 +118,7 @@ fn check(minor: u32) -> io::Result<()> {
     )))
 }
 
-/// Returns the protocol version of the emulated release, or `u32::MAX` if no release is emulated.
+/// Returns the FUSE protocol version of the emulated Linux version, or `u32::MAX` if no version is emulated.
 fn minor_of(release: Option<&str>) -> io::Result<u32> {
     let Some(release) = release else { return Ok(u32::MAX) };
     let known = RELEASES.iter().find(|(name, _)| *name == release);

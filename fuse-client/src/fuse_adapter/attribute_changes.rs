@@ -1,9 +1,10 @@
 //! Prevents the kernel from serving `stat` from its cache while this client changes the attributes of an inode.
 //!
-//! The kernel updates its cached attributes only at the end of a `write`, `truncate` or similar call. The change is
-//! visible earlier to other clients, to direct reads, and to a `stat` that reaches this client. A later `stat` from the
-//! cache would then return older attributes. The client therefore invalidates the cached attributes before it makes the
-//! change, and sends attributes without a TTL until the change is complete.
+//! The kernel updates its cached attributes only at the end of a `write`, `truncate` or similar call. Before that
+//! point, the change is already visible to other clients, to direct reads, and to a `stat` that reaches this client. A
+//! later `stat` that the kernel serves from its cache would then return older attributes. The client therefore
+//! invalidates the cached attributes before it makes the change, and sends attributes without a TTL until the change is
+//! complete.
 //!
 //! The table has a fixed size, and several inodes share each slot. A collision can cause an unnecessary notification or
 //! a TTL of zero, but never a missing notification.
@@ -17,10 +18,10 @@ use parking_lot::Mutex;
 
 use super::recent_replies::TAKES_EFFECT_WITHIN;
 
-/// The number of slots. It affects only how often inodes collide.
+/// The number of slots in the table. The number affects only how often inodes collide.
 const SLOTS: usize = 1 << 12;
 
-/// Tracks which inodes are being changed, and which may have valid attributes in the kernel.
+/// Tracks which inodes are being changed, and which inodes may have valid attributes in the kernel's cache.
 #[derive(Debug)]
 pub(super) struct ChangeTracker {
     slots: Box<[Arc<Mutex<Slot>>]>,
@@ -30,9 +31,9 @@ pub(super) struct ChangeTracker {
 struct Slot {
     changes_in_progress: u32,
     last_change_ended: Option<Instant>,
-    /// The most recent TTL, unless it has been invalidated.
+    /// The TTL that was most recently issued for an inode of this slot, unless those attributes have been invalidated.
     newest: Option<IssuedTtl>,
-    /// The latest expiry time of the TTLs that other inodes have displaced from `newest`.
+    /// The latest expiry time among the TTLs that were replaced in `newest` by the TTL of another inode.
     displaced_until: Option<Instant>,
 }
 
@@ -55,8 +56,8 @@ impl Default for ChangeTracker {
 }
 
 impl ChangeTracker {
-    /// Returns the TTL for attributes that were read no earlier than `since`. This is `ttl`, or zero if a change may
-    /// have made them stale.
+    /// Returns the TTL for attributes that were read no earlier than `since`. The result is `ttl`, or zero if a change
+    /// may have made the attributes stale.
     pub(super) fn grant(&self, inode: InodeId, ttl: Duration, since: Instant) -> Duration {
         let mut slot = self.slot(inode).lock();
         if slot.changes_in_progress > 0 || slot.last_change_ended >= Some(since) {
@@ -73,7 +74,8 @@ impl ChangeTracker {
         ttl
     }
 
-    /// Begins a change. Calls `invalidate`, which must not block, if the kernel may have valid attributes of the inode.
+    /// Begins a change of an inode's attributes. Calls `invalidate` if the kernel may have cached valid attributes of
+    /// the inode. `invalidate` must not block.
     pub(super) fn begin(&self, inode: InodeId, invalidate: impl FnOnce()) -> ChangeInProgress {
         let shared = self.slot(inode);
         let mut slot = shared.lock();
@@ -86,9 +88,9 @@ impl ChangeTracker {
         ChangeInProgress(shared.clone())
     }
 
-    /// Records that a notification sent after `begun` has invalidated the attributes. The next change then sends no
-    /// notification. This matters because a notification would make the kernel discard a response with another client's
-    /// changes.
+    /// Records that a notification sent after `begun` has invalidated the attributes, so that the next change needs no
+    /// notification. Avoiding that notification matters because it would make the kernel discard a response that
+    /// contains another client's changes.
     pub(super) fn invalidated(&self, inode: InodeId, begun: Instant) {
         self.slot(inode).lock().newest.take_if(|grant| grant.inode == inode && grant.granted < begun);
     }
@@ -99,7 +101,7 @@ impl ChangeTracker {
 }
 
 impl ChangeInProgress {
-    /// Ends the change when `work` ends, which may be after its request has timed out.
+    /// Ends the change when `work` ends, which may be after the kernel's request has timed out.
     pub(super) fn during<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
         work.inspect(move |_| drop(self))
     }

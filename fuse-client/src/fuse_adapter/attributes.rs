@@ -1,5 +1,5 @@
-//! Handles requests for attributes: GETATTR, and STATX, which also returns the birth time. It also resolves file
-//! handles whose inodes the kernel has forgotten, for `open_by_handle_at` and NFS servers.
+//! Handles the requests for attributes, which are GETATTR and STATX. STATX also returns the birth time. This module
+//! also resolves file handles whose inodes the kernel has forgotten, for `open_by_handle_at` and NFS servers.
 
 use std::ffi::OsStr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -50,12 +50,12 @@ impl AttributesReply for ReplyStatx {
     }
 }
 
-/// The maximum shift of a modification time, in nanoseconds.
+/// The maximum amount by which `as_if_modified` shifts a modification time, in nanoseconds.
 const MOVED_AT_MOST: u32 = 1_000_000;
 
-/// Returns the attributes with a modification time that the kernel has not seen. The kernel then drops the file's pages
-/// when it applies the attributes (FUSE_AUTO_INVAL_DATA). Applications do not see the shifted time, because the kernel
-/// requests the attributes again before it returns them to an application.
+/// Returns the attributes with a slightly shifted modification time that the kernel has not seen. The kernel drops the
+/// file's cached pages when it applies such attributes (FUSE_AUTO_INVAL_DATA). Applications do not see the shifted
+/// time, because the kernel requests the attributes again before returning them to an application.
 fn as_if_modified(attributes: Attributes) -> Attributes {
     static MOVED: AtomicU32 = AtomicU32::new(0);
     let moved = MOVED.fetch_add(1, Ordering::Relaxed) % MOVED_AT_MOST + 1;
@@ -85,7 +85,7 @@ impl FuseAdapter {
             let attributes = async { serving.ready().await.attributes(caller.request, inode(ino)).await };
             let Some(guard) = guard else { return attributes.await };
             let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
-            // After an error, `umount` does not send STATFS, so the data must be stored now.
+            // If this request fails, `umount` does not send STATFS, so the pending changes must be stored now.
             if answer.is_err() && guard.applies(&serving.core(), pid) {
                 Box::pin(guard.store(&serving.core(), pid)).await?;
             }
@@ -100,8 +100,8 @@ impl FuseAdapter {
         });
     }
 
-    /// Handles a lookup of `.` or `..`. The kernel looks up `.` to resolve a file handle whose inode it has forgotten,
-    /// even if the inode is not a directory. It looks up `..` to find the parent.
+    /// Handles a lookup of `.` or `..`. The kernel looks up `.` to resolve a file handle whose inode is no longer
+    /// cached, even if the inode is not a directory. The kernel looks up `..` to find the parent directory.
     pub(super) fn look_up_handle(&self, request: &Request, ino: INodeNo, dots: &OsStr, reply: ReplyEntry) {
         let (serving, caller, ttls) = (self.serving.clone(), caller(request), self.cache_ttls());
         let goes_up = dots == "..";

@@ -36,7 +36,8 @@ impl FuseAdapter {
 }
 
 impl CacheTtls {
-    /// Returns the core that currently serves requests. Results from a previous core get no TTL.
+    /// Returns the core (`Filesystem`) that currently serves requests. Results from the core of a previous session get
+    /// no TTL.
     pub(super) fn core(&self) -> Arc<Filesystem> {
         self.serving.core()
     }
@@ -55,17 +56,17 @@ impl CacheTtls {
         self.kernel.attribute_ttl(shown.inode, self.core().attribute_ttl_of(shown), since)
     }
 
-    /// Must be called before an ACL is sent, or with None before the response that there is no ACL. The kernel caches
-    /// an ACL until it is invalidated. If no recall would invalidate it, this function invalidates it now, so that the
-    /// kernel does not cache the response.
+    /// Must be called before an ACL is sent to the kernel. Pass `None` before responding that there is no ACL. The
+    /// kernel caches an ACL until the client invalidates it. If no future recall would invalidate the ACL, this
+    /// function sends an invalidation now, so that the kernel does not cache the response.
     pub(super) fn acl(&self, inode: InodeId, name: &[u8], value: Option<&Bytes>) {
         if !self.core().let_kernel_cache_acl(inode, name, value) {
             self.kernel.invalidate_acls(inode);
         }
     }
 
-    /// Returns the TTL for an entry of a listing. `ttl` is what the leases allow, and they were read no earlier than
-    /// `since`.
+    /// Returns the TTL for an entry of a listing. `ttl` is the longest TTL that the leases allow. The caller must have
+    /// computed `ttl` no earlier than `since`.
     pub(super) fn entry(
         &self,
         place: (InodeId, &Name),

@@ -1,11 +1,13 @@
-//! Inspects, through /proc, the task that waits for the response to a request. The client determines which system call
-//! the task is in, and whether it has a pending signal. The task sleeps until it gets the response, so it can be
-//! inspected.
+//! Uses /proc to inspect the task (thread) that is waiting for the response to a request. The client determines which
+//! system call the task is in, and whether the task has a pending signal. This is possible because the task sleeps
+//! until the response arrives.
 //!
-//! This works around two limitations of fuser. The kernel reports whether a lock request comes from `flock`, but fuser
-//! drops that flag. The kernel can also report that a caller was interrupted, but fuser declines those requests.
+//! The inspection works around two limitations of the fuser library. The kernel reports whether a lock request comes
+//! from `flock`, but fuser drops that flag. The kernel can also report that a caller was interrupted, but fuser
+//! declines those requests.
 //!
-//! The client cannot inspect a caller that is in an unrelated PID namespace, or whose /proc files it may not read.
+//! The client cannot inspect a caller that is in an unrelated PID namespace, or whose /proc files the client is not
+//! allowed to read.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -17,30 +19,30 @@ const FIRST_POLL_INTERVAL: Duration = Duration::from_micros(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A task that is not seen sleeping within this time is assumed not to be waiting for the client.
 const SLEEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The intervals between checks for signals, for the first `FIRST_CHECKS` checks and afterwards. The later interval is
-/// longer because many callers may wait for a long time.
+/// The intervals between checks for signals. One interval applies to the first `FIRST_CHECKS` checks, and the other
+/// applies afterwards. The second interval is longer because many callers may wait for a long time.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 const LATER_SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_CHECKS: u32 = 100;
 /// The system call numbers of flock, fcntl and fcntl64 for 32-bit applications on x86 and ARM. No native system call
-/// with these numbers acquires a lock.
+/// with one of these numbers acquires a lock.
 const FLOCK_32: i64 = 143;
 const FCNTL_32: [i64; 2] = [55, 221];
 /// F_OFD_GETLK, F_OFD_SETLK and F_OFD_SETLKW, from <linux/fcntl.h>.
 const OFD_COMMANDS: std::ops::RangeInclusive<u64> = 36..=38;
 
-/// The kind of call with which a caller requested a lock.
+/// The kind of system call with which a caller requested a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LockCall {
     Flock,
     Posix,
     Ofd,
-    /// The client cannot determine the call.
+    /// The client cannot determine which system call requested the lock.
     Unseen,
 }
 
-/// Whether /proc belongs to the PID namespace of the callers' thread IDs. In another namespace, the same IDs would
-/// refer to different threads.
+/// Whether /proc belongs to the same PID namespace as the thread IDs in the kernel's requests. In another namespace,
+/// the same IDs would refer to different threads.
 static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
     let own = std::fs::read_link("/proc/self");
     let is_ours = own.is_ok_and(|own| own.as_os_str() == std::process::id().to_string().as_str());
@@ -72,7 +74,7 @@ impl CallerTask {
         if self.0 == 0 {
             return LockCall::Unseen;
         }
-        // The thread is usually asleep already. This fast path matters because a database locks six times per
+        // The thread is usually asleep already. This fast path matters because a database makes six lock calls per
         // transaction.
         let line = std::fs::read_to_string(format!("/proc/{}/syscall", self.0));
         if let Ok(Seen::Call(call)) = line.as_deref().map(lock_call_of) {
@@ -113,8 +115,8 @@ impl CallerTask {
         self.0 != 0 && self.signals().is_some()
     }
 
-    /// Returns whether the task is in the client's user namespace, so that its capabilities apply. Returns false if the
-    /// task is not visible.
+    /// Returns whether the task is in the client's user namespace, in which case the task's capabilities apply. Returns
+    /// false if the task is not visible.
     pub(super) async fn shares_user_namespace(self) -> bool {
         let path = format!("/proc/{}/ns/user", self.0);
         let looking = blocking::run(move || {
@@ -129,10 +131,11 @@ impl CallerTask {
         blocking::run(move || std::fs::read_to_string(path).ok()).await.ok().flatten()
     }
 
-    /// Returns whether a pending signal interrupts the thread's call. A signal that is directed at the thread does, and
-    /// fatal signals are directed at every thread. A signal for the whole process goes to the main thread unless that
-    /// thread blocks it. For any other thread, such a signal counts only if all other threads block it. The kernel
-    /// picks one thread, and if it has picked another, this thread must continue to wait.
+    /// Returns whether a pending signal interrupts the thread's call. A signal that is directed at the thread
+    /// interrupts the call, and fatal signals are directed at every thread. A signal for the whole process goes to the
+    /// main thread unless the main thread blocks that signal. Any other thread counts as interrupted by such a signal
+    /// only if all other threads block the signal. The reason is that the kernel delivers the signal to one thread
+    /// only, and the remaining threads must continue to wait.
     fn has_signal(self) -> bool {
         let Some(signals) = self.signals() else { return false };
         let taken = !signals.blocked;

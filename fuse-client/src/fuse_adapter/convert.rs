@@ -1,4 +1,4 @@
-//! Pure conversions between the kernel's structures and Cairn's.
+//! Pure conversions between the kernel's data structures and Cairn's data structures.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -109,13 +109,14 @@ pub(super) fn time_change(time: TimeOrNow) -> TimeChange {
     }
 }
 
-/// Converts the flags of fallocate to a mode and whether the file keeps its size. Returns None for unsupported flags.
+/// Converts the flags of fallocate to an allocation mode, and to a flag that says whether the file keeps its size.
+/// Returns None for unsupported flags.
 pub(super) fn allocate_mode(flags: i32) -> Option<(AllocateMode, bool)> {
     let keep_size = flags & libc::FALLOC_FL_KEEP_SIZE != 0;
     let mode = match flags & !libc::FALLOC_FL_KEEP_SIZE {
         0 => AllocateMode::Fill,
         libc::FALLOC_FL_ZERO_RANGE => AllocateMode::Zero,
-        // Linux allows it only together with KEEP_SIZE.
+        // Linux allows PUNCH_HOLE only together with KEEP_SIZE.
         libc::FALLOC_FL_PUNCH_HOLE if keep_size => AllocateMode::Punch,
         _ => return None,
     };

@@ -1,6 +1,6 @@
-//! Tracks the expected dentries: the directory that the kernel believes each name refers to, based on the responses
-//! that it received. Before the kernel removes or replaces a directory, it looks the name up again unless it has just
-//! done so. It is therefore enough to keep the most recent responses.
+//! Tracks which directory each name refers to in the kernel's dentry cache, based on the responses that the kernel has
+//! received. Before the kernel removes or replaces a directory, it looks up the name again, unless the last lookup was
+//! very recent. It is therefore enough to keep the most recent responses.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -41,18 +41,19 @@ impl DirectoryDentries {
         }
     }
 
-    /// Returns the directory that the kernel believes the name refers to, if such a response is still recorded.
+    /// Returns the directory that the name refers to in the kernel's cache, if the response for that name is still
+    /// recorded.
     pub(super) fn get(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.newest.lock().directories.get(&(parent, name.clone())).map(|(directory, _)| *directory)
     }
 
-    /// Records that the name no longer refers to a directory for the kernel.
+    /// Records that the name no longer refers to a directory in the kernel's cache.
     pub(super) fn forget(&self, parent: InodeId, name: &Name) {
         self.newest.lock().directories.remove(&(parent, name.clone()));
     }
 
-    /// Records a rename. For the kernel, the new name now refers to the old name's directory. The old name refers to
-    /// nothing or, after an exchange, to the new name's former directory.
+    /// Records a rename. In the kernel's cache, the new name now refers to the directory that had the old name. The old
+    /// name refers to nothing or, after an exchange, to the directory that had the new name.
     pub(super) fn renamed(&self, old: (InodeId, &Name), new: (InodeId, &Name), exchanged: bool) {
         let (moved, replaced) = (self.get(old.0, old.1), self.get(new.0, new.1));
         for ((parent, name), directory) in [(old, replaced.filter(|_| exchanged)), (new, moved)] {

@@ -1,5 +1,5 @@
 //! Runs a request with a timeout, metrics and logging. A request that can be served from memory is handled on the
-//! thread that read it, because a handoff to the async runtime and back costs more than most requests.
+//! thread that read the request, because a handoff to the async runtime and back takes longer than most requests.
 
 use std::future::Future;
 use std::time::Instant;
@@ -13,8 +13,8 @@ use cairn_client::detached_call::{answer_within, keep, spawn_eagerly};
 use cairn_client::errno::errno;
 
 impl FuseAdapter {
-    /// Runs `work` to completion. `reply` receives its result, or ETIMEDOUT if the timeout expires first. `work` starts
-    /// on this thread and continues on the runtime if it has to wait. It must not compute for long before its first
+    /// Runs `work` to completion. `reply` receives the result, or ETIMEDOUT if the timeout expires first. `work` starts
+    /// on this thread and continues on the runtime if it has to wait. `work` must not compute for long before its first
     /// wait, because that would delay other requests (see [`Self::run_on_runtime`]).
     pub(super) fn run<T: Send + 'static>(
         &self,
@@ -26,8 +26,8 @@ impl FuseAdapter {
         self.run_or_undo(operation, request, work, reply, keep);
     }
 
-    /// Like `run`, for work whose result the kernel must know about. If the response was ETIMEDOUT, the late result is
-    /// passed to `undo`.
+    /// Works like `run`, for work that must be undone if the kernel does not receive the result. If the response was
+    /// ETIMEDOUT, the late result is passed to `undo`.
     pub(super) fn run_or_undo<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(
         &self,
         operation: &'static str,
@@ -36,7 +36,7 @@ impl FuseAdapter {
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
         undo: impl FnOnce(T) -> U + Send + 'static,
     ) {
-        // The future is several kilobytes in size, and each future that wraps it would otherwise copy it.
+        // The future is several kilobytes in size. Without the box, each wrapping future would copy those bytes.
         let work = Box::pin(work);
         self.begin(
             operation,
@@ -53,7 +53,7 @@ impl FuseAdapter {
         }
     }
 
-    /// Like `run`, for work that computes before it waits. All of it runs on the runtime.
+    /// Works like `run`, for work that computes for a long time before it waits. All of the work runs on the runtime.
     pub(super) fn run_on_runtime<T: Send + 'static>(
         &self,
         operation: &'static str,
@@ -67,8 +67,8 @@ impl FuseAdapter {
     }
 }
 
-/// Returns a callback that passes the result of a request that starts now to `reply`. The callback never fails, because
-/// the kernel always accepts the reply.
+/// Starts timing a request, and returns a callback that passes the request's result to `reply`. The callback never
+/// fails, because the kernel always accepts the reply.
 fn answer<T>(
     operation: &'static str,
     request: RequestId,

@@ -1,5 +1,5 @@
 //! Wraps the adapter so that a panic in a request handler returns EIO and affects nothing else. Otherwise the panic
-//! would terminate the thread that read the request, and the mount would fail with the last of these threads.
+//! would terminate the thread that read the request, and the mount would fail once all such threads had terminated.
 
 use std::ffi::OsStr;
 use std::io;
@@ -45,8 +45,8 @@ impl Guarded {
     }
 }
 
-/// Generates a guarded handler for each request. Requests that the trait implements in terms of others are omitted, so
-/// each FORGET in a batch is guarded separately.
+/// Generates a guarded handler for each kind of request. Requests that the trait implements in terms of other requests
+/// are omitted, so each FORGET in a batch is guarded separately.
 macro_rules! guarded {
     ($($request:ident($($argument:ident: $kind:ty),*);)*) => {
         $(fn $request(&self, request: &Request, $($argument: $kind),*) {

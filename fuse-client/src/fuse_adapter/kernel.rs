@@ -1,5 +1,6 @@
-//! Gives the core control over the kernel's caches for this mount. An invalidation is in effect once it has returned. A
-//! single notification cannot guarantee that, so this module adds the necessary retries and waits.
+//! Gives the core (`Filesystem`) control over the kernel's caches for this mount. An invalidation is in effect once the
+//! call returns. A single notification to the kernel cannot guarantee that, so this module adds the necessary retries
+//! and waits.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -20,14 +21,14 @@ use super::recent_replies::RecentReplies;
 use super::release_barrier::ReleaseBarrier;
 use cairn_client::kernel_caches::KernelCaches;
 
-/// The maximum TTL of any response. After this time, the kernel's cached entry has expired without a notification.
+/// The maximum TTL of any response. After this time, the kernel's cached entry expires even without a notification.
 pub(super) const LONGEST_TTL: Duration = Duration::from_secs(1);
-/// The pauses after which a notification is repeated if the kernel does not know the inode. By then, the kernel has
-/// processed any in-flight response that it would cache. If a response was sent very recently, the last pause is
-/// repeated for as long as that response may take to have an effect ([`RecentReplies`]).
+/// The delays after which a notification is repeated if the inode is not in the kernel's cache. After these delays, the
+/// kernel has processed any cacheable response that was in flight. If a response was sent very recently, the last delay
+/// is repeated for as long as that response may take to have an effect ([`RecentReplies`]).
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(1), Duration::from_millis(4), Duration::from_millis(15)];
-/// The maximum time between reading the leases and recording a response in `recent_replies`. It must be less than the
-/// sum of `RETRY_DELAYS`.
+/// The maximum time between reading the state of the leases and recording a response in `recent_replies`. This time
+/// must be less than the sum of `RETRY_DELAYS`.
 const NOTED_WITHIN: Duration = Duration::from_millis(15);
 
 /// The client's record of what the kernel caches for a mount.
@@ -35,7 +36,7 @@ const NOTED_WITHIN: Duration = Duration::from_millis(15);
 pub(super) struct Kernel {
     /// The notifier, which is unset until the file system is mounted.
     notifier: OnceLock<Arc<Notifier>>,
-    /// The directory entries that the kernel may have cached. It is unset if the kernel must not cache entries.
+    /// The directory entries that the kernel may have cached. This field is unset if the kernel must not cache entries.
     names: OnceLock<Arc<NameTtls>>,
     pub(super) directories: DirectoryDentries,
     pub(super) recent_replies: RecentReplies,
@@ -44,7 +45,7 @@ pub(super) struct Kernel {
 }
 
 impl Kernel {
-    /// Sets the notifier. From then on, the kernel may cache responses.
+    /// Sets the notifier. Once the notifier is set, the kernel may cache responses.
     pub(super) fn mounted(&self, notifier: Notifier) {
         let first = self.notifier.set(Arc::new(notifier));
         debug_assert!(first.is_ok(), "mounted once");
@@ -60,23 +61,24 @@ impl Kernel {
         self.notifier.get().is_some()
     }
 
-    /// Returns the TTL for attributes, given the `ttl` that the leases allow. The caller must have read the leases
-    /// first, and no earlier than `since`. READ requests that arrive from then on are covered by the lease.
+    /// Returns the TTL for attributes. `ttl` is the longest TTL that the leases allow, and the caller must have
+    /// computed it no earlier than `since`. READ requests that arrive after that computation are covered by the lease.
     pub(super) fn attribute_ttl(&self, inode: InodeId, ttl: Duration, since: Instant) -> Duration {
         let may_cache = !ttl.is_zero() && self.may_cache_attributes() && !self.is_forgetting_names(inode);
         if !may_cache {
             return Duration::ZERO;
         }
         self.recent_replies.note(inode);
-        // Within this limit, a recall that has arrived in the meantime still finds the record after its last pause.
+        // If a recall has arrived in the meantime, its invalidation must find this record after its last retry delay.
+        // That is guaranteed only within `NOTED_WITHIN`.
         if since.elapsed() > NOTED_WITHIN {
             return Duration::ZERO;
         }
         self.changes.grant(inode, ttl.min(LONGEST_TTL), since)
     }
 
-    /// Call this before a request changes the attributes of an inode, and drop the result when the change has been
-    /// made. In between, the kernel has no valid attributes of the inode.
+    /// Begins a change of an inode's attributes. Call this before a request changes the attributes, and drop the result
+    /// when the change has been made. In between, the kernel's cache has no valid attributes of the inode.
     pub(super) fn begin_change(&self, inode: InodeId) -> ChangeInProgress {
         self.changes.begin(inode, || {
             if let Some(Err(error)) = self.notifier.get().map(|notifier| notifier.invalidate_attributes(inode)) {
@@ -85,18 +87,20 @@ impl Kernel {
         })
     }
 
-    /// Returns a guard that the caller must hold from before it decides the response to a LOOKUP until it has written
-    /// it.
+    /// Returns a guard that the caller must acquire before deciding the response to a LOOKUP, and must hold until the
+    /// response has been written.
     pub(super) fn answering(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.names.get().map(|names| names.answering())
     }
 
-    /// Returns the current `Moment`. Call this before reading the leases that allow a directory entry to be cached.
+    /// Returns the number of recalls so far (a `Moment`). Call this before checking whether the leases allow a
+    /// directory entry to be cached.
     pub(super) fn moment(&self) -> Moment {
         self.names.get().map(|names| names.moment()).unwrap_or_default()
     }
 
-    /// Returns the TTL for a directory entry, given the `ttl` from leases that were read after `moment`.
+    /// Returns the TTL for a directory entry. `ttl` is the longest TTL that the leases allow, and the caller must have
+    /// computed it after obtaining `moment`.
     pub(super) fn name_ttl(
         &self,
         moment: Moment,
@@ -118,7 +122,8 @@ impl Kernel {
         self.names.get().is_some_and(|names| names.is_forgetting(directory))
     }
 
-    /// Waits until the entries of a directory are invalidated or expired. Call this before sending its attributes.
+    /// Waits until the cached entries of a directory are invalidated or have expired. Call this before sending the
+    /// directory's attributes to the kernel.
     pub(super) async fn names_forgotten(&self, directory: InodeId) {
         if let Some(names) = self.names.get()
             && !names.until_forgotten(directory).await
@@ -137,14 +142,14 @@ impl Kernel {
         self.names.get()?.take(place)
     }
 
-    /// Records that a rename is about to move a cached entry to a name that leases read after `moment` cover. Returns
-    /// whether the entry may stay cached there.
+    /// Records that a rename is about to move a cached entry to a new name that is covered by a lease. The caller must
+    /// have checked the lease after obtaining `moment`. Returns whether the entry may stay cached under the new name.
     pub(super) fn keeps_moved_name(&self, moment: Moment, to: (InodeId, &Name), cached: NameTtl) -> bool {
         self.names.get().is_some_and(|names| names.put(moment, to, cached))
     }
 
-    /// Invalidates a cached entry that a rename is about to move from the directory `from` to a name where it must not
-    /// stay cached.
+    /// Invalidates a cached entry that a rename is about to move out of the directory `from`, because the entry must
+    /// not stay cached under its new name.
     pub(super) fn forget_moved_name(&self, cached: NameTtl, from: InodeId, to: (InodeId, &Name)) {
         let (Some(names), Some(notifier)) = (self.names.get(), self.notifier()) else { return };
         let readers = names.forget_moved(from, to.0, cached);
@@ -156,8 +161,8 @@ impl Kernel {
         self.forget_names(notifier, names, to.0, vec![to.1.clone()], readers);
     }
 
-    /// Invalidates directory entries in a background task, because that waits for any call that is changing the
-    /// directory.
+    /// Invalidates directory entries. This runs in a background task, because the invalidation waits for any call that
+    /// is changing the directory.
     fn forget_names(
         &self,
         notifier: Arc<Notifier>,
@@ -188,7 +193,8 @@ impl Kernel {
     async fn try_invalidate_pages(&self, notifier: &Notifier, inode: InodeId) -> io::Result<()> {
         let begun = Instant::now();
         match notifier.invalidate_pages(inode).await? {
-            // The kernel has no pages, but a response that introduces the inode may be in flight.
+            // The kernel has no pages of the inode, but a response that adds the inode to the kernel's cache may be in
+            // flight.
             InvalidateResult::Unknown => self.try_invalidate_attributes(notifier, inode).await,
             InvalidateResult::Known => {
                 self.changes.invalidated(inode, begun);
@@ -246,9 +252,9 @@ impl KernelCaches for Kernel {
         if forget == Forget::Nothing {
             return;
         }
-        // From now on, the kernel requests the directory's attributes before it resolves a path through it. The client
-        // delays that response until the entries are invalidated. If the kernel does not know the directory, it has no
-        // cached entries in it.
+        // From now on, the kernel requests the directory's attributes before resolving a path through the directory.
+        // The client delays the response to that request until the entries are invalidated. If the directory is not in
+        // the kernel's cache, none of the directory's entries are cached.
         if let Err(error) = notifier.invalidate_attributes(directory) {
             or_wait("a directory", directory, Err(error)).await;
         }

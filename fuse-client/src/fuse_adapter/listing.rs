@@ -1,5 +1,5 @@
-//! Handles READDIRPLUS. The response contains entries and their attributes, which the kernel may cache as long as the
-//! leases allow.
+//! Handles READDIRPLUS. The response contains directory entries and their attributes, which the kernel may cache for as
+//! long as the leases allow.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -26,7 +26,7 @@ pub(super) struct Listing {
     handle: u64,
 }
 
-/// The point in time at which the leases that determine the TTLs were read.
+/// The point in time at which the client checked the leases to compute the TTLs.
 type LeasesRead = (Instant, Moment);
 
 impl FuseAdapter {
@@ -36,7 +36,7 @@ impl FuseAdapter {
 }
 
 impl Listing {
-    /// Fills `reply` with the entries after the cookie `after`, and returns it.
+    /// Fills `reply` with the entries after the cookie `after`, and returns `reply`.
     pub(super) async fn fill(
         self,
         caller: Caller,
@@ -45,7 +45,7 @@ impl Listing {
     ) -> (Result<(), ClientError>, ReplyDirectoryPlus) {
         let now = || (Instant::now(), self.ttls.kernel().moment());
         let leases_read = Mutex::new(now());
-        // This is called before the leases for the next entries are read.
+        // This closure is called before the client checks the leases for the next entries.
         let counting = |begins: bool| {
             if begins {
                 *leases_read.lock() = now();

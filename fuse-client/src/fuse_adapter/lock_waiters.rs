@@ -1,9 +1,10 @@
-//! Threads for notifications that block on kernel locks. No signal can interrupt such a wait.
+//! The threads that send notifications that can block on kernel locks. No signal can interrupt such a wait.
 //!
-//! Applications hold those locks until the client responds to their requests. If the client is killed, the kernel
-//! aborts these requests only when the descriptors from which they were read are closed. That happens when the last
-//! thread that shares these descriptors has exited, which a blocked thread cannot do. Each of these threads therefore
-//! has its own descriptor table, whose only FUSE device is one from which no request is read.
+//! Applications hold those kernel locks until the client responds to their requests. If the client is killed, the
+//! kernel aborts the requests only when the descriptors from which the requests were read are closed. The descriptors
+//! are closed when the last thread that shares them has exited, but a blocked thread cannot exit. Each notification
+//! thread therefore has its own descriptor table. That table contains only one FUSE device, and no request is read from
+//! that device.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -15,20 +16,20 @@ use parking_lot::Mutex;
 
 /// FUSE_DEV_IOC_CLONE, which attaches a newly opened device to an existing session.
 const CLONE: libc::c_ulong = 0x8004_e500;
-/// Descriptors up to this one stay open, so that a panic can be reported.
+/// The highest descriptor number that stays open in a notification thread, so that the thread can report a panic.
 const STDERR: RawFd = 2;
 
-/// A job for one of the threads. It may block.
+/// A job for one of the notification threads. The job may block.
 type Job = Box<dyn FnOnce(&File, &Answers) + Send>;
 type Answer = Box<dyn FnOnce() + Send>;
 
-/// Delivers the results of jobs to the tasks that wait for them. Waking a task may need descriptors that the job
-/// threads do not have, so a separate thread runs the callbacks.
+/// Delivers the results of jobs to the waiting tasks. Waking a task may need descriptors that the job threads do not
+/// have, so a separate thread runs the callbacks.
 #[derive(Clone)]
 pub(super) struct Answers(mpsc::Sender<Answer>);
 
 impl Answers {
-    /// Schedules a callback on that thread.
+    /// Schedules a callback on the thread that delivers results.
     pub(super) fn give(&self, answer: impl FnOnce() + Send + 'static) {
         // The receiving thread exits only after all senders are dropped.
         let _ = self.0.send(Box::new(answer));
@@ -59,8 +60,8 @@ impl LockWaiters {
             thread::Builder::new().name(format!("{name}-{number}")).spawn(move || {
                 // The spawning thread waits for this message, so the send cannot fail.
                 let _ = separated.send(separate(descriptor));
-                // SAFETY: The descriptor is in this thread's own table. If `separate` failed, the spawning thread gives
-                // up its ownership instead.
+                // SAFETY: The descriptor is in this thread's own table. If `separate` failed, the table is still
+                // shared, and the spawning thread transfers its ownership of the descriptor to this thread.
                 let device = unsafe { File::from_raw_fd(descriptor) };
                 work(&device, &queue, &answers);
             })?;
@@ -82,7 +83,7 @@ impl LockWaiters {
 
     /// Queues a job for the pool.
     pub(super) fn run(&self, job: impl FnOnce(&File, &Answers) + Send + 'static) {
-        // If the threads have exited, the job is dropped, which its waiter detects.
+        // If the threads have exited, the job is dropped, and the task that waits for the job detects that.
         let _ = self.jobs.send(Box::new(job));
     }
 }
@@ -91,7 +92,7 @@ impl LockWaiters {
 fn device_of(session: BorrowedFd<'_>) -> io::Result<File> {
     let device = OpenOptions::new().read(true).write(true).open("/dev/fuse")?;
     let session = session.as_raw_fd().cast_unsigned();
-    // SAFETY: The call only reads an integer, which outlives it.
+    // SAFETY: The call only reads an integer, and the integer outlives the call.
     match unsafe { libc::ioctl(device.as_raw_fd(), CLONE, &raw const session) } {
         0 => Ok(device),
         _ => Err(io::Error::last_os_error()),
@@ -117,7 +118,8 @@ fn separate(device: RawFd) -> io::Result<()> {
 /// Runs jobs until the pool is dropped.
 fn work(device: &File, queue: &Mutex<mpsc::Receiver<Job>>, answers: &Answers) {
     loop {
-        // The lock is held while waiting, so the other threads wait for the lock instead of the queue.
+        // This thread holds the lock while it waits for a job, so the other threads wait for the lock instead of the
+        // queue.
         let job = queue.lock().recv();
         let Ok(job) = job else { return };
         job(device, answers);

@@ -20,7 +20,8 @@ pub(super) struct KernelLockRequest {
     pub(super) task: CallerTask,
     pub(super) inode: InodeId,
     pub(super) handle: u64,
-    /// The kernel's ID for the owner. It identifies a process for POSIX locks, and an open file for other locks.
+    /// The kernel's ID for the lock owner. The ID identifies a process for POSIX locks, and an open file for other
+    /// locks.
     pub(super) kernel_owner: u64,
     pub(super) range: LockRange,
     /// The ID of the calling process.
@@ -29,13 +30,14 @@ pub(super) struct KernelLockRequest {
 
 impl KernelLockRequest {
     /// Returns the owner of the lock. An open file is identified by its handle number, which is never reused. The
-    /// kernel's ID is unsuitable, because the kernel reuses it immediately after a close but reports the close later.
+    /// kernel's owner ID is unsuitable for open files, because the kernel reuses the ID immediately after a close but
+    /// reports the close later.
     fn owner(&self, call: LockCall) -> LockOwner {
         let of_handle = |kind| LockOwner { kind, id: self.handle };
         match call {
             LockCall::Flock => of_handle(LockKind::Flock),
             LockCall::Ofd => of_handle(LockKind::Ofd),
-            // A `flock` always covers the whole file, so only such a request can be one.
+            // A `flock` always covers the whole file, so only a request for the whole file can come from `flock`.
             LockCall::Unseen if self.range == LockRange::WHOLE => of_handle(LockKind::Unseen),
             LockCall::Posix | LockCall::Unseen => LockOwner { kind: LockKind::Posix, id: self.kernel_owner },
         }
@@ -68,8 +70,8 @@ impl FuseAdapter {
         };
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let (begun, bound) = (Instant::now(), self.core().settings().call_timeout);
-        // There is no overall timeout here. The core limits each attempt, and releases a lock that is granted too late.
-        // A signal ends the wait.
+        // There is no overall timeout here. The core applies a timeout to each attempt, and releases a lock that is
+        // granted after that timeout. A signal ends the wait.
         self.begin("setlk", async move {
             let filesystem = serving.ready().await;
             let lock = asked.lock(asked.task.lock_call().await, write);
@@ -110,8 +112,8 @@ impl FuseAdapter {
         self.run("setlk", request, work, |result| reply_empty(reply, result));
     }
 
-    /// Handles F_GETLK. Returns a conflicting lock, with its process ID if the holder is on this client, and with 0
-    /// otherwise.
+    /// Handles F_GETLK. Returns a conflicting lock. The result contains the holder's process ID if the holder is on
+    /// this client, and 0 otherwise.
     pub(super) fn get_lock(&self, asked: KernelLockRequest, kind: i32, reply: ReplyLock) {
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let work = async move {

@@ -1,5 +1,5 @@
-//! Metrics for the kernel's requests. Each metric is looked up only once, because a lookup by labels takes as long as
-//! many requests do.
+//! Metrics for the kernel's requests. Each metric is looked up only once, because looking up a metric by its labels
+//! takes about as long as handling a fast request.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -36,7 +36,8 @@ const OPERATIONS: [&str; 25] = [
     "lseek",
 ];
 
-/// The metrics are created at the first request. If there is a metrics recorder, it has been installed by then.
+/// The metrics are created at the first request. If the process has a metrics recorder, the recorder has been installed
+/// by then.
 static METERS: LazyLock<Vec<(&str, Meter)>> =
     LazyLock::new(|| OPERATIONS.iter().map(|operation| (*operation, Meter::of(operation))).collect());
 

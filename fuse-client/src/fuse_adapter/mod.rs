@@ -1,6 +1,7 @@
-//! The only module that uses fuser. It translates the kernel's requests into calls to the core (the `Filesystem`), and
-//! the results into replies with TTLs for the kernel's caches. Every request has a timeout, and none blocks the threads
-//! that read the kernel's queue. The file system semantics are implemented in the core.
+//! The only module that uses the fuser library. This module translates the kernel's requests into calls to the core
+//! (the `Filesystem`), and translates the results into replies with TTLs for the kernel's caches. Every request has a
+//! timeout, and no request blocks the threads that read the kernel's queue. The file system semantics are implemented
+//! in the core.
 
 mod abilities;
 mod attribute_changes;
@@ -60,7 +61,7 @@ pub struct FuseAdapter {
     space: Arc<Space>,
     unmount_guard: Arc<UnmountGuard>,
     abilities: Abilities,
-    /// The kernel has unmounted the file system.
+    /// Whether the kernel has unmounted the file system.
     ended: Arc<AtomicBool>,
 }
 
@@ -74,12 +75,13 @@ impl FuseAdapter {
         Self { serving, runtime, bound, kernel, cpu_affinity, space, unmount_guard, abilities, ended }
     }
 
-    /// Returns the holder of the core that serves requests. The core can be replaced while the file system is mounted.
+    /// Returns the object that holds the current core (`Filesystem`). The core can be replaced while the file system is
+    /// mounted.
     pub fn serving(&self) -> &Arc<Serving> {
         &self.serving
     }
 
-    /// Returns the current core, for responses from memory.
+    /// Returns the current core (`Filesystem`), for requests that are served from memory.
     fn core(&self) -> Arc<Filesystem> {
         self.serving.core()
     }
@@ -97,7 +99,8 @@ const NOBODY: u32 = 65534;
 fn caller(request: &Request) -> Caller {
     // The kernel always sends the IDs, because the client does not enable idmapped mounts.
     let (uid, gid) = (request.uid().unwrap_or(NOBODY), request.gid().unwrap_or(NOBODY));
-    // Only write requests show whether the caller has CAP_FSETID. Here, only root is assumed to have it.
+    // Only write requests show whether the caller has CAP_FSETID. For other requests, only root is assumed to have that
+    // capability.
     Caller { request: RequestId::random(), uid, gid, umask: 0, keeps_suid_sgid: uid == 0 }
 }
 

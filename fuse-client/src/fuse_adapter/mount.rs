@@ -1,5 +1,5 @@
 //! Mounts and unmounts the file system, and reports why a mount has ended. This module also sets the kernel's
-//! read-ahead, because fuser cannot.
+//! read-ahead size, because the fuser library cannot set it.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -29,7 +29,7 @@ pub struct Mounted {
     ended: Arc<AtomicBool>,
     readers: Arc<Readers>,
     path: PathBuf,
-    /// The device number, or `None` if the file system was unmounted before the client could read it.
+    /// The device number, or `None` if the file system was unmounted before the client could read the number.
     device: Option<String>,
 }
 
@@ -68,9 +68,9 @@ impl Mounted {
         self.ended.load(Ordering::Acquire)
     }
 
-    /// Returns why the mount ended without a request from the client. `Ok` means that another process unmounted it.
-    /// After an error, the mount stays in place and every call on it fails. Otherwise applications would write into the
-    /// underlying directory.
+    /// Returns the reason why the mount ended, when the client did not end it. `Ok` means that another process
+    /// unmounted the file system. After an error, the mount stays in place and every call on it fails. If the mount
+    /// were removed, applications would write into the underlying directory.
     pub fn exit_reason(mut self) -> Result<(), String> {
         if !self.is_over() {
             self.abandon();
@@ -95,8 +95,8 @@ impl Mounted {
         top.is_some_and(|entry| Some(entry.device) == self.device)
     }
 
-    /// Returns a function that makes all later requests fail. Without it, applications with open files could write to a
-    /// detached mount after the last flush, and would be told that their writes succeeded.
+    /// Returns a function that makes all later requests fail. Without that function, applications with open files could
+    /// write to a detached mount after the last flush, and those writes would appear to succeed.
     pub fn request_stopper(&self) -> impl FnOnce() + Send + use<> {
         let readers = self.readers.clone();
         move || readers.dismiss()
@@ -118,10 +118,12 @@ impl Mounted {
         })
     }
 
-    /// Unmounts the file system within a few seconds, even if applications are using it. Their later calls fail.
+    /// Unmounts the file system within a few seconds, even if applications are using it. Later calls by those
+    /// applications fail.
     pub fn unmount(mut self) {
         if !self.is_over() && !self.is_at_its_path() {
-            // The mount was detached, or another file system covers it. That file system must stay mounted.
+            // This mount was detached, or another file system was mounted over it. The file system that is now at the
+            // path must stay mounted.
             return self.abandon();
         }
         let Some(session) = self.session.take() else { return };
@@ -153,7 +155,7 @@ impl Mounted {
                 tracing::warn!(%error, "the FUSE session ended with an error");
             }
         } else {
-            // The session's threads are waiting for the kernel, which releases them when this process exits.
+            // The FUSE session's threads are blocked in the kernel, and end when this process exits.
             let _kept = std::mem::ManuallyDrop::new(session);
         }
     }

@@ -1,4 +1,5 @@
-//! Performs the mount. It uses fuser, unless the settings need mount(2) flags that fuser cannot pass.
+//! Mounts the file system. This module uses the fuser library, unless the settings need mount(2) flags that fuser
+//! cannot pass.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -17,8 +18,8 @@ use cairn_client::settings::MountSettings;
 /// The number of threads that read the kernel's queue. They never block, so a few are enough.
 const THREADS: usize = 2;
 
-/// Mounts at a canonical path. When root mounts, every user has access, and setuid programs and devices work unless the
-/// settings say otherwise.
+/// Mounts the file system at a canonical path. If root mounts it, every user has access, and setuid programs and
+/// devices work unless the settings disable them.
 pub(super) fn mount(adapter: Guarded, path: &Path, settings: &MountSettings) -> io::Result<Session<Guarded>> {
     let is_root = geteuid().is_root();
     let mut config = Config::default();
@@ -37,7 +38,7 @@ pub(super) fn mount(adapter: Guarded, path: &Path, settings: &MountSettings) -> 
         // its own subtype option only to fusermount.
         MountOption::CUSTOM("subtype=cairn".into()),
         MountOption::DefaultPermissions,
-        // Other users mount through fusermount, which allows neither `suid` nor `dev`.
+        // Users other than root mount through fusermount, which allows neither `suid` nor `dev`.
         if is_root && !settings.no_suid { MountOption::Suid } else { MountOption::NoSuid },
         if is_root && !settings.no_devices { MountOption::Dev } else { MountOption::NoDev },
     ];
@@ -78,13 +79,13 @@ fn mount_directly(
     let session = check_symlink_flag(path, settings)
         .and_then(|()| Session::from_fd(adapter, device.into(), SessionACL::All, config));
     if session.is_err() {
-        // The first error is the one to report.
+        // An error from the unmount is ignored, because the caller needs to see the original error.
         let _ = rustix::mount::unmount(path, UnmountFlags::DETACH);
     }
     session
 }
 
-/// Checks that `nosymfollow` took effect, because Linux silently ignores mount flags that it does not know.
+/// Checks that `nosymfollow` took effect, because Linux silently ignores unknown mount flags.
 fn check_symlink_flag(path: &Path, settings: &MountSettings) -> io::Result<()> {
     if settings.no_symlinks && !mount_table::find(path)?.is_some_and(|entry| entry.has_option("nosymfollow")) {
         return Err(io::Error::other("nosymfollow needs Linux 5.10 or later"));

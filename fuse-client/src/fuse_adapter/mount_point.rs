@@ -1,5 +1,5 @@
-//! Checks that a directory can be used as a mount point, and explains how to fix it if not. An unprivileged user mounts
-//! through `fusermount3`, which has additional rules.
+//! Checks that a directory can be used as a mount point, and otherwise explains how to fix the problem. An unprivileged
+//! user mounts through `fusermount3`, which has additional rules.
 
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};

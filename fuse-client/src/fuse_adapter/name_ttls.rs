@@ -1,14 +1,15 @@
 //! Tracks the directory entries that the kernel may have cached. When the lease on a directory ends, the kernel must
 //! look up exactly these entries again. The entries are expired instead of removed, so that nested mounts, running
-//! executables and overlays that use them continue to work.
+//! executables and overlays that use the entries continue to work.
 //!
-//! The notification for an entry waits for the directory's lock. A create or rename in that directory holds the lock
-//! until the client responds, which may in turn wait for a recall to another client. To avoid a deadlock, a recall
-//! never waits for this notification.
+//! The notification that expires an entry waits for the directory's lock in the kernel. A create or rename in that
+//! directory holds the lock until the client responds, and that response may in turn wait for a recall from another
+//! client. To avoid a deadlock, a recall never waits for this notification.
 //!
-//! Instead, the client invalidates the directory's attributes, which needs no lock. The kernel requests them again
-//! before it next resolves a path through the directory, and the client delays that GETATTR until the entries have been
-//! invalidated. The requesting process may hold the lock itself, so the delay is limited to the TTL of the entries.
+//! Instead, the client invalidates the directory's attributes, which needs no lock. The kernel then sends a GETATTR
+//! before resolving the next path through the directory, and the client delays that GETATTR until the entries have been
+//! invalidated. The requesting process may itself hold the directory's lock, so the delay is limited to the TTL of the
+//! entries.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -23,7 +24,8 @@ use tokio::sync::Notify;
 use super::caller_task::sees_callers;
 use super::recent_replies::TAKES_EFFECT_WITHIN;
 
-/// The time for which a directory's entries get no TTL after a GETATTR has timed out waiting for their invalidation.
+/// If a GETATTR times out while waiting for a directory's entries to be invalidated, the entries of that directory get
+/// no TTL for this long.
 const DISTRUST: Duration = Duration::from_secs(60);
 /// The minimum size at which a map of entries or directories is swept for expired items.
 const PRUNE_AT: usize = 1024;
@@ -33,12 +35,13 @@ const PRUNE_AT: usize = 1024;
 pub(super) enum Reader {
     /// The kernel holds the directory's lock until it has processed the response.
     HoldsDirectory,
-    /// This thread processes the response, possibly without a lock. 0 means a thread that the client cannot see.
+    /// The thread with this ID processes the response, possibly without the directory's lock. 0 means that the client
+    /// cannot see the thread.
     Thread(u32),
 }
 
-/// The number of recalls so far. The caller obtains it before reading the leases that allow an entry to be cached, so
-/// that a recall in between is detected.
+/// The number of recalls so far. The caller obtains this number before checking whether the leases allow an entry to be
+/// cached, so that a recall during the check is detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Moment(u64);
 
@@ -47,7 +50,7 @@ pub(super) struct Moment(u64);
 pub(super) struct NameTtl {
     /// The inode that the entry refers to, or None for a negative entry.
     pub(super) stands_for: Option<InodeId>,
-    /// The latest time at which the entry expires without a notification.
+    /// The time by which the entry expires even without a notification.
     pub(super) until: Instant,
 }
 
@@ -58,8 +61,8 @@ pub(super) enum Forget {
     Nothing,
     /// An earlier invalidation of the entries is still in progress.
     Begun,
-    /// The caller must invalidate these entries after these threads have processed their responses, and then call
-    /// [`NameTtls::forgotten`].
+    /// The caller must wait until the listed threads have processed their responses, invalidate the listed entries, and
+    /// then call [`NameTtls::forgotten`].
     Names(Vec<Name>, Vec<u32>),
 }
 
@@ -67,7 +70,8 @@ pub(super) enum Forget {
 #[derive(Debug, Default)]
 pub(super) struct NameTtls {
     directories: Mutex<HashMap<InodeId, Directory>>,
-    /// The number of recalls. It is incremented under the lock of `directories`, after the lease has ended.
+    /// The number of recalls. The counter is incremented under the lock of `directories`, after the recalled lease has
+    /// ended.
     recalls: AtomicU64,
     /// The number of invalidations in progress.
     at_work: AtomicUsize,
@@ -81,7 +85,7 @@ struct Directory {
     names: HashMap<Name, NameTtl>,
     /// The entries that are being invalidated.
     forgetting: HashMap<Name, NameTtl>,
-    /// The threads that received a response with one of the entries, each with the time of that response.
+    /// The threads that received a response with one of the directory's entries, each with the time of that response.
     readers: HashMap<u32, Instant>,
     /// The number of invalidations in progress in this directory.
     at_work: u32,
@@ -91,13 +95,13 @@ struct Directory {
 }
 
 impl NameTtls {
-    /// Returns the current `Moment`. Call this before reading the leases.
+    /// Returns the number of recalls so far (a `Moment`). Call this before checking the leases.
     pub(super) fn moment(&self) -> Moment {
         Moment(self.recalls.load(Ordering::SeqCst))
     }
 
-    /// Returns a guard that the caller must hold from before it decides a response until it has written it. This is
-    /// required if a thread may process the response without the directory's lock.
+    /// Returns a guard that the caller must acquire before deciding a response, and must hold until the response has
+    /// been written. The guard is required if a thread may process the response without the directory's lock.
     pub(super) fn answering(&self) -> RwLockReadGuard<'_, ()> {
         self.answering.read()
     }
@@ -107,8 +111,8 @@ impl NameTtls {
         drop(self.answering.write());
     }
 
-    /// Records an entry that is about to be sent to the kernel, and returns its TTL. `ttl` is the limit from the
-    /// leases, which were read after `moment`.
+    /// Records an entry that is about to be sent to the kernel, and returns the entry's TTL. `ttl` is the longest TTL
+    /// that the leases allow, and the caller must have computed it after obtaining `moment`.
     pub(super) fn grant(
         &self,
         moment: Moment,
@@ -136,8 +140,8 @@ impl NameTtls {
         ttl
     }
 
-    /// Starts the invalidation of a directory's entries after its lease has ended. Until the invalidation is complete,
-    /// no response about the directory may have a TTL.
+    /// Starts the invalidation of a directory's entries after the lease on the directory has ended. Until the
+    /// invalidation is complete, no response about the directory may have a TTL.
     pub(super) fn forget(&self, directory: InodeId) -> Forget {
         let now = Instant::now();
         let mut directories = self.directories.lock();
@@ -155,13 +159,14 @@ impl NameTtls {
         Forget::Names(which, readers)
     }
 
-    /// Starts the invalidation of a cached entry that a rename has moved to the directory `to`, where no lease covers
-    /// it. Returns the threads that may still be processing a response about it.
+    /// Starts the invalidation of a cached entry that a rename has moved to the directory `to`, where the entry is not
+    /// covered by a lease. Returns the threads that may still be processing a response about the entry.
     pub(super) fn forget_moved(&self, from: InodeId, to: InodeId, cached: NameTtl) -> Vec<u32> {
         let now = Instant::now();
         let mut directories = self.directories.lock();
         let readers = directories.entry(from).or_default();
-        // Further renames from this directory may have the same problem, so its entries get no TTL for a while.
+        // Further renames from this directory may also move entries to names without a lease, so the directory's
+        // entries get no TTL for a while.
         readers.distrusted_until = Some(now + DISTRUST);
         let readers = readers.fresh_readers(now);
         self.begin(directories.entry(to).or_default(), cached.until);
@@ -192,12 +197,13 @@ impl NameTtls {
             && self.directories.lock().get(&directory).is_some_and(|directory| directory.at_work > 0)
     }
 
-    /// Waits until the directory's entries are invalidated. Returns false if they expire during the wait instead.
+    /// Waits until the directory's entries are invalidated. Returns false if the entries expire before the invalidation
+    /// completes.
     pub(super) async fn until_forgotten(&self, inode: InodeId) -> bool {
         while self.is_forgetting(inode) {
             let ended = self.ended.notified();
             tokio::pin!(ended);
-            // From this point on, no completion can be missed.
+            // From this point on, this task is woken by every invalidation that completes.
             ended.as_mut().enable();
             let until = self.directories.lock().get(&inode).and_then(|directory| directory.until);
             // If the entries have already expired, there is no need to wait.
@@ -216,14 +222,14 @@ impl NameTtls {
     pub(super) fn take(&self, (directory, name): (InodeId, &Name)) -> Option<NameTtl> {
         let mut directories = self.directories.lock();
         let directory = directories.get_mut(&directory)?;
-        // An invalidation that is waiting for the rename will no longer find the entry, so `forgetting` is searched
-        // too.
+        // `forgetting` is searched too, because an invalidation that is waiting for this rename will no longer find the
+        // entry under its old name.
         let cached = directory.names.remove(name).or_else(|| directory.forgetting.remove(name))?;
         (cached.until > Instant::now()).then_some(cached)
     }
 
-    /// Records that an entry stays cached under its new name, which leases read after `moment` cover. Returns false if
-    /// it must not stay cached.
+    /// Records that an entry stays cached under a new name that is covered by a lease. The caller must have checked the
+    /// lease after obtaining `moment`. Returns false if the entry must not stay cached.
     pub(super) fn put(&self, moment: Moment, (directory, name): (InodeId, &Name), cached: NameTtl) -> bool {
         let mut directories = self.directories.lock();
         let directory = directories.entry(directory).or_default();

@@ -1,24 +1,26 @@
 //! Invalidates the kernel's caches by writing notifications to a duplicate of fuser's descriptor. The client does not
-//! use fuser for this, because fuser does not report whether the kernel knew the inode.
+//! use fuser for this, because fuser does not report whether the inode was in the kernel's cache.
 //!
-//! Attributes are invalidated on the calling thread, because that needs no lock that a request to this mount can hold.
-//! The invalidation of pages and directory entries can block, for example on a page that is being read or written back,
-//! or on a listing or a create. Dedicated threads therefore write those notifications, and the caller awaits them.
+//! Attributes are invalidated on the calling thread, because that invalidation needs no lock that a request to this
+//! mount can hold. The invalidation of pages and directory entries can block, for example on a page that is being read
+//! or written back, or on a listing or a create. Dedicated threads therefore write those notifications, and the caller
+//! awaits the result.
 //!
 //! Linux 6.18 treats a response that is in flight during a notification as follows:
 //!
-//! - It processes the entries in listings, in responses to creates, and in lookups of uncached names under the
-//!   directory's lock, which the notification waits for. The revalidation of a cached entry is an exception. That
-//!   response takes effect when the requesting thread runs, so the client waits for that thread
-//!   ([`Notifier::expire_names`]).
-//! - It caches the attributes in responses to GETATTR, lookups and listings only if the inode was not invalidated since
-//!   the request (`attr_version`). An inode that the kernel does not know yet has no version, which is why
-//!   [`InvalidateResult::Unknown`] exists. The kernel always caches the attributes in responses to requests that change
-//!   or create an inode, so those responses must have a TTL of zero.
+//! - The kernel holds the directory's lock while it processes the entries in listings, in responses to creates, and in
+//!   lookups of uncached names. The notification waits for that lock. The revalidation of a cached entry is an
+//!   exception. The response to a revalidation takes effect when the requesting thread runs, so the client waits for
+//!   that thread ([`Notifier::expire_names`]).
+//! - The kernel caches the attributes in responses to GETATTR, lookups and listings only if the inode was not
+//!   invalidated since the request (`attr_version`). An inode that is not in the kernel's cache yet has no such
+//!   version, which is why [`InvalidateResult::Unknown`] exists. The kernel always caches the attributes in responses
+//!   to requests that change or create an inode, so those responses must have a TTL of zero.
 //!
 //! A notification can therefore make the kernel discard a response with new information, such as a size or modification
 //! time that another client has changed. A read then uses the kernel's old values. For this reason, notifications are
-//! never deferred: each is sent before the call that causes it returns (see `docs/design/kernel-cache.md`).
+//! never deferred: each notification is sent before the call that caused it returns (see
+//! `docs/design/kernel-cache.md`).
 
 use std::fs::File;
 use std::io;
@@ -42,33 +44,34 @@ use super::recent_replies::TAKES_EFFECT_WITHIN;
 const INVAL_INODE: i32 = 2;
 const INVAL_ENTRY: i32 = 3;
 const STORE: i32 = 4;
-/// FUSE_EXPIRE_ONLY (Linux 6.2). The kernel looks the entry up again, and keeps it if it still refers to the same
-/// inode. Anything that is mounted on the entry stays mounted.
+/// FUSE_EXPIRE_ONLY (Linux 6.2). The kernel looks up the entry again, and keeps the entry if it still refers to the
+/// same inode. Anything that is mounted on the entry stays mounted.
 const EXPIRE_ONLY: u32 = 1;
-/// The offset that means that no pages are invalidated.
+/// The offset value that tells the kernel to invalidate no pages.
 const NO_PAGES: i64 = -1;
 /// The number of threads that invalidate pages. This many busy files can be invalidated without delaying each other.
 const PAGE_THREADS: usize = 4;
-/// The number of threads that invalidate the pages of WRITE requests before their responses. They are a separate pool,
-/// because those responses wait for them.
+/// The number of threads that invalidate the pages of a WRITE request before the response is sent. These threads form a
+/// separate pool, because the responses to WRITE requests wait for them.
 const WRITE_THREADS: usize = 4;
-/// The number of threads that invalidate directory entries. They are a separate pool, because a create holds the
-/// directory's lock until the servers respond.
+/// The number of threads that invalidate directory entries. These threads form a separate pool, because they can block
+/// on a directory's lock, which a create holds until the servers respond.
 const DIRECTORY_THREADS: usize = 8;
 /// The interval between checks of another thread's state.
 const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
-/// A placeholder for the ID of the notifying thread, which means that the notification has not started.
+/// A special value in place of the notifying thread's ID. It means that the notification has not started.
 const NOBODY: u32 = 0;
-/// A placeholder for the ID of the notifying thread, which means that the notification is complete.
+/// A special value in place of the notifying thread's ID. It means that the notification is complete.
 const DONE: u32 = u32::MAX;
 
 /// The result of a notification about an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidateResult {
-    /// The kernel knew the inode, and will not cache a response that is in flight.
+    /// The inode was in the kernel's cache, so the kernel will not cache a response that is in flight.
     Known,
-    /// The kernel does not know the inode. It will cache an in-flight response that introduces the inode.
+    /// The inode was not in the kernel's cache. The kernel will still cache an in-flight response that contains the
+    /// inode.
     Unknown,
 }
 
@@ -96,11 +99,11 @@ impl Notifier {
         Ok(Self { device, pages, written, free: Arc::new(Semaphore::new(WRITE_THREADS)), directories })
     }
 
-    /// Expires these entries of a directory. The kernel looks each one up again on its next use, and keeps it if it
-    /// still refers to the same inode.
+    /// Expires these entries of a directory. The kernel looks up each entry again on its next use, and keeps the entry
+    /// if it still refers to the same inode.
     ///
-    /// The call waits until the threads in `readers` have processed their responses. It also waits for creates,
-    /// unlinks, renames and listings in the directory, so the handlers of those requests must not wait for it.
+    /// The call waits until the threads in `readers` have processed their responses. The call also waits for creates,
+    /// unlinks, renames and listings in the directory, so the handlers of those requests must not wait for this call.
     ///
     /// # Errors
     /// Fails if the notification cannot be written. The kernel may then still have the entries cached.
@@ -112,18 +115,18 @@ impl Notifier {
         wait(&self.directories, forget).await
     }
 
-    /// Returns whether the kernel knows an inode. This changes nothing, and does not make the kernel discard a
-    /// response.
+    /// Returns whether an inode is in the kernel's cache. This check changes nothing, and does not make the kernel
+    /// discard a response.
     ///
     /// # Errors
     /// Fails if the notification cannot be written.
     pub async fn look_for(&self, inode: InodeId) -> io::Result<InvalidateResult> {
-        // This stores zero bytes at offset 0. It runs on a thread that may block, because the inode may be being
-        // evicted.
+        // The check is a notification that stores zero bytes at offset 0. It is sent from a thread that may block,
+        // because the kernel may be evicting the inode.
         wait(&self.pages, move |device| send(device, STORE, &inval_inode(inode, 0, 0))).await
     }
 
-    /// Invalidates the attributes of an inode, so that the kernel requests them again before it uses them.
+    /// Invalidates the attributes of an inode, so that the kernel requests the attributes again before their next use.
     ///
     /// # Errors
     /// Fails if the notification cannot be written. The kernel may then still have the attributes cached.
@@ -223,8 +226,8 @@ fn expire(directory: InodeId, name: &Name) -> Vec<u8> {
     body
 }
 
-/// Waits until a thread has processed its response, which it does as soon as it runs. The function waits, for a limited
-/// time, only while the thread is runnable but has not been scheduled.
+/// Waits until a thread has processed its response, which happens as soon as the thread runs. This function waits only
+/// while the thread is runnable but has not been scheduled, and only for a limited time.
 fn wait_until_read(thread: u32) {
     let Some(stuck) = Pid::from_raw(thread.cast_signed()).and_then(Stuck::observe) else { return };
     let begun = Instant::now();
@@ -237,8 +240,8 @@ fn send(device: &File, code: i32, body: &[u8]) -> io::Result<InvalidateResult> {
     write(device, &message(code, body))
 }
 
-/// Encodes a notification. In its `struct fuse_out_header`, `unique` is 0 because it responds to no request, and the
-/// error field contains the notification code.
+/// Encodes a notification. In the `struct fuse_out_header`, `unique` is 0 because a notification is not a response to a
+/// request, and the error field contains the notification code.
 fn message(code: i32, body: &[u8]) -> Vec<u8> {
     let length = 16 + body.len() as u32;
     let mut message = Vec::with_capacity(length as usize);

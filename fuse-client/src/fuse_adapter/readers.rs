@@ -1,6 +1,6 @@
-//! Monitors the threads that read the kernel's queue. fuser permanently stops a thread that cannot read or parse a
-//! request, and reports that only when the mount ends. Without monitoring, the mount would continue more slowly on the
-//! remaining threads until the last one stopped.
+//! Monitors the threads that read the kernel's queue. The fuser library permanently stops a thread that cannot read or
+//! parse a request, and reports the failure only when the mount ends. Without monitoring, the mount would continue more
+//! slowly on the remaining threads until the last thread stopped.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -33,8 +33,8 @@ pub(super) struct Readers {
 /// The state of one thread that is visible to other threads.
 #[derive(Debug)]
 struct Reader {
-    /// A counter that is incremented when the thread starts a request and when it returns to the queue. It is odd
-    /// during a request.
+    /// A counter that is incremented when the thread starts a request and again when the thread finishes the request.
+    /// The value is odd during a request.
     steps: AtomicU64,
     /// The thread's `stat` file in /proc, if it has one.
     stat: Option<File>,
@@ -46,11 +46,11 @@ impl Reader {
     }
 
     /// Returns whether the thread is sleeping or its state is unknown. A thread that has read a request stays runnable
-    /// until it handles it.
+    /// until it starts to handle the request.
     fn sleeps(&self) -> bool {
         let mut line = [0; 64];
         let Some(Ok(length)) = self.stat.as_ref().map(|stat| stat.read_at(&mut line, 0)) else { return true };
-        // The state follows the name, which is in parentheses.
+        // In the `stat` file, the thread's state follows the thread's name, which is in parentheses.
         line[..length].rsplit(|byte| *byte == b')').next().is_some_and(|rest| rest.starts_with(b" S"))
     }
 }
@@ -99,7 +99,8 @@ impl Readers {
     /// Waits until every request that a thread has read by now has been dispatched.
     pub(super) async fn dispatched(&self, pause: Duration) {
         for (thread, then) in self.snapshot() {
-            // Between two requests, a thread may have read the next one already, unless it sleeps in the kernel.
+            // A thread that is between two requests may already have read the next request, unless the thread is
+            // sleeping in the kernel.
             let is_idle = || then % 2 == 0 && thread.sleeps() && thread.steps() == then;
             while thread.steps() <= (then | 1) && !is_idle() {
                 tokio::time::sleep(pause).await;
@@ -116,7 +117,8 @@ impl Readers {
         }
     }
 
-    /// Returns whether a thread exited so long ago that the others should also have exited.
+    /// Returns whether one thread exited so long ago that, in a normal unmount, the other threads would also have
+    /// exited by now.
     pub(super) fn has_lost_thread(&self) -> bool {
         self.ended.lock().is_some_and(|since| since.elapsed() >= TOGETHER)
     }

@@ -1,9 +1,10 @@
 //! Tracks the inodes for which the kernel recently received a response with a TTL. The response to a LOOKUP takes
 //! effect only when the waiting application is scheduled again, which can take a while on a busy machine. Until then,
-//! the kernel does not know the inode, and an invalidation has no effect.
+//! the inode is not in the kernel's cache, and an invalidation has no effect.
 //!
-//! Every such response is recorded, so the table is lock-free and has a fixed size. Several inodes share each slot,
-//! which keeps the newest record. After a collision, the client may wait for a response that is about another inode.
+//! Because every such response is recorded, the table is lock-free and has a fixed size. Several inodes share each
+//! slot, and a slot keeps only the newest record. After a collision, the client may wait for a response that is about
+//! another inode.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -37,12 +38,12 @@ impl RecentReplies {
         self.place(inode).store(about(inode) | self.now(), Ordering::SeqCst);
     }
 
-    /// Removes the record of an inode that the kernel knew and has now forgotten.
+    /// Removes the record of an inode that the kernel has dropped from its cache.
     pub(super) fn forget(&self, inode: InodeId) {
         let place = self.place(inode);
         let note = place.load(Ordering::SeqCst);
         if note >> TIME_BITS == about(inode) >> TIME_BITS {
-            // If a newer record has been stored in the meantime, it stays.
+            // If a newer record has been stored in the meantime, the newer record is kept.
             let _ = place.compare_exchange(note, 0, Ordering::SeqCst, Ordering::SeqCst);
         }
     }

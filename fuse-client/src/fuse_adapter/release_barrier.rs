@@ -1,6 +1,7 @@
-//! Waits for RELEASE requests that are in flight. `close` does not wait for its RELEASE. When it returns, the request
-//! has been read by a thread, is in the kernel's queue, or is delayed by read-ahead. The last case occurs because the
-//! kernel keeps a file open during read-ahead, and delays background requests while too many are in flight.
+//! Waits for RELEASE requests that are in flight. `close` does not wait for its RELEASE. When `close` returns, the
+//! request has been read by a thread, is in the kernel's queue, or is delayed by read-ahead. Read-ahead can delay a
+//! RELEASE because the kernel keeps a file open during read-ahead, and holds back background requests while too many
+//! are in flight.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,12 +13,13 @@ use parking_lot::Mutex;
 use super::abilities::MAX_BACKGROUND;
 use super::readers::Readers;
 
-/// The timeout of the wait. A lock whose RELEASE has not arrived by then counts as held.
+/// The timeout for waiting for RELEASE requests. If the RELEASE of an open file has not arrived by then, the locks of
+/// that open file count as held.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks.
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
-/// The assumed maximum length of the kernel's queue. A busy queue may never become empty, but it is served in order,
-/// and each application thread has at most one request in it.
+/// The assumed maximum length of the kernel's queue. A busy queue may never become empty. However, the queue is served
+/// in order, and each application thread has at most one request in the queue.
 const LONGEST_QUEUE: u64 = 4096;
 
 /// The barrier of one mount.
@@ -36,7 +38,7 @@ struct Reads {
     next: u64,
 }
 
-/// A READ request. It is dropped after the reply has been written.
+/// A READ request that is in progress. This value is dropped after the reply has been written.
 pub(super) struct PendingRead {
     barrier: Arc<ReleaseBarrier>,
     number: u64,
@@ -49,12 +51,12 @@ impl Drop for PendingRead {
 }
 
 impl ReleaseBarrier {
-    /// Sets the queue to monitor. It is called once, before requests are served.
+    /// Sets the queue to monitor. This is called once, before requests are served.
     pub(super) fn mounted(&self, device: OwnedFd, readers: Arc<Readers>) {
         self.queue.get_or_init(|| (device, readers));
     }
 
-    /// Records a READ request that is not answered by the thread that has read it.
+    /// Records a READ request whose reply is not sent by the thread that received the request.
     pub(super) fn begin_read(self: &Arc<Self>, handle: u64) -> PendingRead {
         let mut reads = self.reads.lock();
         let number = reads.next;
@@ -67,8 +69,8 @@ impl ReleaseBarrier {
     pub(super) async fn pass(&self, handles: &[u64]) {
         let Some((device, readers)) = self.queue.get() else { return };
         let passing = async {
-            // The first drain receives the read-ahead requests. The second receives the RELEASE that their replies have
-            // unblocked.
+            // The first call of `drain` receives the read-ahead requests. The second call receives any RELEASE that was
+            // waiting for the replies to those requests.
             drain(device, readers).await;
             let arrived = self.reads.lock().next;
             while self.may_hold_back(handles, arrived) {
@@ -100,7 +102,7 @@ async fn drain(device: &OwnedFd, readers: &Readers) {
 
 fn has_requests(device: &OwnedFd) -> bool {
     let mut poll = libc::pollfd { fd: device.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-    // SAFETY: the one entry outlives the call, which does not block.
+    // SAFETY: The single `pollfd` entry outlives the call, and the call does not block.
     let ready = unsafe { libc::poll(&raw mut poll, 1, 0) };
     ready < 0 || poll.revents & libc::POLLIN != 0
 }

@@ -13,10 +13,11 @@ use tokio::io::unix::AsyncFd;
 use crate::mount_table;
 use cairn_client::serving::Serving;
 
-/// The minimum pause between two reads of the mount table, which is long on machines that mount and unmount frequently.
+/// The minimum interval between two reads of the mount table. The table is large on machines that mount and unmount
+/// frequently.
 const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Applies the access-time options of the mount at this path, until it is unmounted.
+/// Applies the access-time options of the mount at this path whenever they change, until the file system is unmounted.
 pub async fn follow(path: PathBuf, serving: Arc<Serving>) {
     if let Err(error) = try_to_follow(&path, &serving).await {
         tracing::warn!(%error, "cannot watch the mount table; a remount will not change how access times are updated");
@@ -26,7 +27,7 @@ pub async fn follow(path: PathBuf, serving: Arc<Serving>) {
 async fn try_to_follow(path: &Path, serving: &Serving) -> io::Result<()> {
     // The kernel signals this file whenever the mount table changes.
     let table = File::open("/proc/self/mountinfo")?;
-    // SAFETY: the file is owned, and stays open until both are dropped.
+    // SAFETY: The `AsyncFd` owns the file, so the file stays open until the `AsyncFd` is dropped.
     let table = unsafe { AsyncFd::register_with_interest(table, Interest::PRIORITY) }?;
     while let Some(entry) = mount_table::find(path)? {
         let core = serving.core();

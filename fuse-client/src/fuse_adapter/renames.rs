@@ -1,5 +1,6 @@
-//! Handles RENAME. On the response, the kernel moves the cached entry from the old name to the new name and keeps its
-//! TTL. It does so even though another client may have changed either name while the rename held the directory locks.
+//! Handles RENAME. When the kernel receives the response, it moves the cached entry from the old name to the new name
+//! and keeps the entry's TTL. The kernel does so even though another client may have changed either name while the
+//! rename held the directory locks.
 
 use std::sync::Arc;
 
@@ -47,7 +48,7 @@ impl FuseAdapter {
     }
 }
 
-/// Updates the records of the cached entries that a rename moves, which are two for an exchange. Returns the entries
+/// Updates the records of the cached entries that a rename moves. An exchange moves two entries. Returns the entries
 /// that are being invalidated because they must not stay cached.
 fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool) -> Vec<Uncovered> {
     let (kernel, old, new) = (ttls.kernel(), (old.0, &old.1), (new.0, &new.1));
@@ -68,13 +69,14 @@ fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool) -> Vec<U
 }
 
 impl Uncovered {
-    /// Waits until the entry is known to be correct, or has expired. Calls that start later wait for the invalidation.
-    /// Calls that have already entered the directory, however, find the entry as soon as the rename returns, before any
-    /// notification can take effect.
+    /// Waits until the moved entry is known to be correct, or has expired. Calls that start after the rename wait for
+    /// the invalidation. However, calls that are already resolving a path in the directory find the entry as soon as
+    /// the rename returns, before any notification can take effect.
     async fn wait_until_safe(self, core: Arc<Filesystem>, caller: Caller) {
         let Self { place: (directory, name), cached } = self;
         let until = cached.until.into();
-        // The lookup runs in its own task, because it may send the operation log, which must not be canceled halfway.
+        // The lookup runs in its own task, because the lookup may send the operation log, and sending must not be
+        // canceled halfway.
         let found = tokio::spawn(async move { core.lookup(caller, directory, name).await });
         if let Ok(Ok(Ok(found))) = timeout_at(until, found).await
             && cached.stands_for == Some(found.inode)

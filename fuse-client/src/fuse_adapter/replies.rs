@@ -39,7 +39,8 @@ pub(super) fn reply_lookup(
     }
 }
 
-/// Replies to a LOOKUP from the client's cache, which was read no earlier than `since` and `moment`.
+/// Replies to a LOOKUP from the client's cache. The caller must have obtained `since` and `moment` before reading the
+/// cache.
 pub(super) fn reply_cached(
     reply: ReplyEntry,
     kernel: &Kernel,

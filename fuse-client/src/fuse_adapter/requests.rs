@@ -39,8 +39,8 @@ use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::filesystem::writeback::SyncScope;
 use cairn_client::on_behalf_of::on_behalf_of;
 
-/// The maximum number of bytes that one copy_file_range request copies. It is below 4 GiB, and is a multiple of every
-/// block size.
+/// The maximum number of bytes that one copy_file_range request copies. The value is below 4 GiB, and is a multiple of
+/// every block size.
 const MAX_COPY_BYTES: u32 = 1 << 31;
 
 pub(super) fn inode(number: INodeNo) -> InodeId {
@@ -48,7 +48,7 @@ pub(super) fn inode(number: INodeNo) -> InodeId {
 }
 
 /// Returns whether a read or write bypasses the page cache. Only such a request has a lock owner (`fuse_direct_io`). A
-/// request that fills pages or writes them back never has one.
+/// request that fills pages or writes pages back never has a lock owner.
 fn goes_past_pages(lock_owner: Option<LockOwner>) -> bool {
     lock_owner.is_some()
 }
@@ -164,7 +164,8 @@ impl fuser::Filesystem for FuseAdapter {
         // A SETATTR without changes means that fallocate, copy_file_range or a chown with unchanged IDs must clear the
         // setuid and setgid bits.
         let changes = AttributeChanges { clear_suid_sgid: kill_suid_gid || changes == Default::default(), ..changes };
-        // With a new size, the flag means that the caller lacks CAP_FSETID. With a new owner, it is always set.
+        // If the request sets a new size, `kill_suid_gid` means that the caller lacks CAP_FSETID. If the request sets a
+        // new owner, the kernel always sets that flag.
         let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && size.is_none());
         let task = CallerTask::of(req.pid());
         let work = on_behalf_of(caller.uid, async move {
@@ -411,8 +412,8 @@ impl fuser::Filesystem for FuseAdapter {
             direct: flags.0 & libc::O_DIRECT != 0,
             synchronous: flags.0 & libc::O_DSYNC != 0,
         };
-        // The write-back of a mapping belongs to no call. It sends no notification, because a notification must be sent
-        // before the call that causes it returns.
+        // The writeback of a memory mapping does not belong to any application call. The client sends no notification
+        // for it, because a notification must be sent before the call that caused the notification returns.
         let change = (!write.stores_mapping).then(|| self.kernel.begin_change(write.inode));
         // If the write fits into the buffer, it is handled here without a handoff to the runtime.
         let core = self.core();
@@ -510,14 +511,14 @@ impl fuser::Filesystem for FuseAdapter {
                     !reply.add(INodeNo(entry.inode.0), entry.cookie, file_type(entry.kind), name)
                 })
                 .await;
-            // This future owns the reply, so it returns the reply together with the result.
+            // This future owns the reply object, so it returns that object together with the result.
             (listed, reply)
         };
         let work = end_within(self.bound.clone(), "readdir", listing);
         self.run("readdir", caller.request, work, |result| match result {
             Ok((Ok(()), reply)) => reply.ok(),
             Ok((Err(error), reply)) => reply.error(fuse_errno(errno(&error))),
-            // The timeout has expired and dropped the reply, so fuser responds with EIO.
+            // The timeout has expired and the reply object was dropped, so fuser responds with EIO.
             Err(_) => {}
         });
     }
@@ -684,7 +685,7 @@ impl fuser::Filesystem for FuseAdapter {
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
-        // isatty(3) also sends an ioctl. ENOTTY is the correct response to that and to every other ioctl.
+        // isatty(3) also sends an ioctl. ENOTTY is the correct response to isatty(3) and to every other ioctl.
         reply.error(Errno::ENOTTY);
     }
 
@@ -760,9 +761,10 @@ impl FuseAdapter {
         self.run(operation, caller.request, work, |result| reply_empty(reply, result));
     }
 
-    /// Returns the caller of a write. The kernel flags writes by callers that lack CAP_FSETID. Before Linux 5.11, it
-    /// flags only direct writes, and clears the setuid and setgid bits itself before other writes if it knows about
-    /// them. On those kernels, only writes by root preserve the bits.
+    /// Returns the caller of a write. The kernel flags writes by callers that lack CAP_FSETID. Before Linux 5.11, the
+    /// kernel flags only direct writes. For other writes, those kernels clear the setuid and setgid bits themselves,
+    /// but only if the bits are in their cached attributes. On those kernels, the client therefore preserves the bits
+    /// only for writes by root.
     fn writer(&self, request: &Request, flags: WriteFlags) -> Caller {
         let caller = caller(request);
         let may_keep = self.abilities.reports_privileges || caller.keeps_suid_sgid;

@@ -6,11 +6,11 @@ use cairn_proto::protocol::metadata::Statfs;
 use fuser::ReplyStatfs;
 use parking_lot::Mutex;
 
-/// The time for which a result is cached. Disks report their free space only periodically, and applications that walk
-/// directory trees send STATFS before everything else.
+/// The time for which the total and free space are cached. Caching is acceptable because disks report their free space
+/// only periodically. It is useful because applications that walk directory trees send STATFS first.
 const LIFETIME: Duration = Duration::from_millis(500);
 const BLOCK_BYTES: u32 = 4096;
-/// The number of free inodes to report, because the file system has no fixed limit.
+/// The number of free inodes to report. The value is arbitrary, because the file system has no fixed limit on inodes.
 const FREE_INODES: u64 = 1 << 40;
 
 /// The most recent result from the cluster.

@@ -1,10 +1,10 @@
 //! Makes `umount` wait for unsaved changes. The kernel neither announces an unmount nor waits for the client. However,
 //! `umount` first requests the attributes and the free space of the mount point, and the client stores all changes
-//! before it responds. `umount` ignores errors from these requests, so the client also keeps the mount busy while it
-//! cannot store the changes.
+//! before responding. `umount` ignores errors from these requests, so the client also keeps the mount busy for as long
+//! as the changes cannot be stored.
 //!
-//! If there is nothing to store, an unmount must not wait for unreachable servers. Its request then fails early with
-//! ETIMEDOUT, and the unmount continues.
+//! If there is nothing to store, an unmount must not wait for unreachable servers. The request from `umount` then fails
+//! early with ETIMEDOUT, and the unmount continues.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -24,7 +24,7 @@ use tokio::io::unix::AsyncFd;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::shutdown::STORE_TIMEOUT;
 
-/// The timeout of a request about the mount point from a process that is unmounting it.
+/// The timeout of a request about the mount point, if the requesting process is unmounting the file system.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The process names of unmount commands. The kernel truncates a name to 15 bytes.
 const PROGRAMS: [&str; 6] = ["umount", "fusermount3", "fusermount", "umount.fuse", "umount.fuse.cai", "umount.cairn"];
@@ -35,7 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 pub(super) struct UnmountGuard {
     mount_point: OnceLock<PathBuf>,
-    /// A descriptor of the mount point for each process that must not unmount it.
+    /// An open descriptor of the mount point for each process whose unmount must fail. The descriptor keeps the mount
+    /// busy.
     holds: Mutex<HashMap<u32, OwnedFd>>,
 }
 
@@ -45,20 +46,20 @@ impl UnmountGuard {
         self.mount_point.get_or_init(|| path);
     }
 
-    /// Returns whether [`Self::store`] must precede the response to this process.
+    /// Returns whether the client must call [`Self::store`] before it responds to this process.
     pub(super) fn applies(&self, core: &Filesystem, pid: u32) -> bool {
         (core.may_have_unstored() || self.is_holding()) && unmounts(pid) && !is_forced(pid)
     }
 
-    /// Returns whether an unmount fails at the moment.
+    /// Returns whether the client is keeping the mount busy, so that an unmount would fail.
     pub(super) fn is_holding(&self) -> bool {
         !self.holds.lock().is_empty()
     }
 
-    /// Stores all changes. Until that succeeds, the mount is kept busy for as long as the process runs.
+    /// Stores all changes. Until the changes are stored, the mount is kept busy for as long as the process `pid` runs.
     pub(super) async fn store(self: &Arc<Self>, core: &Arc<Filesystem>, pid: u32) -> Result<(), ClientError> {
         if core.has_unstored() {
-            // One unmount sends several requests, and only the first gets the long timeout.
+            // One unmount sends several requests, and only the first request gets the long timeout.
             let timeout = if self.is_holding() { UNMOUNT_TIMEOUT } else { STORE_TIMEOUT };
             if let Err(error) = self.hold(pid) {
                 tracing::warn!(%error, "cannot keep the mount busy until all changes are stored");
@@ -93,7 +94,7 @@ impl UnmountGuard {
 async fn exit_of(pid: u32) -> io::Result<()> {
     let pid = Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::InvalidInput)?;
     let process = pidfd_open(pid, PidfdFlags::empty())?;
-    // SAFETY: the descriptor is owned, and stays open until both are dropped.
+    // SAFETY: The `AsyncFd` owns the descriptor, so the descriptor stays open until the `AsyncFd` is dropped.
     let process = unsafe { AsyncFd::register_with_interest(process, Interest::READABLE) }?;
     process.readable().await.map(drop)
 }

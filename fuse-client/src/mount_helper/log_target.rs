@@ -1,5 +1,5 @@
-//! Chooses where a background client writes its log: the file given with `log=`, otherwise the journal, otherwise a
-//! default file.
+//! Chooses where a background client writes its log. The first choice is the file given with `log=`, the second is the
+//! systemd journal, and the last is a default file.
 
 use std::env;
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ pub(super) struct LogTarget {
     pub(super) end: OwnedFd,
     /// The path or command with which a user can find the log.
     pub(super) shown: String,
-    /// If the log is the journal, the value of `JOURNAL_STREAM` by which the client detects that.
+    /// The value of `JOURNAL_STREAM` that tells the client that it is logging to the journal, or `None` for other logs.
     pub(super) journal_stream: Option<String>,
 }
 
@@ -57,9 +57,9 @@ fn append(path: &Path) -> io::Result<OwnedFd> {
 
 fn journal() -> io::Result<OwnedFd> {
     let mut journal = UnixStream::connect(JOURNAL)?;
-    // The header gives the identifier, the unit (empty, because the journal knows it), the default priority (error),
-    // whether lines have a priority prefix, and whether they are also forwarded to syslog, the kernel log and the
-    // console.
+    // The header has these fields: the identifier, the unit (empty, because the journal knows the unit), the default
+    // priority (error), whether lines have a priority prefix, and whether lines are also forwarded to syslog, to the
+    // kernel log and to the console.
     journal.write_all(b"cairn-mount\n\n3\n1\n0\n0\n0\n")?;
     Ok(journal.into())
 }
@@ -68,7 +68,7 @@ fn own_folder() -> PathBuf {
     if rustix::process::geteuid().is_root() {
         return PathBuf::from("/var/log/cairn");
     }
-    // mount(8) does not pass on the environment. In that case the home directory comes from the user database.
+    // mount(8) does not pass on the environment. If `HOME` is not set, the home directory comes from the user database.
     let home = || env::home_dir().unwrap_or_default().join(".local/state");
     env::var_os("XDG_STATE_HOME").map_or_else(home, PathBuf::from).join("cairn")
 }

@@ -1,6 +1,6 @@
-//! The helpers that mount(8) and umount(8) run for the file system type `cairn`. They are this binary, invoked as
-//! `mount.cairn`, `mount.fuse.cairn` or `umount.fuse.cairn`. A remount uses the second name, because the kernel's mount
-//! table shows the type as `fuse.cairn`. The exit statuses are those of mount(8).
+//! The helpers that mount(8) and umount(8) run for the file system type `cairn`. The helpers are this same binary,
+//! invoked as `mount.cairn`, `mount.fuse.cairn` or `umount.fuse.cairn`. A remount uses `mount.fuse.cairn`, because the
+//! kernel's mount table shows the type as `fuse.cairn`. The exit statuses are those of mount(8).
 
 mod log_target;
 mod mount;

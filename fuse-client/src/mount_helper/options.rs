@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-/// Options that are ignored. They are meant for mount(8) or systemd, appear in the kernel's mount table, or request
-/// behavior that is the default anyway.
+/// Options that the helper ignores. Each of these options is meant for mount(8) or systemd, is copied from the kernel's
+/// mount table, or requests behavior that is the default anyway.
 const OF_OTHERS: [&str; 24] = [
     "_netdev",
     "auto",
@@ -31,7 +31,7 @@ const OF_OTHERS: [&str; 24] = [
     "default_permissions",
     "subtype",
 ];
-/// Options that users cannot set. mount(8) copies them from the kernel's mount table into a remount.
+/// Options that users cannot set. For a remount, mount(8) copies these options from the kernel's mount table.
 const OF_THE_KERNEL: [&str; 4] = ["user_id", "group_id", "max_read", "blksize"];
 /// The flags of `cairn-mount` that can be given as mount options with a value.
 const VALUES: [&str; 5] = ["metadata", "metrics", "dirty-limit-mib", "call-timeout-s", "local-files"];
@@ -42,7 +42,7 @@ pub(super) struct Options {
     pub(super) remounts: bool,
     pub(super) read_only: bool,
     pub(super) noatime: bool,
-    /// `None` if neither `delay_names` nor `dirsync` was given.
+    /// Whether namespace operations are buffered, or `None` if neither `delay_names` nor `dirsync` was given.
     pub(super) delay_names: Option<bool>,
     pub(super) sync: bool,
     pub(super) nodiratime: bool,
@@ -130,11 +130,12 @@ impl Options {
         self.values.iter().cloned().chain(self.log.iter().map(|file| format!("--log={}", file.display())))
     }
 
-    /// Returns the options that differ from the command line of a running client and that the client cannot change.
+    /// Returns the options that a remount cannot apply, because they differ from the running client's command line and
+    /// need a restart of the client.
     pub(super) fn unchangeable(&self, command_line: &[String]) -> Vec<String> {
         let has = |flag: &str| command_line.iter().any(|argument| argument == flag);
         let dirsync = self.delay_names.map(|delays| !delays);
-        // mount(8) expresses `async` and `diratime` by omitting their opposites.
+        // mount(8) does not pass on `async` and `diratime`. It omits the opposite options instead.
         let switches = [
             (Some(self.sync), has("--sync"), ["async", "sync"]),
             (dirsync, has("--sync") || has("--delay-names=false"), ["delay_names", "dirsync"]),

@@ -26,7 +26,8 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     let stored = |result: io::Result<()>| {
         result.map_err(|error| Failure::Mount(format!("{shown}: cannot store the pending changes: {error}")))
     };
-    // Store once before the remount, so that a failure leaves the mount unchanged and the second pass has little to do.
+    // Store the pending changes once before the remount, so that a failure leaves the mount unchanged and little
+    // remains to be stored after the remount.
     stored(store())?;
     let flags = [
         (options.read_only, MountFlags::RDONLY),
@@ -50,7 +51,7 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
             error => format!("{shown}: {error}"),
         })
     })?;
-    // Linux ignores the flags that it does not know.
+    // Linux silently ignores unknown mount flags.
     let follows_symlinks = |entry: Option<TableEntry>| entry.is_some_and(|entry| !entry.has_option("nosymfollow"));
     if options.nosymfollow && mount_table::find(point).is_ok_and(follows_symlinks) {
         return Err(failed("nosymfollow needs Linux 5.10 or later".to_owned()));
@@ -58,8 +59,8 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     stored(store())
 }
 
-/// Refuses options that would need a restart of the client. mount(8) also passes on the unchanged options of
-/// /etc/fstab.
+/// Rejects changed options that would need a restart of the client. Unchanged options are accepted, because mount(8)
+/// also passes on the options from /etc/fstab.
 fn check_changes(mounted: &TableEntry, options: &Options) -> Result<(), String> {
     let command_line = Server::find(mounted.user, &mounted.device).and_then(|client| client.command_line());
     let mut changed = options.unchangeable(command_line.as_deref().unwrap_or_default());

@@ -8,7 +8,7 @@ use cairn_runtime::config::check_name;
 /// The directory that contains the named configuration files.
 const FOLDER: &str = "/etc/cairn";
 
-/// A configuration file, and the directory of its cluster that is to be mounted.
+/// A configuration file, and the directory to mount from the cluster that the file describes.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Source {
     pub(super) config: PathBuf,

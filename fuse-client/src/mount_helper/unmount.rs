@@ -1,5 +1,5 @@
-//! Implements `umount`, which makes the client store everything, unmounts, and returns when the client has exited. If
-//! the client cannot store everything, the file system stays mounted.
+//! Implements `umount`. The helper makes the client store all changes, unmounts the file system, and returns when the
+//! client has exited. If the client cannot store all changes, the file system stays mounted.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,8 +14,8 @@ use super::{Failure, enter, remount};
 use crate::lifetime::{Ended, Server};
 use crate::mount_table;
 
-/// The timeout for the client to exit while it is still transferring data. Without progress, the client itself stops
-/// trying after several seconds.
+/// The maximum time that the helper waits for a client that is still transferring data. A client that makes no progress
+/// stops trying after several seconds.
 const BOUND: Duration = Duration::from_secs(60);
 
 /// Unmounts a Cairn cluster. umount(8) runs this helper for the file system type fuse.cairn
@@ -53,9 +53,9 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
     let found = mount_table::find(&call.directory).map_err(|error| failed(error.to_string()))?;
     let mounted = found.ok_or_else(|| failed("nothing is mounted there".to_owned()))?;
     let server = Server::find(mounted.user, &mounted.device);
-    // The client recognizes a statfs from this helper, and stores everything before it responds. Errors other than
-    // EBUSY do not prevent the unmount. They mean that the client is dead, or that it has nothing to store and cannot
-    // reach the cluster.
+    // The client recognizes a statfs from this helper, and stores all changes before it responds. Errors other than
+    // EBUSY do not prevent the unmount. Such errors mean that the client is dead, or that the client has nothing to
+    // store and cannot reach the cluster.
     if !call.force && !call.lazy && matches!(rustix::fs::statfs(&call.directory), Err(Errno::BUSY)) {
         return Err(failed(
             "the file system stays mounted because the last changes cannot be stored: try again when the cluster is \
@@ -77,7 +77,7 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
         Err(Errno::PERM) => with_fusermount(&call.directory, call.lazy).map_err(failed)?,
         other => other.map_err(|error| failed(error.to_string()))?,
     }
-    // Do not wait if the file system may still be in use, because that can last indefinitely.
+    // Do not wait for the client if the file system may still be in use, because it can stay in use indefinitely.
     let is_elsewhere = call.lazy || mount_table::has(&mounted.device).unwrap_or(false);
     let Some(server) = server.filter(|_| !is_elsewhere) else { return Ok(()) };
     match server.wait(BOUND) {
@@ -97,7 +97,7 @@ fn detach(call: &UnmountCall) -> Result<(), Errno> {
     unmount_here(&call.directory, flags)
 }
 
-/// Unmounts with `fusermount3`, which ordinary users need.
+/// Unmounts with `fusermount3`, which is required for users other than root.
 fn with_fusermount(point: &Path, lazy: bool) -> Result<(), String> {
     let mut command = Command::new("fusermount3");
     command.arg("-u").args(lazy.then_some("-z")).arg("--").arg(point);

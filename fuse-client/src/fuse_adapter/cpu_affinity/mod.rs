@@ -1,10 +1,11 @@
 //! Pins the FUSE threads to the CPU of an application that sends many small requests that are served from memory. The
-//! code calls this "following" the application's thread. The application waits for each response, so sharing its CPU
-//! costs nothing. A response from another CPU requires two cross-CPU wake-ups, which take longer than most requests.
+//! code calls this "following" the application's thread. The application waits for each response, so sharing the
+//! application's CPU costs nothing. A response from another CPU requires two cross-CPU wake-ups, which take longer than
+//! most requests.
 //!
-//! The scheduler prefers to wake a thread on an idle CPU, and the kernel's FUSE driver gives it no other hint. While
-//! the FUSE threads are pinned, they therefore yield to all other threads ([`Yielding`]). The scheduler then treats
-//! their CPU as idle when they wake the application.
+//! The scheduler prefers to wake a thread on an idle CPU, and the kernel's FUSE driver gives the scheduler no other
+//! hint. While the FUSE threads are pinned, they therefore yield to all other threads ([`Yielding`]). When a FUSE
+//! thread then wakes the application, the scheduler treats the shared CPU as idle.
 //!
 //! This is only an optimization. Every request is served regardless of where the threads run.
 
@@ -26,24 +27,26 @@ pub(super) use self::placement::{Stuck, thread_waits};
 use self::yielding::Yielding;
 use super::caller_task::sees_callers;
 
-/// The interval between checks of whether the followed thread still sends requests, and of where it runs.
+/// The interval at which the client checks whether the followed application thread still sends requests, and on which
+/// CPU that thread runs.
 const INTERVAL: Duration = Duration::from_millis(4);
-/// The interval between checks of whether the mount still exists, while no thread is followed.
+/// The interval at which the client checks whether the mount still exists, while the FUSE threads are not pinned.
 const IDLE: Duration = Duration::from_secs(1);
 /// A yielding thread counts as starved if it is runnable but gets no CPU time for this long.
 const STARVED: Duration = Duration::from_millis(1);
-/// The time for which no thread is followed after other threads have also sent requests.
+/// How long the FUSE threads stay unpinned after several application threads have sent requests.
 const REST: Duration = Duration::from_millis(32);
-/// A thread is followed once it has sent more than this many consecutive requests after its first.
+/// The FUSE threads are pinned to an application thread's CPU once that thread has sent more than this many consecutive
+/// requests, not counting the first request.
 const STREAK: u32 = 4;
-/// A thread is no longer followed if there are fewer requests than this in an interval.
+/// The pinning ends if there are fewer requests than this in one interval.
 const FEW: u32 = 8;
 /// This many requests in an interval show that the FUSE threads are not starved.
 const MANY: u32 = 32;
-/// One in this many requests may come from another thread, or may have to wait, without ending the pinning.
+/// The pinning continues as long as at most one in this many requests comes from another thread or has to wait.
 const OTHERS: u32 = 8;
-/// The number of such requests that are tolerated in addition. They occur when one process exits and the next one needs
-/// data that is not cached yet.
+/// The number of requests that may come from another thread or have to wait, in addition to the share that `OTHERS`
+/// allows. Such requests occur when one process exits and the next process needs data that is not cached yet.
 const OTHERS_AT_FIRST: u32 = 2;
 
 /// Tracks the incoming requests and the FUSE threads that serve them.
@@ -51,11 +54,12 @@ const OTHERS_AT_FIRST: u32 = 2;
 pub(super) struct CpuAffinity {
     /// The thread that sent the last request, or 0 if it is not visible.
     last: AtomicU32,
-    /// The number of consecutive requests from that thread.
+    /// The number of consecutive requests from the thread in `last`.
     streak: AtomicU32,
     /// The number of requests since the last check.
     requests: AtomicU32,
-    /// How many of those requests came from a different thread than the previous request, or had to wait.
+    /// The number of requests since the last check that came from a different thread than the previous request, or that
+    /// had to wait.
     others: AtomicU32,
     /// The background thread that does the pinning. It sleeps until there is a thread to follow.
     follower: OnceLock<Thread>,
@@ -125,8 +129,8 @@ impl CpuAffinity {
         }
     }
 
-    /// Records that a request is large or cannot be served from memory immediately. Other threads then also have work
-    /// to do, so separate CPUs are faster.
+    /// Records that a request is large or cannot be served from memory immediately. Other threads of the client then
+    /// also have work to do, so running on a different CPU than the application is faster.
     pub(super) fn waits(&self) {
         self.streak.store(0, Ordering::Relaxed);
         self.others.fetch_add(1, Ordering::Relaxed);
@@ -142,7 +146,8 @@ impl CpuAffinity {
         Seen { requests: self.requests.swap(0, Ordering::Relaxed), others: self.others.swap(0, Ordering::Relaxed) }
     }
 
-    /// Follows a thread while it is the only sender, and then the next thread that is the only sender.
+    /// Keeps the FUSE threads on the CPU of `thread` while that thread is the only sender of requests. If another
+    /// thread becomes the only sender, the FUSE threads follow that thread instead.
     fn follow(&self, mut thread: u32, placement: &Placement, yielding: &mut Yielding) {
         let mut at = None;
         self.take();
@@ -176,7 +181,8 @@ impl CpuAffinity {
         self.streak.store(0, Ordering::Relaxed);
     }
 
-    /// Pins the FUSE threads to the CPU on which `thread` runs. If that thread has exited, they stay where they are.
+    /// Pins the FUSE threads to the CPU on which `thread` runs. If `thread` has exited, the FUSE threads stay on their
+    /// current CPU.
     fn pin_beside(&self, thread: u32, yields: bool, placement: &Placement, at: &mut Option<(usize, bool)>) {
         let Some(processor) = ThreadState::of(thread).map(|state| state.processor) else { return };
         if at.replace((processor, yields)) != Some((processor, yields)) {
@@ -206,8 +212,8 @@ impl CpuAffinity {
         }
     }
 
-    /// Checks whether `thread` is waiting for a response because the yielding FUSE threads get no CPU time. If so, they
-    /// stop yielding for a while.
+    /// Checks whether `thread` is waiting for a response because the yielding FUSE threads get no CPU time. If so, the
+    /// FUSE threads stop yielding for a while.
     fn check_starvation(&self, thread: u32, yielding: &mut Yielding) {
         let waits = || ThreadState::of(thread).is_some_and(|state| state.waits);
         let answering = self.answering.lock().clone();

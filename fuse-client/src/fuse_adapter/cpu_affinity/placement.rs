@@ -14,8 +14,8 @@ pub struct Placement {
 impl Placement {
     /// Returns the placement of the calling thread.
     pub fn of_this_thread() -> Self {
-        // Leaving `SCHED_IDLE` requires CAP_SYS_NICE or a suitable resource limit, so it is tested on a temporary
-        // thread.
+        // Leaving `SCHED_IDLE` requires CAP_SYS_NICE or a suitable resource limit, so the client tries the switch on a
+        // temporary thread first.
         let trial = std::thread::Builder::new().spawn(|| {
             is_ordinary()
                 && set_policy(None, libc::SCHED_IDLE).and_then(|()| set_policy(None, libc::SCHED_OTHER)).is_ok()
@@ -34,8 +34,9 @@ impl Placement {
         self.can_yield
     }
 
-    /// Lets a thread run on any of the CPUs with the normal policy. None means the calling thread. A new thread
-    /// inherits both settings, so this must also be called for threads that a pinned thread has started.
+    /// Lets a thread run on any of the available CPUs with the normal scheduling policy. None means the calling thread.
+    /// A new thread inherits its affinity and its policy, so this must also be called for threads that a pinned thread
+    /// has started.
     pub fn roam(&self, thread: Option<Pid>) {
         if self.can_yield {
             hint(set_policy(thread, libc::SCHED_OTHER));
@@ -57,7 +58,8 @@ impl Placement {
     }
 }
 
-/// Logs and ignores an error. The thread may have exited, or its CPUs may have been removed. Requests are still served.
+/// Logs and ignores an error from a scheduling call. The thread may have exited, or its CPUs may have been removed.
+/// Requests are still served.
 fn hint(result: io::Result<()>) {
     if let Err(error) = result {
         tracing::trace!(%error, "cannot change the scheduling of a thread");
@@ -72,7 +74,7 @@ fn is_ordinary() -> bool {
 fn set_policy(thread: Option<Pid>, policy: libc::c_int) -> io::Result<()> {
     let thread = thread.map_or(0, |thread| thread.as_raw_nonzero().get());
     let parameter = libc::sched_param { sched_priority: 0 };
-    // SAFETY: The call only reads the parameter, which outlives it.
+    // SAFETY: The call only reads the parameter, and the parameter outlives the call.
     match unsafe { libc::sched_setscheduler(thread, policy, &raw const parameter) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -121,8 +123,8 @@ impl Stuck {
     /// Observes a thread. Returns None if it is not runnable.
     pub(in crate::fuse_adapter) fn observe(thread: Pid) -> Option<Self> {
         let number = thread.as_raw_nonzero().get();
-        // The file contains the CPU time, the run-queue time and the number of time slices. None of them changes while
-        // the thread waits for a CPU.
+        // The file contains the CPU time, the run-queue time and the number of time slices. None of these values
+        // changes while the thread waits for a CPU.
         let ran = fs::read_to_string(format!("/proc/{number}/schedstat")).ok();
         ThreadState::of(number.cast_unsigned())?.is_runnable.then_some(Self { thread, ran })
     }

@@ -2,16 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-/// The time for which the threads do not yield after they were starved once.
+/// How long the FUSE threads stop yielding after they have been starved of CPU time for the first time.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-/// The maximum pause, which is reached after repeated starvation.
+/// The maximum time for which the FUSE threads stop yielding. It is reached after repeated starvation.
 const MAX_BACKOFF: Duration = Duration::from_secs(64);
-/// The number of successful intervals after which the pause is reset.
+/// The number of intervals without starvation after which the backoff is reset.
 const ENOUGH: u32 = 25;
 
 /// The backoff state for yielding. A thread that yields (`SCHED_IDLE`) runs only on a CPU that no other thread needs.
-/// It runs immediately if the machine has idle CPUs, but may starve otherwise. The client therefore tries yielding, and
-/// backs off exponentially after each failure. A failed attempt costs at most the interval in which it is detected.
+/// Such a thread runs immediately if the machine has idle CPUs, but may starve otherwise. The client therefore tries
+/// yielding, and backs off exponentially after each starvation. A failed attempt delays requests for at most one check
+/// interval.
 #[derive(Debug)]
 pub(super) struct Yielding {
     /// The earliest time at which the threads may yield again.
@@ -40,7 +41,8 @@ impl Yielding {
         }
     }
 
-    /// Suspends yielding after few requests were served for an unknown reason. This does not increase the backoff.
+    /// Suspends yielding after an interval in which, for an unknown reason, only a few requests were served. This does
+    /// not increase the backoff.
     pub(super) fn rest(&mut self, until: Instant) {
         (self.due, self.well) = (Some(until), 0);
     }
